@@ -29,7 +29,7 @@ use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
 use crate::http::routes::{HttpRoute, route};
-use crate::input::command::{CommandView, Origin, parse_set_request};
+use crate::input::command::{CommandIssuer, CommandView, parse_set_request};
 
 const MAX_WAIT_SECONDS: u64 = 20;
 
@@ -54,7 +54,7 @@ async fn set_value(
     let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let device = find_device(&app, &caller, &address).await?;
-    let request = parse_set_request(&fields, device, name, Origin::User(principal.user.to_string()))?;
+    let request = parse_set_request(&fields, device, name, CommandIssuer::User(principal.user.to_string()))?;
     let operation = app.commands.set(&principal.tenant, request).await?;
     let location = format!("{}/{}", commands_url(&caller, device), operation.id);
     let response = ok(&json!(app.commands.view(&operation)));

@@ -34,7 +34,7 @@ use crate::http::keep_alive::EndlessResponse;
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, json_limits, query, read_body};
 use crate::rules::spec::{Rule, check_name};
-use crate::rules::trial::{Trial, TrialRequest};
+use crate::rules::trial::{RuleTrialRequest, Trial};
 
 const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -142,7 +142,7 @@ async fn prepare(
     errors.into_result()?;
     let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
     let request =
-        TrialRequest { rule: candidate.rule, calendar, from: text("from")?, to: text("to")?, csv: text("csv")? };
+        RuleTrialRequest { rule: candidate.rule, calendar, from: text("from")?, to: text("to")?, csv: text("csv")? };
     if request.csv.is_none() {
         principal.require(Role::MeasurementRead)?;
     }

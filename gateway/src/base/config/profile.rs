@@ -49,6 +49,9 @@ impl Config {
         config.plugins.script_memory_bytes = 8 * MIB;
         // Compiling the JavaScript engine allocates 160 MiB, of which half is used.
         config.plugins.compile_bytes = 192 * MIB as u64;
+        config.rules.max_rules = 2_000;
+        config.rules.max_instances = 5_000;
+        config.rules.max_timers = 10_000;
         config.dsh.latest_bytes = 4 * MIB;
         config.kafka.spool_bytes = 16 * MIB;
         config.store.cache_bytes = 512 * KIB as u64;

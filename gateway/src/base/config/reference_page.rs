@@ -45,6 +45,9 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
         "1 GB → 200 MB while a plugin is compiled",
         "Large plugins must be [compiled elsewhere](#compile-plugins-elsewhere).",
     ),
+    ("rules.max_rules", "110 MB → 11 MB (5.5 KB each, with one instance)", "Fewer rules."),
+    ("rules.max_instances", "A tenth", "Rules with `*` cover fewer devices."),
+    ("rules.max_timers", "A tenth", "Fewer delayed actions."),
     ("dsh.latest_bytes", "34 MB → 4 MB per stream", "Fewer latest values per stream."),
     (
         "kafka.spool_bytes",

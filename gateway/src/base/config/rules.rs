@@ -11,7 +11,7 @@ pub struct RulesConfig {
     pub max_rules: usize,
     /// Maximum instances of all rules. A rule with `*` has one for each device, and any other rule has one.
     pub max_instances: usize,
-    /// Maximum timers of all rules.
+    /// Maximum waiting delayed actions of all rules.
     pub max_timers: usize,
     /// Maximum firings per minute of one instance. This stops loops that pass through devices.
     pub firings_per_minute: u32,

@@ -21,7 +21,7 @@ pub(super) struct SetArgs {
     /// The name of the value, such as POWER; `tidegate device show` lists what can be set
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
-    /// on, off, a number or a text; on presses a button
+    /// on, off, a number or a text; to press a button, use on
     #[arg(allow_negative_numbers = true)]
     value: String,
     /// How long the gateway tries, such as 90s or 2h

@@ -99,7 +99,7 @@ impl SubscriptionIndex {
         self.read().get(tenant).is_some_and(|subscriptions| {
             subscriptions.tenant_wide.contains_key(&api)
                 || !subscriptions.with_children.is_empty()
-                || subscriptions.by_source.contains_key(&SourceId::from(source))
+                || subscriptions.by_source.contains_key(&source_id(source))
         })
     }
 

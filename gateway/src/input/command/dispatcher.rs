@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch_queues::BatchQueues;
 use super::encoding::EncodedBatch;
-use super::lifecycle::Step;
+use super::lifecycle::NextStep;
 use super::model::{Command, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
 use super::{Commands, TENANT_DELETED};
@@ -134,15 +134,15 @@ impl Dispatcher<'_> {
         let Some(pending) = outbox.get_mut(id) else { return };
         let step = pending.progress().step(now);
         match (step, self.commands.outcome_of_orphan(&pending.command)) {
-            (Step::Finish(outcome), _) | (_, Some(outcome)) => {
+            (NextStep::Finish(outcome), _) | (_, Some(outcome)) => {
                 outbox.finish(id, outcome);
             }
-            (Step::Send, _) if is_overtaken => {
+            (NextStep::Send, _) if is_overtaken => {
                 outbox.finish(id, CommandOutcome::replaced());
             }
-            (Step::Send, _) if matches!(pending.encoding, Encoding::Needed) => self.queue_for_encoding(pending),
-            (Step::Send, _) => self.send(pending, now),
-            (Step::Wait, _) => {}
+            (NextStep::Send, _) if matches!(pending.encoding, Encoding::Needed) => self.queue_for_encoding(pending),
+            (NextStep::Send, _) => self.send(pending, now),
+            (NextStep::Wait, _) => {}
         }
         outbox.reschedule(id, now);
     }

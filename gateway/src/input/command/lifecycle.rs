@@ -26,7 +26,7 @@ pub(super) struct TransmissionState {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum NextStep {
     /// Withdraw the latest transmission, start a new one, and call [`Lifecycle::record_attempt`].
     Send,
     Wait,
@@ -81,19 +81,19 @@ impl Lifecycle {
         self.send_error = error;
     }
 
-    pub(super) fn step(&self, now: Instant) -> Step {
+    pub(super) fn step(&self, now: Instant) -> NextStep {
         let is_expired = now >= self.deadline;
         if self.was_sent() && self.policy.confirmation == Confirmation::Sending {
             // Finishing would withdraw the message from the receivers that do not have it yet.
             let is_complete = is_expired || !self.latest.is_queued;
-            return if is_complete { Step::Finish(CommandState::Sent.into()) } else { Step::Wait };
+            return if is_complete { NextStep::Finish(CommandState::Sent.into()) } else { NextStep::Wait };
         }
         if is_expired {
-            return Step::Finish(CommandOutcome::failed(&format!("timed out: {}", self.waiting_reason())));
+            return NextStep::Finish(CommandOutcome::failed(&format!("timed out: {}", self.waiting_reason())));
         }
         let is_spent = self.policy.at_most_once && self.was_sent();
         let is_due = self.next_attempt.is_none_or(|next_attempt| now >= next_attempt);
-        if is_due && !is_spent && !self.waits_in_queue() { Step::Send } else { Step::Wait }
+        if is_due && !is_spent && !self.waits_in_queue() { NextStep::Send } else { NextStep::Wait }
     }
 
     /// When to call [`Lifecycle::step`] again.
@@ -183,12 +183,12 @@ mod tests {
             let receiver = script[index.min(script.len() - 1)];
             let now_ms = (now - start).as_millis() as i64;
             match lifecycle.step(now) {
-                Step::Finish(outcome) => return Simulation { lifecycle, deliveries, finished_ms: now_ms, outcome },
-                Step::Send => {
+                NextStep::Finish(outcome) => return Simulation { lifecycle, deliveries, finished_ms: now_ms, outcome },
+                NextStep::Send => {
                     state = TransmissionState { sent_ms: None, is_queued: true };
                     lifecycle.record_attempt(now, (receiver == Receiver::Absent).then(|| "no client".to_owned()));
                 }
-                Step::Wait => {}
+                NextStep::Wait => {}
             }
             let is_reading = matches!(receiver, Receiver::ReadsOnly | Receiver::Acknowledges);
             if is_reading && state.is_queued && state.sent_ms.is_none() {

@@ -43,7 +43,7 @@ use tokio::sync::{Notify, watch};
 
 use self::limits::CommandLimits;
 use self::model::CommandOutcome;
-pub(crate) use self::model::{CommandAction, CommandRequest, CommandState, MAX_TIMEOUT_MS, Origin, RuleResult};
+pub(crate) use self::model::{CommandAction, CommandIssuer, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult};
 pub(crate) use self::operations::parse_set_request;
 use self::outbox::Outbox;
 pub(crate) use self::record::CommandView;
@@ -121,7 +121,7 @@ impl Commands {
             for id in outbox.pending_ids(tenant) {
                 let Some(pending) = outbox.get_mut(id) else { continue };
                 let body = &pending.command.body;
-                let is_of_rule = matches!(&body.origin, Origin::Rule { name, .. } if name == rule);
+                let is_of_rule = matches!(&body.origin, CommandIssuer::Rule { name, .. } if name == rule);
                 if is_of_rule && !keep(&body.action) {
                     outbox.finish(id, CommandOutcome::new(CommandState::Cancelled, RULE_CHANGED));
                 }

@@ -17,7 +17,7 @@ pub(crate) struct CommandRequest {
     pub(crate) action: CommandAction,
     /// The default is the timeout that the decoder has declared, or else `commands.timeout_seconds`.
     pub(crate) timeout_ms: Option<i64>,
-    pub(crate) origin: Origin,
+    pub(crate) origin: CommandIssuer,
     /// For the last off actions of a deleted rule, which nobody could retry.
     pub(crate) skips_rate_limit: bool,
 }
@@ -34,7 +34,7 @@ pub(crate) enum CommandAction {
 /// Who asked for a command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Origin {
+pub(crate) enum CommandIssuer {
     User(String),
     Uplink(String),
     /// The rule gets `tag` back with the result.
@@ -124,7 +124,7 @@ pub(super) struct CommandBody {
     pub(super) value: Option<DeviceValue>,
     /// The input that sends it. A publication has none.
     pub(super) input: Option<String>,
-    pub(super) origin: Origin,
+    pub(super) origin: CommandIssuer,
     pub(super) policy: SendPolicy,
     pub(super) posted: Option<PostedOperation>,
 }
@@ -177,7 +177,7 @@ impl Command {
     /// What the command's rule must learn, if anything.
     pub(super) fn rule_result(&self, outcome: CommandOutcome) -> Option<RuleResult> {
         let is_reported = self.target().is_some() || outcome.state == CommandState::Failed;
-        let Origin::Rule { name, tag } = &self.body.origin else { return None };
+        let CommandIssuer::Rule { name, tag } = &self.body.origin else { return None };
         is_reported.then(|| RuleResult {
             tenant: self.tenant.clone(),
             id: self.id,

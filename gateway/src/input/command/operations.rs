@@ -6,7 +6,8 @@ use futures_util::future::BoxFuture;
 
 use super::Commands;
 use super::model::{
-    Command, CommandAction, CommandOutcome, CommandRequest, CommandState, MAX_TIMEOUT_MS, Origin, PostedOperation,
+    Command, CommandAction, CommandIssuer, CommandOutcome, CommandRequest, CommandState, MAX_TIMEOUT_MS,
+    PostedOperation,
 };
 use crate::base::duration;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
@@ -30,7 +31,7 @@ pub(crate) fn parse_set_request(
     fields: &JsonFields<'_>,
     device: u64,
     name: String,
-    origin: Origin,
+    origin: CommandIssuer,
 ) -> Result<CommandRequest, InvalidInput> {
     fields.reject_unknown(&["value", "timeout"])?;
     let raw = fields.get("value").ok_or_else(|| InvalidInput::new("value", r#"is required, as in {"value":true}"#))?;
@@ -55,7 +56,11 @@ fn parse_timeout(raw: &str) -> Result<i64, InvalidInput> {
     Ok(timeout_ms)
 }
 
-fn parse_fragment(operation: &Operation, origin: Origin, limits: &JsonLimits) -> Result<CommandRequest, InvalidInput> {
+fn parse_fragment(
+    operation: &Operation,
+    origin: CommandIssuer,
+    limits: &JsonLimits,
+) -> Result<CommandRequest, InvalidInput> {
     let fragment = operation.fragment(SET_VALUE_FRAGMENT).unwrap_or_default();
     let fields = JsonFields::parse(fragment.as_bytes(), limits)?;
     let name = fields.get("name").ok_or_else(|| InvalidInput::new("name", "is required"))?;
@@ -82,8 +87,8 @@ impl Commands {
     ) -> Result<Command, ApiError> {
         check_device(&self.app, tenant, operation.device)?;
         let (origin, age_ms) = match requester {
-            Requester::User(name) => (Origin::User(name), 0),
-            Requester::Uplink { name, age_ms } => (Origin::Uplink(name), age_ms),
+            Requester::User(name) => (CommandIssuer::User(name), 0),
+            Requester::Uplink { name, age_ms } => (CommandIssuer::Uplink(name), age_ms),
         };
         let limits = json_limits(&self.app.config);
         let request = parse_fragment(operation, origin, &limits).map_err(|error| error.within(SET_VALUE_FRAGMENT))?;

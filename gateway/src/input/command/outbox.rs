@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::batch_queues::BatchQueues;
 use super::lifecycle::{Lifecycle, TransmissionState};
 use super::limits::CommandPermit;
-use super::model::{Command, CommandAction, CommandOutcome, CommandState, Origin};
+use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::Transmission;
@@ -67,7 +67,7 @@ pub(super) struct FinishedCommand {
 impl FinishedCommand {
     /// Whether a user or an alarm waits for the result. Other results share a later commit.
     pub(super) fn is_urgent(&self) -> bool {
-        let is_of_rule = matches!(self.command.body.origin, Origin::Rule { .. });
+        let is_of_rule = matches!(self.command.body.origin, CommandIssuer::Rule { .. });
         let is_unexpected = matches!(self.outcome.state, CommandState::Failed | CommandState::Cancelled);
         !is_of_rule || (is_unexpected && self.command.target().is_some())
     }
@@ -94,9 +94,9 @@ impl Outbox {
     pub(super) fn insert(&mut self, pending: PendingCommand) {
         let command = &pending.command;
         let id = command.id;
-        let rival = self.rival_of(command);
+        let other = self.pending_for_same_value(command);
         if let Some((device, name)) = command.replaceable_target() {
-            let newest = rival.map_or(id, |rival| rival.max(id));
+            let newest = other.map_or(id, |other| other.max(id));
             self.by_target.entry(device).or_default().insert(name.to_owned(), newest);
         }
         if let Some(key) = topic_key(command) {
@@ -104,8 +104,8 @@ impl Outbox {
         }
         self.schedule.insert((pending.next_step, id));
         self.pending.insert(id, Box::new(pending));
-        if let Some(rival) = rival {
-            self.finish(rival.min(id), CommandOutcome::replaced());
+        if let Some(other) = other {
+            self.finish(other.min(id), CommandOutcome::replaced());
         }
     }
 
@@ -140,7 +140,7 @@ impl Outbox {
     }
 
     /// The pending command that sets the same value.
-    pub(super) fn rival_of(&self, command: &Command) -> Option<u64> {
+    pub(super) fn pending_for_same_value(&self, command: &Command) -> Option<u64> {
         let (device, name) = command.replaceable_target()?;
         self.by_target.get(&device)?.get(name).copied()
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::model::{Command, CommandAction, CommandOutcome, CommandState, Origin};
+use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState};
 use crate::base::json;
 use crate::base::message::{Action, Message};
 use crate::base::timestamps::format_ms;
@@ -37,12 +37,12 @@ enum Author {
     Rule(String),
 }
 
-impl From<&Origin> for Author {
-    fn from(origin: &Origin) -> Self {
+impl From<&CommandIssuer> for Author {
+    fn from(origin: &CommandIssuer) -> Self {
         match origin {
-            Origin::User(name) => Self::User(name.clone()),
-            Origin::Uplink(name) => Self::Uplink(name.clone()),
-            Origin::Rule { name, .. } => Self::Rule(name.clone()),
+            CommandIssuer::User(name) => Self::User(name.clone()),
+            CommandIssuer::Uplink(name) => Self::Uplink(name.clone()),
+            CommandIssuer::Rule { name, .. } => Self::Rule(name.clone()),
         }
     }
 }

@@ -163,7 +163,7 @@ impl Commands {
 
     fn admit(&self, command: Command, skips_rate_limit: bool) -> Result<PendingCommand, ApiError> {
         let now = Instant::now();
-        let is_replacement = self.outbox.state.lock().rival_of(&command).is_some();
+        let is_replacement = self.outbox.state.lock().pending_for_same_value(&command).is_some();
         let permit = if skips_rate_limit {
             self.limits.reserve(&command, is_replacement)
         } else {

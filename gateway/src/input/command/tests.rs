@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use tokio::time::Instant;
 
 use super::limits::{CommandLimits, CommandPermit};
-use super::model::{Command, CommandAction, CommandBody, CommandState, Origin, SendPolicy};
+use super::model::{Command, CommandAction, CommandBody, CommandIssuer, CommandState, SendPolicy};
 use super::outbox::{Outbox, PendingCommand};
 use crate::plugin::{Confirmation, DeviceValue};
 
@@ -19,7 +19,8 @@ fn command(id: u64, tenant: &str, action: CommandAction, value: Option<DeviceVal
     let confirmation = Confirmation::Report;
     let policy =
         SendPolicy { at_most_once: false, confirmation, created_ms: 0, deadline_ms: 1, has_trusted_times: true };
-    let body = CommandBody { action, value, input: None, origin: Origin::User("ann".into()), policy, posted: None };
+    let body =
+        CommandBody { action, value, input: None, origin: CommandIssuer::User("ann".into()), policy, posted: None };
     Command { id, tenant: tenant.into(), body }
 }
 

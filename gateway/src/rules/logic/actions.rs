@@ -1,8 +1,8 @@
 //! Turns a rule's actions into effects, now or after their delay.
 
 use super::firing::{Cause, Effect, RULE_TYPE, alarm_type};
-use super::state::{DelayedAction, Delivery, HeldValue, OpenAlarm, Validity, count_timers};
-use super::step::Step;
+use super::state::{DelayedAction, LastCommand, OpenAlarm, RetryScope, RetryState, count_timers};
+use super::step::InstanceStep;
 use super::values::{Row, tidy};
 use crate::plugin::{DeviceValue, PluginFault};
 use crate::rules::spec::{Action, ActionKind, Branch, Name, Operand, TextTemplate, WILDCARD};
@@ -15,7 +15,7 @@ pub(super) fn describe_fault(fault: &PluginFault) -> String {
     }
 }
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     pub(super) fn plan_branch(&mut self, branch: Branch, select: impl Fn(&Action) -> bool) -> Vec<DelayedAction> {
         let selected = self.rule.actions.iter().enumerate().filter(|(_, it)| it.branch == branch && select(it));
         self.plan(selected.map(|(index, _)| (index, None)))
@@ -118,7 +118,7 @@ impl Step<'_> {
         if self.admit_firing() {
             return self.start(cause, branch, actions);
         }
-        actions.retain(DelayedAction::is_essential);
+        actions.retain(DelayedAction::is_off_action);
         for action in &mut actions {
             action.after_ms = action.after_ms.max(self.instance.rate_window_end_ms - self.now_ms);
         }
@@ -159,7 +159,7 @@ impl Step<'_> {
         if needed == 0 || used + needed <= self.environment.limits.timers {
             return;
         }
-        actions.retain(|action| action.is_essential() || action.after_ms == 0 && !action.effect.is_command());
+        actions.retain(|action| action.is_off_action() || action.after_ms == 0 && !action.effect.is_command());
         actions.sort_by_key(DelayedAction::due_ms);
         actions.iter_mut().for_each(|action| action.after_ms = 0);
         let text = "dropped actions, because too many delayed actions are waiting (rules.max_timers)";
@@ -170,24 +170,24 @@ impl Step<'_> {
     fn perform(&mut self, action: DelayedAction) -> Effect {
         let has_state = self.rule.trigger.has_state() || self.rule.plugin.is_some();
         let validity = if has_state && !action.ends_sequence {
-            Validity::UntilTransition
-        } else if action.is_essential() {
-            Validity::UntilReplaced
+            RetryScope::UntilTransition
+        } else if action.is_off_action() {
+            RetryScope::UntilReplaced
         } else {
-            Validity::Moment
+            RetryScope::Moment
         };
         let DelayedAction { mut effect, branch, .. } = action;
         let state = &mut self.instance.state;
         match &mut effect {
             Effect::Set { target, to, timeout_ms } => {
                 state.held.retain(|held| held.target != *target);
-                state.held.push(HeldValue {
+                state.held.push(LastCommand {
                     target: target.clone(),
                     to: to.clone(),
                     timeout_ms: *timeout_ms,
                     branch,
                     validity,
-                    delivery: Delivery::Sent,
+                    delivery: RetryState::Sent,
                 });
                 self.instance.reset_backoff();
             }
@@ -210,7 +210,7 @@ impl Step<'_> {
         while self.is_due(self.instance.state.delayed.first().map(DelayedAction::due_ms)) {
             let action = self.instance.state.delayed.remove(0);
             let is_late = self.now_ms - action.due_ms() > self.rule.max_late_timer_ms;
-            if is_late && action.effect.is_command() && !action.is_essential() && !self.rule.trigger.has_state() {
+            if is_late && action.effect.is_command() && !action.is_off_action() && !self.rule.trigger.has_state() {
                 self.record_incident("missed_time", "skipped a command that was later than `maxLate`".to_owned());
                 continue;
             }

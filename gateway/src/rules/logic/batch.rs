@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use super::engine::{Engine, RunningRule};
+use super::engine::{RuleEngine, RunningRule};
 use super::evaluator::{Evaluator, ResultCache};
 use super::firing::{Cause, Effect, Outcome};
 use super::index::InstanceKey;
-use super::input::{CommandResult, Event, Input, Origin, Report};
+use super::input::{CommandResult, Event, Freshness, Report, TimedEvent};
 use super::instance::next_multiple;
 use super::removal::last_attempt;
 use super::state::{DailyTotal, InstanceState};
@@ -25,16 +25,21 @@ const MAX_CHAIN_LENGTH: usize = 16;
 /// Limit on the values that indirectly triggered rules pass on for one input, because chains can branch.
 const MAX_CHAINED_VALUES: usize = 50_000;
 /// The first pass foresees this many minutes between two readings for a condition that reads the clock.
-const MAX_FORESEEN_MINUTES: usize = 60;
+const MAX_PREFETCHED_MINUTES: usize = 60;
 
-impl Engine {
+impl RuleEngine {
     /// Handles the inputs, which are in the order of their times, and all timers up to `until_ms`.
-    pub(crate) async fn process(&mut self, inputs: &[Input], until_ms: i64, evaluator: &mut impl Evaluator) -> Outcome {
-        let mut batch = Batch { engine: self, evaluator, cache: ResultCache::default(), followed: 0 };
+    pub(crate) async fn process(
+        &mut self,
+        inputs: &[TimedEvent],
+        until_ms: i64,
+        evaluator: &mut impl Evaluator,
+    ) -> Outcome {
+        let mut batch = EventBatch { engine: self, evaluator, cache: ResultCache::default(), followed: 0 };
         let mut remaining = inputs;
         while !remaining.is_empty() {
-            let (foreseen, rest) = remaining.split_at(batch.foresee(remaining));
-            for input in foreseen {
+            let (prefetched, rest) = remaining.split_at(batch.prefetch(remaining));
+            for input in prefetched {
                 batch.handle(input).await;
             }
             remaining = rest;
@@ -125,23 +130,23 @@ struct ChainedValue {
     chain_length: usize,
 }
 
-struct Batch<'a, E> {
-    engine: &'a mut Engine,
+struct EventBatch<'a, E> {
+    engine: &'a mut RuleEngine,
     evaluator: &'a mut E,
     cache: ResultCache,
     /// The number of firings whose consequences for other rules have been handled.
     followed: usize,
 }
 
-impl<E: Evaluator> Batch<'_, E> {
+impl<E: Evaluator> EventBatch<'_, E> {
     /// The first pass. Returns for how many inputs the cache has space, which is at least one.
-    fn foresee(&mut self, inputs: &[Input]) -> usize {
+    fn prefetch(&mut self, inputs: &[TimedEvent]) -> usize {
         self.cache = ResultCache::default();
         let mut forecasts = FastHashMap::default();
         for (index, input) in inputs.iter().enumerate() {
             if let Event::Report(report) = &input.event {
                 for (rule, is_wildcard) in self.engine.index.find(report) {
-                    self.foresee_rule(&mut forecasts, &rule, is_wildcard, report, input.at_ms);
+                    self.prefetch_rule(&mut forecasts, &rule, is_wildcard, report, input.at_ms);
                 }
             }
             if self.cache.is_full() {
@@ -151,7 +156,7 @@ impl<E: Evaluator> Batch<'_, E> {
         inputs.len()
     }
 
-    fn foresee_rule(
+    fn prefetch_rule(
         &mut self,
         forecasts: &mut FastHashMap<InstanceKey, Forecast>,
         rule: &Name,
@@ -162,7 +167,7 @@ impl<E: Evaluator> Batch<'_, E> {
         let environment = &self.engine.environment;
         let running = &self.engine.rules[rule];
         let rule = &running.rule;
-        let mut foresee_instance = |name: &Name| {
+        let mut prefetch_instance = |name: &Name| {
             if rule.expressions().is_empty() || self.cache.is_full() {
                 return;
             }
@@ -174,27 +179,27 @@ impl<E: Evaluator> Batch<'_, E> {
             });
             if rule.reads_clock && matches!(rule.trigger, Trigger::Condition) {
                 let minutes = (next_multiple(*time_ms, MINUTE_MS)..=now_ms).step_by(MINUTE_MS as usize);
-                for minute_ms in minutes.take(MAX_FORESEEN_MINUTES) {
+                for minute_ms in minutes.take(MAX_PREFETCHED_MINUTES) {
                     self.cache.request(rule, &values.row(rule, totals, environment.calendar_if_set(), minute_ms));
                 }
                 *time_ms = now_ms;
             }
             let arrivals = values.update(rule, name, totals, report, &environment.calendar, now_ms);
             let is_frequent = matches!(rule.trigger, Trigger::Interval { .. });
-            if report.origin == Origin::Live && (is_frequent || arrivals.can_trigger(rule)) {
+            if report.origin == Freshness::Live && (is_frequent || arrivals.can_trigger(rule)) {
                 self.cache.request(rule, &values.row(rule, totals, environment.calendar_if_set(), now_ms));
             }
         };
         if is_wildcard {
-            foresee_instance(&report.device);
+            prefetch_instance(&report.device);
         } else {
-            running.instances.keys().for_each(foresee_instance);
+            running.instances.keys().for_each(prefetch_instance);
         }
     }
 
-    async fn handle(&mut self, input: &Input) {
+    async fn handle(&mut self, input: &TimedEvent) {
         // Timers that are overdue after a start need the stored values.
-        if !matches!(&input.event, Event::Report(Report { origin: Origin::Stored, .. })) {
+        if !matches!(&input.event, Event::Report(Report { origin: Freshness::Stored, .. })) {
             self.run_timers(input.at_ms).await;
         }
         self.engine.advance_time(input.at_ms);
@@ -221,7 +226,7 @@ impl<E: Evaluator> Batch<'_, E> {
 
     /// This follows the rules' own reaction to the report, which may make a retry obsolete.
     fn notify_setters(&mut self, report: &Report) {
-        if report.origin != Origin::Live {
+        if report.origin != Freshness::Live {
             return;
         }
         let setters = report.addresses().flat_map(|device| self.engine.setters.of_device(device));
@@ -282,7 +287,7 @@ impl<E: Evaluator> Batch<'_, E> {
                     Effect::Set { target, to, timeout_ms } => engine.announce_set(&key, &target, &to, timeout_ms),
                     Effect::Store { target: ValueRef { device, value }, to, .. } if engine.wants(&device, &value) => {
                         let values = vec![(value, to)];
-                        let origin = Origin::Live;
+                        let origin = Freshness::Live;
                         let report = Report { device, other_addresses: Vec::new(), values, time_ms, origin };
                         chained.push_back(ChainedValue { report, source: key.clone(), chain_length: chain_length + 1 });
                     }

@@ -1,9 +1,9 @@
 //! Follows what becomes of a `set`: failures, retries, and manual changes of its target.
 
 use super::firing::{COMMAND_TYPE, Cause, Effect, alarm_type};
-use super::input::{CommandResult, Origin, Report};
-use super::state::{Delivery, HeldValue, InstanceState, Validity};
-use super::step::Step;
+use super::input::{CommandResult, Freshness, Report};
+use super::state::{InstanceState, LastCommand, RetryScope, RetryState};
+use super::step::InstanceStep;
 use super::values::MINUTE_MS;
 use crate::core::discrete::ONLINE;
 use crate::plugin::DeviceValue;
@@ -12,14 +12,14 @@ use crate::rules::spec::{Rule, Severity, Trigger, ValueRef, is_off};
 /// Limit on the unconfirmed commands that are remembered for a target.
 const MAX_EXPECTED: usize = 16;
 
-impl HeldValue {
+impl LastCommand {
     pub(super) fn effect(&self) -> Effect {
         Effect::Set { target: self.target.clone(), to: self.to.clone(), timeout_ms: self.timeout_ms }
     }
 
     pub(super) fn stop_repeating(&mut self) {
-        self.validity = Validity::Moment;
-        self.delivery = Delivery::Sent;
+        self.validity = RetryScope::Moment;
+        self.delivery = RetryState::Sent;
     }
 }
 
@@ -32,24 +32,24 @@ impl InstanceState {
     }
 }
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     pub(super) fn finish_command(&mut self, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
         let delivery = match result {
             // The command that replaced this one may have the same value.
             CommandResult::Cancelled => return,
-            CommandResult::Discarded => Delivery::AwaitsReading,
+            CommandResult::Discarded => RetryState::AwaitsReading,
             CommandResult::Confirmed => {
                 self.clear_failure(target, Cause::CommandConfirmed);
-                Delivery::Sent
+                RetryState::Sent
             }
             CommandResult::Failed { reason, .. } => {
                 self.raise_failure(target, to, reason);
-                Delivery::AwaitsDevice
+                RetryState::AwaitsDevice
             }
         };
         let was_backing_off = self.instance.backoff_end_ms().is_some();
         let held = self.instance.state.held.iter_mut().find(|held| held.target == *target && held.to.matches(to));
-        if let Some(held) = held.filter(|held| held.validity != Validity::Moment) {
+        if let Some(held) = held.filter(|held| held.validity != RetryScope::Moment) {
             held.delivery = delivery;
             if matches!(result, CommandResult::Failed { is_repeatable: false, .. }) {
                 held.stop_repeating();
@@ -113,12 +113,12 @@ impl Step<'_> {
         let mut reached = Vec::new();
         for held in self.instance.state.held.iter_mut().filter(|held| report.is_from(&held.target.device)) {
             let is_reached = report.value_of(&held.target, "").map(|value| held.to.matches(value));
-            let state_holds = held.validity == Validity::UntilTransition;
+            let state_holds = held.validity == RetryScope::UntilTransition;
             held.delivery = match (held.delivery, is_reached) {
-                (_, Some(true)) => Delivery::Sent,
-                (Delivery::Sent, None) if is_online.is_some() && state_holds => Delivery::Unverified,
-                (Delivery::Unverified, Some(false)) => Delivery::AwaitsRetry,
-                (Delivery::AwaitsDevice, _) if is_online != Some(false) => Delivery::AwaitsRetry,
+                (_, Some(true)) => RetryState::Sent,
+                (RetryState::Sent, None) if is_online.is_some() && state_holds => RetryState::Unverified,
+                (RetryState::Unverified, Some(false)) => RetryState::AwaitsRetry,
+                (RetryState::AwaitsDevice, _) if is_online != Some(false) => RetryState::AwaitsRetry,
                 (unchanged, _) => unchanged,
             };
             if is_reached == Some(true) {
@@ -137,11 +137,11 @@ impl Step<'_> {
         let is_current = self.instance.is_live || matches!(self.rule.trigger, Trigger::Silence { .. });
         for held in &mut self.instance.state.held {
             let is_ready = match held.delivery {
-                Delivery::AwaitsReading => is_current || held.is_essential(),
+                RetryState::AwaitsReading => is_current || held.is_off_action(),
                 _ => has_backoff_ended && held.awaits_backoff(),
             };
             if is_ready {
-                held.delivery = Delivery::AwaitsRetry;
+                held.delivery = RetryState::AwaitsRetry;
             }
         }
     }
@@ -152,8 +152,9 @@ impl Step<'_> {
             return;
         }
         self.instance.last_retry_ms = Some(self.now_ms);
-        while let Some(held) = self.instance.state.held.iter_mut().find(|held| held.delivery == Delivery::AwaitsRetry) {
-            held.delivery = Delivery::Sent;
+        while let Some(held) = self.instance.state.held.iter_mut().find(|held| held.delivery == RetryState::AwaitsRetry)
+        {
+            held.delivery = RetryState::Sent;
             let branch = held.branch;
             let effect = held.effect();
             self.record_firing(Cause::Retry, branch, vec![effect]);
@@ -196,7 +197,7 @@ impl Step<'_> {
         for watched in &mut self.instance.watched {
             let Some(value) = report.value_of(&watched.target, "") else { continue };
             if !is_live {
-                if watched.reported.is_none() || report.origin == Origin::Retained {
+                if watched.reported.is_none() || report.origin == Freshness::Retained {
                     watched.reported = Some(value.clone());
                 }
                 continue;
@@ -211,7 +212,7 @@ impl Step<'_> {
             }
             // A slow confirmation is no manual change, and neither is the state in which a device comes back.
             let held = state.held.iter().find(|held| held.target == watched.target);
-            let is_explained = held.is_some_and(|held| held.to.matches(value) || held.delivery != Delivery::Sent);
+            let is_explained = held.is_some_and(|held| held.to.matches(value) || held.delivery != RetryState::Sent);
             if has_changed && !is_explained {
                 state.start_override(self.rule, &watched.target, self.now_ms);
             }

@@ -10,7 +10,7 @@ use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, LastSetters, RuleIndex};
 use super::instance::Instance;
 use super::state::{DailyTotal, InstanceState};
-use super::step::{Environment, Limits, SharedUsage, Step};
+use super::step::{Environment, InstanceStep, Limits, SharedUsage};
 use super::values::LatestValues;
 use crate::base::fast_hash::FastHashMap;
 use crate::rules::calendar::Calendar;
@@ -26,8 +26,8 @@ pub(crate) struct StateChange {
 
 pub(super) struct RunningRule {
     pub rule: Arc<Rule>,
-    /// Boxed, because a node has space for eleven entries and most rules have one.
-    pub instances: BTreeMap<Name, Box<Instance>>,
+    /// Boxed, because a map has spare capacity and most rules have one instance.
+    pub instances: FastHashMap<Name, Box<Instance>>,
     /// The values without `*`, with which the instance for a new device starts.
     pub common_values: LatestValues,
     pub common_totals: Vec<DailyTotal>,
@@ -35,7 +35,7 @@ pub(super) struct RunningRule {
     pub refused_ms: Option<i64>,
 }
 
-pub(crate) struct Engine {
+pub(crate) struct RuleEngine {
     pub(super) environment: Environment,
     pub(super) rules: FastHashMap<Name, RunningRule>,
     pub(super) index: RuleIndex,
@@ -48,7 +48,7 @@ pub(crate) struct Engine {
     removed: BTreeMap<InstanceKey, Bytes>,
 }
 
-impl Engine {
+impl RuleEngine {
     pub(crate) fn new(calendar: Calendar, limits: Limits, is_clock_set: bool) -> Self {
         let usage = SharedUsage::default();
         let outcome = Outcome::default();
@@ -122,7 +122,7 @@ impl Engine {
         indexed_values(&rule).for_each(|address| self.index.insert(address, &rule.name));
         let running = RunningRule {
             rule: rule.clone(),
-            instances: BTreeMap::new(),
+            instances: FastHashMap::default(),
             common_values: LatestValues::new(&rule),
             common_totals: Vec::new(),
             refused_ms: None,
@@ -205,7 +205,7 @@ impl Engine {
         changes
     }
 
-    /// Time never goes back, except through [`Engine::clock_changed`].
+    /// Time never goes back, except through [`RuleEngine::clock_changed`].
     pub(super) fn advance_time(&mut self, now_ms: i64) {
         self.environment.now_ms = self.environment.now_ms.max(now_ms);
     }
@@ -215,13 +215,13 @@ impl Engine {
         &mut self,
         key: &InstanceKey,
         results: &[Evaluated],
-        change: impl FnOnce(&mut Step<'_>) -> T,
+        change: impl FnOnce(&mut InstanceStep<'_>) -> T,
     ) -> Option<T> {
         let RunningRule { rule, instances, .. } = self.rules.get_mut(&key.rule)?;
         let instance = instances.get_mut(&key.instance)?;
         let environment = &mut self.environment;
         environment.usage.subtract(&instance.state);
-        let result = change(&mut Step { now_ms: environment.now_ms, rule, instance, environment, results });
+        let result = change(&mut InstanceStep { now_ms: environment.now_ms, rule, instance, environment, results });
         environment.usage.add(&instance.state);
         let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
         if wake_ms != instance.wake_ms {
@@ -315,7 +315,12 @@ impl RunningRule {
         let key = |(instance, _): (&Name, _)| InstanceKey { rule: self.rule.name.clone(), instance: instance.clone() };
         match device {
             Some(device) => self.instances.get_key_value(device).into_iter().map(key).collect(),
-            None => self.instances.iter().map(key).collect(),
+            None => {
+                // The order of firings must not depend on the hash.
+                let mut keys: Vec<_> = self.instances.iter().map(key).collect();
+                keys.sort_unstable();
+                keys
+            }
         }
     }
 }

@@ -3,17 +3,17 @@
 //! An input that cannot store a message decodes no later ones, and stops reading from another broker. Its rules would
 //! keep their state for as long as the store is full.
 
-use super::engine::Engine;
+use super::engine::RuleEngine;
 use super::firing::Cause;
 use super::instance::Instance;
-use super::step::{Environment, Step};
+use super::step::{Environment, InstanceStep};
 use super::values::MINUTE_MS;
 use crate::rules::spec::{Branch, Rule, Trigger};
 
 const PROBLEM: &str = "gets no readings while the store is full, and stays in its safe state; delete data, or raise \
                        store.max_bytes";
 
-impl Engine {
+impl RuleEngine {
     pub(crate) fn set_store_full(&mut self, is_full: bool) {
         self.environment.is_store_full = is_full;
     }
@@ -57,7 +57,7 @@ fn has_safe_state(rule: &Rule) -> bool {
     rule.on_unknown.is_some() || rule.actions.iter().any(|action| action.branch == safe && action.switches_off())
 }
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     pub(super) fn enter_safe_state(&mut self) {
         let safe = self.rule.safe_branch();
         if self.instance.branch() != safe {

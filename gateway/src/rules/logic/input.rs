@@ -4,7 +4,7 @@ use crate::plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, ValueRef};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Input {
+pub(crate) struct TimedEvent {
     /// The gateway's time, or the simulated one.
     pub at_ms: i64,
     pub event: Event,
@@ -54,11 +54,11 @@ pub(crate) struct Report {
     pub values: Vec<(Name, DeviceValue)>,
     /// When the values were measured.
     pub time_ms: i64,
-    pub origin: Origin,
+    pub origin: Freshness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum Freshness {
     Live,
     /// Held or set aside before it was decoded.
     Late,
@@ -74,7 +74,7 @@ impl Report {
 
     /// Whether the report may trigger the rule.
     pub(super) fn is_live(&self, rule: &Rule, now_ms: i64) -> bool {
-        self.origin == Origin::Live && now_ms - self.time_ms <= rule.max_late_reading_ms
+        self.origin == Freshness::Live && now_ms - self.time_ms <= rule.max_late_reading_ms
     }
 
     pub(super) fn is_from(&self, device: &str) -> bool {

@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::Bytes;
 
-use super::state::{DelayedAction, Delivery, HeldValue, InstanceState};
+use super::state::{DelayedAction, InstanceState, LastCommand, RetryState};
 use super::values::{LatestValues, MINUTE_MS};
 use crate::plugin::DeviceValue;
 use crate::rules::calendar::Calendar;
@@ -170,12 +170,12 @@ impl Instance {
     }
 
     pub(super) fn retry_ms(&self) -> Option<i64> {
-        let is_wanted = self.state.held.iter().any(|held| held.delivery == Delivery::AwaitsRetry);
+        let is_wanted = self.state.held.iter().any(|held| held.delivery == RetryState::AwaitsRetry);
         is_wanted.then(|| self.last_retry_ms.map_or(self.started_ms, |last_ms| last_ms + RETRY_INTERVAL_MS))
     }
 
     pub(super) fn backoff_end_ms(&self) -> Option<i64> {
-        self.state.held.iter().any(HeldValue::awaits_backoff).then_some(self.backoff_end_ms)
+        self.state.held.iter().any(LastCommand::awaits_backoff).then_some(self.backoff_end_ms)
     }
 
     /// Without jitter, the commands that a rate limit has refused together would be refused together again.

@@ -1,7 +1,7 @@
-//! Decides what rules do. The live runtime and trials drive the same [`Engine`].
+//! Decides what rules do. The live runtime and trials drive the same [`RuleEngine`].
 //!
 //! The engine has no clock and does no I/O, except that it calls an evaluator for expressions and plugins. It turns
-//! timed [`Input`]s into [`Firing`]s and changed states, which the caller commits together.
+//! timed [`TimedEvent`]s into [`Firing`]s and changed states, which the caller commits together.
 //!
 //! # Invariants
 //!
@@ -30,9 +30,9 @@ mod tests;
 mod triggers;
 mod values;
 
-pub(crate) use self::engine::{Engine, StateChange};
+pub(crate) use self::engine::{RuleEngine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, Effect, Firing, alarm_owner};
-pub(crate) use self::input::{CommandResult, Event, Input, Origin, Report};
+pub(crate) use self::input::{CommandResult, Event, Freshness, Report, TimedEvent};
 pub(crate) use self::status::RuleStatus;
 pub(crate) use self::step::Limits;

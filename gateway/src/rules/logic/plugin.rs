@@ -1,11 +1,11 @@
 //! Rules for which a plugin decides.
 
-use base64::Engine as _;
+use base64::RuleEngine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::firing::{Cause, Effect};
 use super::state::DelayedAction;
-use super::step::Step;
+use super::step::InstanceStep;
 use super::values::Arrivals;
 use crate::base::text::{shorten, suggestion};
 use crate::plugin::{PluginFault, RuleDecision, RuleSituation, RuleTrigger};
@@ -18,7 +18,7 @@ const FAULT_RETRY_MS: i64 = 10_000;
 /// Limit on the plugin states of all instances, before Base64 makes them a third larger.
 const MAX_STATE_BYTES: usize = 3 << 20;
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     /// Returns the first reason to call the plugin. The step counts as done only when no timer is left that is due.
     pub(super) fn plugin_situation(&mut self, arrivals: Arrivals, has_resumed: bool) -> Option<RuleSituation> {
         let trigger = if self.is_due(self.instance.state.plugin_wake_ms) {

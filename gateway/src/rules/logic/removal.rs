@@ -5,19 +5,19 @@
 
 use super::firing::{COMMAND_TYPE, Cause, Effect, Firing, RULE_TYPE};
 use super::index::InstanceKey;
-use super::state::{DelayedAction, Delivery, HeldValue};
-use super::step::Step;
+use super::state::{DelayedAction, LastCommand, RetryState};
+use super::step::InstanceStep;
 use super::values::MINUTE_MS;
 use crate::plugin::DeviceValue;
 use crate::rules::spec::{Action, Branch, Rule, ValueRef};
 
 const LAST_COMMAND_TIMEOUT_MS: i64 = 24 * 60 * MINUTE_MS;
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     /// Before the instance is removed, runs its essential delayed actions, switches off, and clears its alarms.
     pub(super) fn finish(&mut self) {
         let state = self.instance.state.clone();
-        let essential = state.delayed.into_iter().filter(DelayedAction::is_essential);
+        let essential = state.delayed.into_iter().filter(DelayedAction::is_off_action);
         let mut effects: Vec<_> = essential.map(|action| action.effect).collect();
         for off in state.held.iter().filter_map(|held| self.missing_off(held)) {
             if !effects.iter().any(|effect| effect.has_same_target(&off)) {
@@ -33,7 +33,7 @@ impl Step<'_> {
     pub(super) fn leave_targets(&mut self, edited: &Rule) {
         let name = &self.instance.name;
         self.instance.state.delayed.retain(|delayed| match &delayed.effect {
-            Effect::Set { target, .. } => delayed.is_essential() || edited.sets(name, target),
+            Effect::Set { target, .. } => delayed.is_off_action() || edited.sets(name, target),
             _ => true,
         });
         let left = self.instance.state.held.iter().filter(|held| !edited.sets(name, &held.target));
@@ -42,9 +42,9 @@ impl Step<'_> {
     }
 
     /// The "off" that has failed, or the rule's "off" for a target that it has switched on.
-    fn missing_off(&self, held: &HeldValue) -> Option<Effect> {
-        if held.is_essential() {
-            let has_failed = matches!(held.delivery, Delivery::AwaitsDevice | Delivery::AwaitsRetry);
+    fn missing_off(&self, held: &LastCommand) -> Option<Effect> {
+        if held.is_off_action() {
+            let has_failed = matches!(held.delivery, RetryState::AwaitsDevice | RetryState::AwaitsRetry);
             return has_failed.then(|| held.effect());
         }
         let mut offs = self.rule.actions.iter().filter(|action| action.switches_off()).filter_map(Action::constant_set);

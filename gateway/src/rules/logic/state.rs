@@ -50,7 +50,7 @@ pub(super) struct InstanceState {
     #[serde(default, skip_serializing_if = "is_default")]
     pub delayed: Vec<DelayedAction>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub held: Vec<HeldValue>,
+    pub held: Vec<LastCommand>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub alarms: Vec<OpenAlarm>,
     /// The targets for which the alarm for a failed command is open.
@@ -85,7 +85,7 @@ impl DelayedAction {
     }
 
     /// Whether dropping the action could leave something running.
-    pub(super) fn is_essential(&self) -> bool {
+    pub(super) fn is_off_action(&self) -> bool {
         self.ends_sequence || self.effect.switches_off()
     }
 }
@@ -105,32 +105,32 @@ pub(super) fn count_timers(actions: &[DelayedAction]) -> usize {
 
 /// The last value that the instance has set a target to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct HeldValue {
+pub(super) struct LastCommand {
     pub target: ValueRef,
     pub to: DeviceValue,
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout_ms: Option<i64>,
     pub branch: Branch,
-    pub validity: Validity,
+    pub validity: RetryScope,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub delivery: Delivery,
+    pub delivery: RetryState,
 }
 
-impl HeldValue {
+impl LastCommand {
     /// Whether it comes from an essential action.
-    pub(super) fn is_essential(&self) -> bool {
-        self.validity == Validity::UntilReplaced || is_off(&self.to)
+    pub(super) fn is_off_action(&self) -> bool {
+        self.validity == RetryScope::UntilReplaced || is_off(&self.to)
     }
 
     /// A device that is online may send nothing for hours, so a failed "off" does not wait for it.
     pub(super) fn awaits_backoff(&self) -> bool {
-        self.delivery == Delivery::AwaitsDevice && self.is_essential()
+        self.delivery == RetryState::AwaitsDevice && self.is_off_action()
     }
 }
 
 /// For how long a failed `set` is worth repeating.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Validity {
+pub(super) enum RetryScope {
     /// A press of a button must not switch something on hours later.
     Moment,
     UntilTransition,
@@ -138,7 +138,7 @@ pub(super) enum Validity {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Delivery {
+pub(super) enum RetryState {
     /// Pending or confirmed. Telling them apart would cost a write for each confirmation.
     #[default]
     Sent,

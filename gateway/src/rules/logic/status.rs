@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::engine::{Engine, RunningRule};
+use super::engine::{RuleEngine, RunningRule};
 use super::instance::Instance;
 use super::values::{MINUTE_MS, Row};
 use crate::base::timestamps::format_ms;
@@ -70,7 +70,7 @@ impl TimerStatus {
     }
 }
 
-impl Engine {
+impl RuleEngine {
     /// Lists up to `max_instances` instances, those that need attention first.
     pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleStatus> {
         let running = self.rules.get(rule)?;
@@ -79,7 +79,7 @@ impl Engine {
         let row = |instance: &Instance| instance.values.row(rule, &instance.state.totals, calendar, now_ms);
         let instances = || running.instances.values();
         let mut ranked: Vec<_> = instances().map(|it| (state_of(rule, it, &row(it)), it)).collect();
-        ranked.sort_by_key(|(state, _)| STATES.iter().position(|other| other == state));
+        ranked.sort_by_key(|&(state, instance)| (STATES.iter().position(|other| *other == state), &instance.name));
         let listed = ranked.iter().take(max_instances);
         Some(RuleStatus {
             state: ranked.first().map_or("unknown", |(state, _)| state),
@@ -110,12 +110,13 @@ impl Engine {
         if running.refused_ms.is_some_and(is_recent) {
             return Some("ignores some devices, because there are too many instances (rules.max_instances)".to_owned());
         }
-        running.instances.values().find_map(|instance| {
+        let problems = running.instances.values().filter_map(|instance| {
             let incident = instance.incident.as_ref().filter(|(time_ms, _)| is_recent(*time_ms));
             let text = instance.fault.as_ref().or(incident.map(|(_, text)| text)).cloned();
             let text = text.or_else(|| Some(format!("could not set {}", instance.state.failed.first()?)))?;
             Some(if instance.name.is_empty() { text } else { format!("{}: {text}", instance.name) })
-        })
+        });
+        problems.min()
     }
 }
 

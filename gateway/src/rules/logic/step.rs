@@ -58,7 +58,7 @@ impl Environment {
     }
 }
 
-pub(super) struct Step<'a> {
+pub(super) struct InstanceStep<'a> {
     pub rule: &'a Rule,
     pub instance: &'a mut Instance,
     pub environment: &'a mut Environment,
@@ -67,7 +67,7 @@ pub(super) struct Step<'a> {
     pub now_ms: i64,
 }
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     pub(super) fn row(&self) -> Row {
         self.environment.row(self.rule, self.instance)
     }

@@ -2,10 +2,10 @@
 
 use super::actions::describe_fault;
 use super::firing::Cause;
-use super::input::{Origin, Report};
+use super::input::{Freshness, Report};
 use super::instance::next_multiple;
-use super::state::Validity;
-use super::step::Step;
+use super::state::RetryScope;
+use super::step::InstanceStep;
 use super::values::Arrivals;
 use crate::base::duration::format_ms;
 use crate::base::timestamps;
@@ -21,7 +21,7 @@ pub(super) enum Stimulus {
     Update,
 }
 
-impl Step<'_> {
+impl InstanceStep<'_> {
     /// Takes the values from a report, and returns whether the instance must be evaluated.
     pub(super) fn observe(&mut self, report: &Report) -> Option<Stimulus> {
         let is_live = report.is_live(self.rule, self.now_ms);
@@ -30,11 +30,11 @@ impl Step<'_> {
         let calendar = &self.environment.calendar;
         let totals = &mut instance.state.totals;
         let arrivals = instance.values.update(self.rule, &instance.name, totals, report, calendar, self.now_ms);
-        if arrivals.is_empty() || report.origin == Origin::Stored {
+        if arrivals.is_empty() || report.origin == Freshness::Stored {
             return None;
         }
         instance.is_live = is_live;
-        if report.origin == Origin::Live {
+        if report.origin == Freshness::Live {
             instance.last_arrival_ms = self.now_ms;
         }
         if !arrivals.can_trigger(self.rule) {
@@ -45,7 +45,7 @@ impl Step<'_> {
             return Some(Stimulus::Reading(arrivals));
         }
         let is_pending = instance.state.true_since_ms.is_some() || instance.state.true_count > 0;
-        if report.origin == Origin::Live {
+        if report.origin == Freshness::Live {
             let age = format_ms((self.now_ms - report.time_ms) / 1000 * 1000);
             let text =
                 format!("did not act on a reading that was {age} old; check the device's clock, or raise `maxLate`");
@@ -196,7 +196,7 @@ impl Step<'_> {
         if is_active {
             state.fired_ms = self.rule.cooldown_ms.and(now_ms);
         }
-        for held in state.held.iter_mut().filter(|held| held.validity == Validity::UntilTransition) {
+        for held in state.held.iter_mut().filter(|held| held.validity == RetryScope::UntilTransition) {
             held.stop_repeating();
         }
         state.delayed.retain(|delayed| delayed.ends_sequence);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::input::{Origin, Report};
+use super::input::{Freshness, Report};
 use super::state::DailyTotal;
 use crate::plugin::DeviceValue;
 use crate::rules::calendar::Calendar;
@@ -92,7 +92,7 @@ impl LatestValues {
                 (_, None) => continue,
                 (Derivation::Rate { window_ms }, Some(number)) => slot.add_rate_point(time_ms, number, window_ms),
                 (_, Some(number)) => match totals.iter_mut().find(|total| total.belongs_to(source)) {
-                    Some(_) if report.origin == Origin::Stored => {}
+                    Some(_) if report.origin == Freshness::Stored => {}
                     Some(total) => total.add(source, time_ms, number, calendar),
                     None => totals.push(DailyTotal::new(source, time_ms, number, calendar)),
                 },
@@ -102,7 +102,7 @@ impl LatestValues {
                 slot.time_ms = time_ms;
             }
             slot.latest = Some(value.clone());
-            slot.is_retained = report.origin == Origin::Retained;
+            slot.is_retained = report.origin == Freshness::Retained;
             arrivals.0 |= 1 << index;
         }
         arrivals
@@ -147,12 +147,12 @@ impl LatestValues {
 }
 
 impl Slot {
-    fn accepts(&self, source: &ValueSource, value: &DeviceValue, origin: Origin, time_ms: i64) -> bool {
+    fn accepts(&self, source: &ValueSource, value: &DeviceValue, origin: Freshness, time_ms: i64) -> bool {
         match origin {
-            Origin::Stored => self.latest.is_none(),
+            Freshness::Stored => self.latest.is_none(),
             // A broker repeats a retained message at each connection, which must not keep a dead sensor fresh.
-            Origin::Retained => source.derivation == Derivation::Latest && self.latest.as_ref() != Some(value),
-            Origin::Live | Origin::Late => self.latest.is_none() || self.is_retained || time_ms >= self.time_ms,
+            Freshness::Retained => source.derivation == Derivation::Latest && self.latest.as_ref() != Some(value),
+            Freshness::Live | Freshness::Late => self.latest.is_none() || self.is_retained || time_ms >= self.time_ms,
         }
     }
 

@@ -18,7 +18,7 @@ use crate::core::reported::{Arrival, Reaction};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{WriteError, WriterHealthError};
 use crate::http::caller::Caller;
-use crate::input::command::{CommandAction, CommandRequest, CommandState, Origin, RuleResult, StagedCommands};
+use crate::input::command::{CommandAction, CommandIssuer, CommandRequest, CommandState, RuleResult, StagedCommands};
 use crate::plugin::DeviceValue;
 use crate::rules::logic::{Cause, CommandResult, Effect, Event, Firing};
 use crate::rules::spec::{Action, FALLBACK_DEVICE, Rule, ValueRef};
@@ -85,7 +85,7 @@ impl StagedActions<'_> {
         let is_last = firing.cause == Cause::Removed;
         let command = |action, timeout_ms, tag| {
             let tag = if is_last { String::new() } else { tag };
-            let origin = Origin::Rule { name: firing.rule.to_string(), tag };
+            let origin = CommandIssuer::Rule { name: firing.rule.to_string(), tag };
             Ok(Some(CommandRequest { action, timeout_ms, origin, skips_rate_limit: is_last }))
         };
         match effect {

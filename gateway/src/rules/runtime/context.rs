@@ -22,19 +22,19 @@ pub(super) struct RuleContext {
     pub(super) app: Arc<App>,
     pub(super) commands: Arc<Commands>,
     pub(super) inputs: Arc<Inputs>,
-    pub(super) rules: SharedLimit,
-    rule_bytes: SharedLimit,
-    pub(super) instances: SharedLimit,
-    pub(super) timers: SharedLimit,
+    pub(super) rules: TenantQuota,
+    rule_bytes: TenantQuota,
+    pub(super) instances: TenantQuota,
+    pub(super) timers: TenantQuota,
 }
 
 impl RuleContext {
     pub(super) fn new(app: Arc<App>, commands: Arc<Commands>, inputs: Arc<Inputs>) -> Self {
         Self {
-            rules: SharedLimit::new(app.config.rules.max_rules),
-            rule_bytes: SharedLimit::new(app.config.rules.max_rules.saturating_mul(BYTES_PER_RULE)),
-            instances: SharedLimit::new(app.config.rules.max_instances),
-            timers: SharedLimit::new(app.config.rules.max_timers),
+            rules: TenantQuota::new(app.config.rules.max_rules),
+            rule_bytes: TenantQuota::new(app.config.rules.max_rules.saturating_mul(BYTES_PER_RULE)),
+            instances: TenantQuota::new(app.config.rules.max_instances),
+            timers: TenantQuota::new(app.config.rules.max_timers),
             app,
             commands,
             inputs,
@@ -69,12 +69,12 @@ impl RuleContext {
 }
 
 /// A limit on the sum of a count over all tenants.
-pub(super) struct SharedLimit {
+pub(super) struct TenantQuota {
     max: usize,
     used: Mutex<FastHashMap<Tenant, usize>>,
 }
 
-impl SharedLimit {
+impl TenantQuota {
     fn new(max: usize) -> Self {
         Self { max, used: Mutex::default() }
     }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn tenants_get_their_share_of_what_the_others_leave() {
-        let limit = SharedLimit::new(100);
+        let limit = TenantQuota::new(100);
         let [default, other] = [DEFAULT_TENANT, "other"].map(Tenant::from);
         assert_eq!([limit.allowance(&default), limit.allowance(&other)], [100, 25]);
         limit.set_used(&default, 90);

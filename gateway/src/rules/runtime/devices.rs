@@ -14,7 +14,7 @@ use crate::core::processing_mode::ProcessingOptions;
 use crate::core::reported::ValueReport;
 use crate::http::caller::Caller;
 use crate::input::generated_device;
-use crate::rules::logic::{Origin, Report};
+use crate::rules::logic::{Freshness, Report};
 use crate::rules::spec::Name;
 
 /// The devices whose values a tenant's rules have seen.
@@ -66,7 +66,7 @@ impl KnownDevices {
         app: &App,
         tenant: &Tenant,
         ValueReport { device, time_ms, values, .. }: ValueReport,
-        origin: Origin,
+        origin: Freshness,
     ) -> sqlx::Result<Report> {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
         Ok(Report { device: usual.clone(), other_addresses: others.clone(), values, time_ms, origin })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::actions::switches_on;
 use super::rule_set::{Definition, RuleSet, load_plugin};
-use super::tenant::{Published, Steps, TenantRules, own_request};
+use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::store_reaction;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
@@ -54,7 +54,7 @@ impl TenantRules {
         if !self.stop.is_cancelled() {
             self.context.count_rules(self.tenant(), &committed);
         }
-        self.publish(Published::new(committed, None));
+        self.publish(PublishedRules::new(committed, None));
         result
     }
 
@@ -69,18 +69,18 @@ impl TenantRules {
         loader.ensure_not_deleted(plugins).await?;
         self.context.check_growth(tenant, before, after)?;
         self.context.count_rules(tenant, after);
-        self.publish(Published::new(before.clone(), Some(after.clone())));
+        self.publish(PublishedRules::new(before.clone(), Some(after.clone())));
         Ok(())
     }
 
-    fn publish(&self, published: Published) {
+    fn publish(&self, published: PublishedRules) {
         // Freeing many rules takes a while, so it happens after the lock is released.
         let _previous = std::mem::replace(&mut *self.published.write(), published);
     }
 
     async fn commit_edit(
         &self,
-        steps: &mut Steps,
+        steps: &mut StepState,
         before: &RuleSet,
         after: &RuleSet,
         changed: &[Name],

@@ -21,7 +21,7 @@ use crate::engine::subscription_plugin_loader::LoadMode;
 use crate::engine::writer::WriteError;
 use crate::input::command::{CommandState, RuleResult};
 use crate::plugin::RuleMode;
-use crate::rules::logic::{Cause, Effect, Engine, Event, Firing, Input, Limits, Origin, SandboxEvaluator};
+use crate::rules::logic::{Cause, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::rules::spec::{Name, Rule};
 
 /// A refused `set` goes back to its rule within the step. If that causes further refusals, they wait for the next one.
@@ -57,7 +57,7 @@ fn limits(context: &RuleContext, tenant: &Tenant) -> Limits {
 pub(super) struct LiveRules {
     context: Arc<RuleContext>,
     tenant: Tenant,
-    pub(super) engine: Engine,
+    pub(super) engine: RuleEngine,
     evaluator: SandboxEvaluator,
     pub(super) states: StateStore,
     devices: KnownDevices,
@@ -87,7 +87,7 @@ impl LiveRules {
         let (now_ms, clock) = read_clock(app);
         let offset_ms = states.clock_offset_ms().unwrap_or(clock.offset_ms);
         states.set_clock_offset_ms(offset_ms);
-        let mut engine = Engine::new(set.calendar.clone(), limits(context, tenant), clock.is_set);
+        let mut engine = RuleEngine::new(set.calendar.clone(), limits(context, tenant), clock.is_set);
         for rule in set.active() {
             let stored = instances.remove(&rule.name).unwrap_or_default();
             engine.insert_rule(rule.clone(), stored, now_ms - clock.offset_ms + offset_ms);
@@ -139,7 +139,7 @@ impl LiveRules {
         }
         let watched = WatchedValues::new(rules.iter().copied());
         for report in current_values::load(app, &self.tenant, &watched).await? {
-            let report = self.devices.address_report(app, &self.tenant, report, Origin::Stored).await?;
+            let report = self.devices.address_report(app, &self.tenant, report, Freshness::Stored).await?;
             self.events.push(Event::Report(report));
         }
         Ok(())
@@ -171,9 +171,9 @@ impl LiveRules {
     pub(super) async fn add_reports(&mut self, reports: Vec<ValueReport>) -> Result<(), ApiError> {
         for report in reports {
             let origin = match report.arrival {
-                Arrival { is_retained: true, .. } => Origin::Retained,
-                Arrival { is_late: true, .. } => Origin::Late,
-                _ => Origin::Live,
+                Arrival { is_retained: true, .. } => Freshness::Retained,
+                Arrival { is_late: true, .. } => Freshness::Late,
+                _ => Freshness::Live,
             };
             let report = self.devices.address_report(&self.context.app, &self.tenant, report, origin).await?;
             self.events.push(Event::Report(report));
@@ -216,7 +216,8 @@ impl LiveRules {
         let now_ms = self.sync_clock();
         self.engine.set_limits(limits(&self.context, &self.tenant));
         for command in mem::take(&mut self.manual_sets) {
-            let command = self.devices.address_report(&self.context.app, &self.tenant, command, Origin::Live).await?;
+            let command =
+                self.devices.address_report(&self.context.app, &self.tenant, command, Freshness::Live).await?;
             self.events.push(Event::ManualSet(command));
         }
         for _ in 0..MAX_ROUNDS {
@@ -245,7 +246,7 @@ impl LiveRules {
 
     async fn decide(&mut self, now_ms: i64) -> Result<Vec<Firing>, WriteError> {
         let inputs: Vec<_> =
-            mem::take(&mut self.events).into_iter().map(|event| Input { at_ms: now_ms, event }).collect();
+            mem::take(&mut self.events).into_iter().map(|event| TimedEvent { at_ms: now_ms, event }).collect();
         let outcome = self.engine.process(&inputs, now_ms, &mut self.evaluator).await;
         if outcome.is_interrupted {
             return Err(WriteError::Stopping);

@@ -10,7 +10,7 @@ use super::firings::FiringRecord;
 use super::live::LiveRules;
 use super::registry::Rules;
 use super::rule_set::Definition;
-use super::tenant::{Steps, TenantRules};
+use super::tenant::{StepState, TenantRules};
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::rules::logic;
@@ -39,7 +39,7 @@ pub(crate) struct RuleStatus {
 
 /// A tenant's rules between two steps.
 struct Snapshot<'a> {
-    steps: Option<MutexGuard<'a, Steps>>,
+    steps: Option<MutexGuard<'a, StepState>>,
     now_ms: i64,
 }
 

@@ -38,16 +38,16 @@ pub(super) struct TenantRules {
     pub(super) context: Arc<RuleContext>,
     pub(super) caller: Caller,
     pub(super) site_id: u64,
-    pub(super) published: RwLock<Published>,
+    pub(super) published: RwLock<PublishedRules>,
     pub(super) edit_lock: tokio::sync::Mutex<()>,
-    pub(super) steps: Arc<tokio::sync::Mutex<Steps>>,
+    pub(super) steps: Arc<tokio::sync::Mutex<StepState>>,
     inbox: Mutex<Vec<Notification>>,
     wakeup: Notify,
     pub(super) stop: CancellationToken,
 }
 
 /// What can be read without waiting for a step.
-pub(super) struct Published {
+pub(super) struct PublishedRules {
     pub(super) committed: Arc<RuleSet>,
     /// The result of an edit in progress.
     pub(super) edited: Option<Arc<RuleSet>>,
@@ -55,7 +55,7 @@ pub(super) struct Published {
     pub(super) watched: Arc<WatchedValues>,
 }
 
-impl Published {
+impl PublishedRules {
     pub(super) fn new(committed: Arc<RuleSet>, edited: Option<Arc<RuleSet>>) -> Self {
         let rules = edited.iter().chain([&committed]).flat_map(|set| set.active());
         Self { watched: Arc::new(WatchedValues::new(rules)), committed, edited }
@@ -71,7 +71,7 @@ pub(super) enum Notification {
 
 /// What one step passes on to the next.
 #[derive(Default)]
-pub(super) struct Steps {
+pub(super) struct StepState {
     /// A step takes it out, so that an error cannot leave it half updated.
     pub(super) live: Option<Box<LiveRules>>,
     chain: CommitChain,
@@ -104,7 +104,7 @@ impl TenantRules {
             context,
             caller,
             site_id,
-            published: RwLock::new(Published::new(Arc::new(set), None)),
+            published: RwLock::new(PublishedRules::new(Arc::new(set), None)),
             edit_lock: tokio::sync::Mutex::default(),
             steps: Arc::default(),
             inbox: Mutex::default(),
@@ -127,7 +127,7 @@ impl TenantRules {
     }
 
     /// Commits what the tenant has queued, so that a query sees it, and waits until its commands are released.
-    pub(super) async fn flush(&self, steps: &mut Steps) -> Result<(), ApiError> {
+    pub(super) async fn flush(&self, steps: &mut StepState) -> Result<(), ApiError> {
         self.context.app.pipeline.submit(self.tenant(), own_request()).await?;
         if let Some(last_commit) = steps.last_commit.take() {
             let _ = last_commit.await;
@@ -136,14 +136,14 @@ impl TenantRules {
     }
 
     /// Returns the rules in memory. They are loaded for the first step, and after a failure.
-    pub(super) async fn begin_step(&self, steps: &mut Steps) -> Result<Box<LiveRules>, ApiError> {
+    pub(super) async fn begin_step(&self, steps: &mut StepState) -> Result<Box<LiveRules>, ApiError> {
         let app = &self.context.app;
         let mut live = self.take_or_load(steps).await?;
         live.engine.set_store_full(steps.outage.update(is_store_full(app), app.clock.monotonic_ms()));
         Ok(live)
     }
 
-    async fn take_or_load(&self, steps: &mut Steps) -> Result<Box<LiveRules>, ApiError> {
+    async fn take_or_load(&self, steps: &mut StepState) -> Result<Box<LiveRules>, ApiError> {
         if let Some(live) = steps.live.take().filter(|_| !steps.chain.is_broken()) {
             return Ok(live);
         }
@@ -156,7 +156,7 @@ impl TenantRules {
     /// `rows` are committed only if the earlier steps are.
     pub(super) async fn finish_step(
         &self,
-        steps: &mut Steps,
+        steps: &mut StepState,
         mut live: Box<LiveRules>,
         set: &RuleSet,
         rows: Vec<Statement>,
@@ -193,7 +193,7 @@ impl TenantRules {
     }
 
     /// Returns the link for a step's change. Its commands leave after that commit, and after those of earlier steps.
-    fn release_after_commit(&self, steps: &mut Steps, commands: Vec<StagedCommands>) -> ChainLink {
+    fn release_after_commit(&self, steps: &mut StepState, commands: Vec<StagedCommands>) -> ChainLink {
         let (link, committed) = steps.chain.extend();
         let previous = steps.last_commit.take();
         steps.last_commit = Some(tokio::spawn(supervised("rule commands", async move {
@@ -229,7 +229,7 @@ impl TenantRules {
 
     async fn step_with_reports(
         &self,
-        steps: &mut Steps,
+        steps: &mut StepState,
         reports: Vec<ValueReport>,
         request: &mut PipelineRequest,
     ) -> Result<Reaction, ApiError> {
@@ -239,7 +239,7 @@ impl TenantRules {
     }
 
     /// The reading will probably be refused, and a heater must be switched off all the same.
-    async fn react_in_full_store(&self, steps: &mut Steps, reports: Vec<ValueReport>) -> Result<(), ApiError> {
+    async fn react_in_full_store(&self, steps: &mut StepState, reports: Vec<ValueReport>) -> Result<(), ApiError> {
         let arrivals: Vec<_> = reports.iter().map(|report| (report.device, report.arrival.received_ms)).collect();
         let mut request = own_request();
         let reaction = self.step_with_reports(steps, reports, &mut request).await?;
@@ -330,7 +330,7 @@ fn deliver(notifications: &[Notification], live: &mut LiveRules) -> Vec<Statemen
     acknowledgements
 }
 
-impl Steps {
+impl StepState {
     /// Removes the reports that an input submits again after a full store has refused them.
     fn skip_repeated(&mut self, reports: &mut Vec<ValueReport>, now_ms: i64) {
         reports.retain(|report| {

@@ -23,12 +23,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use self::csv::CsvTable;
-use self::report::TrialReport;
+use self::report::RuleTrialReport;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
 use self::times::parse_time;
 use super::calendar::Calendar;
-use super::logic::{Engine, Limits, SandboxEvaluator};
+use super::logic::{Limits, RuleEngine, SandboxEvaluator};
 use super::spec::Rule;
 use crate::base::duration;
 use crate::base::json::InvalidInput;
@@ -64,7 +64,7 @@ impl TrialPermits {
     }
 }
 
-pub(crate) struct TrialRequest<'a> {
+pub(crate) struct RuleTrialRequest<'a> {
     pub rule: Rule,
     pub calendar: Calendar,
     /// Like `to`, a time, or a duration before now or before the end of `csv`.
@@ -74,7 +74,7 @@ pub(crate) struct TrialRequest<'a> {
     pub csv: Option<Cow<'a, str>>,
 }
 
-impl TrialRequest<'_> {
+impl RuleTrialRequest<'_> {
     fn period(&self, default_from_ms: Option<i64>, default_to_ms: i64) -> Result<Period, InvalidInput> {
         let time = |field, text| match duration::parse_ms(text) {
             Ok(ago_ms) => Ok((default_to_ms - ago_ms).max(0)),
@@ -112,9 +112,9 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    pub(crate) async fn prepare(app: &App, tenant: &Tenant, request: TrialRequest<'_>) -> Result<Self, ApiError> {
+    pub(crate) async fn prepare(app: &App, tenant: &Tenant, request: RuleTrialRequest<'_>) -> Result<Self, ApiError> {
         let source = request.open_source(app, tenant).await?;
-        let TrialRequest { rule, calendar, .. } = request;
+        let RuleTrialRequest { rule, calendar, .. } = request;
         let mut evaluator = SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Trial);
         if let Some(mut named) = rule.plugin.clone() {
             let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
@@ -126,14 +126,14 @@ impl Trial {
             timers: settings.max_timers,
             firings_per_minute: settings.firings_per_minute,
         };
-        let report = TrialReport::new(&source, calendar.zone_name());
+        let report = RuleTrialReport::new(&source, calendar.zone_name());
         let simulation =
-            Simulation::new(Engine::new(calendar, limits, true), evaluator, Arc::new(rule), source, report)?;
+            Simulation::new(RuleEngine::new(calendar, limits, true), evaluator, Arc::new(rule), source, report)?;
         Ok(Self { simulation, time_limit: app.long_reads.time_limit() * TIME_LIMIT_FACTOR })
     }
 
     /// Sends how many percent of the period are done to `progress`.
-    pub(crate) async fn run(mut self, progress: &watch::Sender<i64>) -> Result<TrialReport, ApiError> {
+    pub(crate) async fn run(mut self, progress: &watch::Sender<i64>) -> Result<RuleTrialReport, ApiError> {
         let started = Instant::now();
         while !self.simulation.is_finished() && started.elapsed() < self.time_limit {
             progress.send_replace(self.simulation.percent());

@@ -18,7 +18,7 @@ const MAX_READ_SERIES: usize = 12;
 const MAX_WRITTEN_SERIES: usize = 4;
 const ACTIVITY_BUCKETS: i64 = 500;
 
-pub(crate) struct TrialReport {
+pub(crate) struct RuleTrialReport {
     period: Period,
     zone_name: String,
     value_count: u64,
@@ -36,7 +36,7 @@ pub(crate) struct TrialReport {
     pub warnings: Vec<String>,
 }
 
-impl TrialReport {
+impl RuleTrialReport {
     pub(super) fn new(source: &SampleSource, zone_name: &str) -> Self {
         Self {
             period: source.period,

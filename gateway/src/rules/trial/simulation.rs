@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::report::TrialReport;
+use super::report::RuleTrialReport;
 use super::sample::{Sample, SampleSource};
 use crate::core::error::ApiError;
 use crate::http::problem::Problem;
-use crate::rules::logic::{Engine, Event, Input, Origin, Report, SandboxEvaluator};
+use crate::rules::logic::{Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::rules::spec::{Rule, Trigger};
 use crate::store::StoreError;
 
@@ -22,26 +22,26 @@ const ASSUMED_PLUGIN_INTERVAL_MS: i64 = 1_000;
 const CLOCK_INTERVAL_MS: i64 = 60_000;
 
 pub(super) struct Simulation {
-    engine: Engine,
+    engine: RuleEngine,
     evaluator: SandboxEvaluator,
     rule: Arc<Rule>,
     source: SampleSource,
     next_sample: Option<Sample>,
     /// The inputs of the next step.
-    inputs: Vec<Input>,
+    inputs: Vec<TimedEvent>,
     /// `None` before the first step.
     now_ms: Option<i64>,
     max_step_ms: i64,
-    report: TrialReport,
+    report: RuleTrialReport,
 }
 
 impl Simulation {
     pub(super) fn new(
-        mut engine: Engine,
+        mut engine: RuleEngine,
         evaluator: SandboxEvaluator,
         rule: Arc<Rule>,
         mut source: SampleSource,
-        report: TrialReport,
+        report: RuleTrialReport,
     ) -> Result<Self, StoreError> {
         engine.insert_rule(rule.clone(), Vec::new(), source.period.from_ms);
         let max_step_ms = max_step_ms(&rule, &source);
@@ -68,7 +68,7 @@ impl Simulation {
             latest.insert(sample.series, sample);
         }
         for sample in latest.into_values() {
-            self.add_input(sample, Origin::Stored);
+            self.add_input(sample, Freshness::Stored);
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Simulation {
         let mut until_ms = self.step_end_ms();
         while let Some(sample) = self.take_sample_until(until_ms)? {
             let time_ms = sample.time_ms;
-            self.add_input(sample, Origin::Live);
+            self.add_input(sample, Freshness::Live);
             if self.inputs.len() >= STEP_SIZE
                 && !self.next_sample.as_ref().is_some_and(|next| self.joins_last_report(next))
             {
@@ -128,29 +128,29 @@ impl Simulation {
 
     /// Different values of one device with the same time count as one message.
     fn joins_last_report(&self, sample: &Sample) -> bool {
-        let Some(Input { event: Event::Report(last), .. }) = self.inputs.last() else { return false };
+        let Some(TimedEvent { event: Event::Report(last), .. }) = self.inputs.last() else { return false };
         let series = &self.source.series[sample.series];
         last.time_ms == sample.time_ms
             && last.device == series.device
             && last.values.iter().all(|(name, _)| *name != series.value)
     }
 
-    fn add_input(&mut self, sample: Sample, origin: Origin) {
+    fn add_input(&mut self, sample: Sample, origin: Freshness) {
         let series = &self.source.series[sample.series];
         self.report.add_sample(series, &sample);
         let joins_last_report = self.joins_last_report(&sample);
         let value = (series.value.clone(), sample.value);
-        if joins_last_report && let Some(Input { event: Event::Report(last), .. }) = self.inputs.last_mut() {
+        if joins_last_report && let Some(TimedEvent { event: Event::Report(last), .. }) = self.inputs.last_mut() {
             last.values.push(value);
             return;
         }
         let time_ms = sample.time_ms;
         let report =
             Report { device: series.device.clone(), other_addresses: Vec::new(), values: vec![value], time_ms, origin };
-        self.inputs.push(Input { at_ms: time_ms.max(self.source.period.from_ms), event: Event::Report(report) });
+        self.inputs.push(TimedEvent { at_ms: time_ms.max(self.source.period.from_ms), event: Event::Report(report) });
     }
 
-    pub(super) fn into_report(mut self) -> TrialReport {
+    pub(super) fn into_report(mut self) -> RuleTrialReport {
         if !self.is_finished() {
             self.report.end_early(self.now_ms.unwrap_or(self.source.period.from_ms));
         }

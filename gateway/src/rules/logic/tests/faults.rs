@@ -2,7 +2,7 @@
 
 use super::site::{LIMITS, Site, report};
 use crate::plugin::PluginFault;
-use crate::rules::logic::{CommandResult, Limits, Origin};
+use crate::rules::logic::{CommandResult, Freshness, Limits};
 use crate::rules::spec::tests::fields;
 
 pub(super) fn failure(is_repeatable: bool) -> CommandResult {
@@ -11,7 +11,9 @@ pub(super) fn failure(is_repeatable: bool) -> CommandResult {
 
 #[test]
 fn retained_and_late_readings_update_values_but_trigger_nothing() {
-    for (measured, origin) in [(9, Origin::Retained), (9, Origin::Late), (9, Origin::Stored), (1, Origin::Live)] {
+    for (measured, origin) in
+        [(9, Freshness::Retained), (9, Freshness::Late), (9, Freshness::Stored), (1, Freshness::Live)]
+    {
         let mut site = Site::from_guide(&["ventilate", "republish"]);
         site.deliver(9, report(measured, "inside/temperature", 35, origin));
         site.expect(99, &[]);
@@ -23,8 +25,8 @@ fn retained_and_late_readings_update_values_but_trigger_nothing() {
 #[test]
 fn a_sensor_with_a_wrong_clock_does_not_keep_the_heater_on() {
     let mut site = Site::from_guide(&["heat"]);
-    site.deliver(0, report(999, "inside/temperature", 18, Origin::Live));
-    site.deliver(25, report(20, "inside/temperature", 25, Origin::Live));
+    site.deliver(0, report(999, "inside/temperature", 18, Freshness::Live));
+    site.deliver(25, report(20, "inside/temperature", 25, Freshness::Live));
     site.expect(31, &["0 heater on", "30 heater off"]);
     assert!(site.status(31, "heat")["problem"].as_str().unwrap().contains("5m old"));
 }
@@ -35,7 +37,7 @@ fn a_failed_set_raises_one_alarm_and_is_repeated_when_the_device_returns() {
     site.read("inside/temperature", &[(0, 18)]);
     site.finish(1, "heat", "heater", true, failure(true));
     site.restart(2);
-    site.deliver(3, report(3, "heater/POWER", 1, Origin::Retained));
+    site.deliver(3, report(3, "heater/POWER", 1, Freshness::Retained));
     site.read("heater/uptime", &[(4, 1), (5, 2)]);
     site.finish(6, "heat", "heater", true, failure(true));
     site.read("heater/POWER", &[(7, 0), (8, 1)]);
@@ -167,9 +169,9 @@ fn plugin_states_and_delayed_texts_are_limited_in_sum() {
 #[test]
 fn a_reading_from_the_future_does_not_hide_the_next_ones() {
     let mut site = Site::from_guide(&["humid"]);
-    site.deliver(0, report(999, "bath/humidity", 80, Origin::Live));
+    site.deliver(0, report(999, "bath/humidity", 80, Freshness::Live));
     site.read("bath/humidity", &[(1, 60)]);
-    site.deliver(2, report(999, "bath/humidity", 60, Origin::Live));
+    site.deliver(2, report(999, "bath/humidity", 60, Freshness::Live));
     site.restart(3);
     site.read("bath/humidity", &[(4, 80)]);
     site.expect(9, &["0 extractor on", "1 extractor off", "4 extractor on"]);

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::site::{DAY, Site, report};
 use crate::plugin::DeviceValue;
-use crate::rules::logic::{Event, Origin, alarm_owner};
+use crate::rules::logic::{Event, Freshness, alarm_owner};
 use crate::rules::spec::tests::fields;
 
 #[test]
@@ -40,8 +40,8 @@ fn silence_is_raised_once_and_only_a_live_reading_ends_it() {
     let mut site = Site::from_guide(&["quiet"]);
     site.read("a/temperature", &[(0, 20), (50, 20)]);
     assert_eq!(site.writes, 0);
-    site.deliver(100, report(100, "a/temperature", 21, Origin::Retained));
-    site.deliver(200, report(200, "a/temperature", 22, Origin::Retained));
+    site.deliver(100, report(100, "a/temperature", 21, Freshness::Retained));
+    site.deliver(200, report(200, "a/temperature", 22, Freshness::Retained));
     site.read("a/temperature", &[(300, 20)]);
     site.expect(310, &["110 MAJOR No reading for an hour", "300 clear rule:quiet:a"]);
 }
@@ -120,7 +120,7 @@ fn a_value_beyond_its_age_is_unknown_and_named() {
 fn instances_share_named_values_and_a_message_changes_its_values_together() {
     let mut site = Site::with("values = { a = '*/a', b = 'id:7/b' }; when = 'a > b'; then = [{ event = '{device}' }]");
     for (minute, a, b) in [(0, 1, 2.0), (1, 3, 4.0)] {
-        let mut message = report(minute, "hub/a", a, Origin::Live);
+        let mut message = report(minute, "hub/a", a, Freshness::Live);
         message.values.push(("b".into(), DeviceValue::Number(b)));
         message.other_addresses.push("id:7".into());
         site.deliver(minute, message);
@@ -134,7 +134,7 @@ fn instances_share_named_values_and_a_message_changes_its_values_together() {
 fn a_rate_needs_two_readings_in_order_within_its_window() {
     let mut site = Site::from_guide(&["window"]);
     site.read("inside/temperature", &[(0, 30.0), (20, 21.0), (25, 20.5)]);
-    site.deliver(25, report(24, "inside/temperature", 0, Origin::Live));
+    site.deliver(25, report(24, "inside/temperature", 0, Freshness::Live));
     assert_eq!(site.status(25, "window")["instances"][0]["values"]["change"], -1);
     site.read("inside/temperature", &[(30, 18), (35, 18), (40, 18)]);
     site.expect(60, &["30 MAJOR A window seems to be open", "40 clear rule:window"]);

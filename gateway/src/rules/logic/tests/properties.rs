@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::site::{DAY, LIMITS, Site, ms, report};
-use crate::rules::logic::{Effect, Event, Input, Limits, Origin, Report};
+use crate::rules::logic::{Effect, Event, Freshness, Limits, Report, TimedEvent};
 use crate::rules::spec::is_off;
 use crate::rules::spec::tests::{fields, guide_rules};
 
@@ -22,7 +22,7 @@ const VALUES: [(&str, i32, i32); 10] = [
 ];
 
 /// Readings with their minutes, and whether to interrupt before each.
-fn readings(values: usize, origins: &'static [Origin]) -> impl Strategy<Value = Vec<(i64, Report, bool)>> {
+fn readings(values: usize, origins: &'static [Freshness]) -> impl Strategy<Value = Vec<(i64, Report, bool)>> {
     let gap = prop_oneof![4 => 0..2i64, 1 => 0..60i64];
     let reading = (gap, 0..values, 0..1000, prop::sample::select(origins), prop::bool::weighted(0.2));
     prop::collection::vec(reading, 1..200).prop_map(|steps| {
@@ -48,7 +48,7 @@ fn whole_guide() -> Site {
     site
 }
 
-const MIXED: &[Origin] = &[Origin::Live, Origin::Live, Origin::Live, Origin::Late, Origin::Retained];
+const MIXED: &[Freshness] = &[Freshness::Live, Freshness::Live, Freshness::Live, Freshness::Late, Freshness::Retained];
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
@@ -62,7 +62,7 @@ proptest! {
             if ticks {
                 singly.process(&[], ms(minute) - 1);
             }
-            inputs.push(Input { at_ms: ms(minute), event: Event::Report(report.clone()) });
+            inputs.push(TimedEvent { at_ms: ms(minute), event: Event::Report(report.clone()) });
             singly.deliver(minute, report);
         }
         singly.process(&[], end_ms);
@@ -74,7 +74,7 @@ proptest! {
 
     // The other rules wait for a reading after a restart, on purpose.
     #[test]
-    fn restarts_without_downtime_change_nothing(readings in readings(VALUES.len() - 1, &[Origin::Live])) {
+    fn restarts_without_downtime_change_nothing(readings in readings(VALUES.len() - 1, &[Freshness::Live])) {
         let rules = ["battery", "dry", "morning", "evening", "hall", "difference", "energy", "humid", "republish"];
         let mut steady = Site::from_guide(&rules);
         let mut restarted = Site::from_guide(&rules);
@@ -114,9 +114,10 @@ proptest! {
 #[test]
 fn a_large_batch_needs_few_calls_of_the_sandbox() {
     let mut site = Site::from_guide(&["ventilate", "window"]);
-    let reading = |minute| report(minute, "inside/temperature", 28.0 + 5.0 * (minute as f64 / 9.0).sin(), Origin::Live);
+    let reading =
+        |minute| report(minute, "inside/temperature", 28.0 + 5.0 * (minute as f64 / 9.0).sin(), Freshness::Live);
     let inputs: Vec<_> =
-        (0..8000).map(|minute| Input { at_ms: ms(minute), event: Event::Report(reading(minute)) }).collect();
+        (0..8000).map(|minute| TimedEvent { at_ms: ms(minute), event: Event::Report(reading(minute)) }).collect();
     site.process(&inputs, ms(8000));
     assert!(site.firings.len() > 100);
     assert!((2..=3).contains(&site.evaluator.calls), "{}", site.evaluator.calls);

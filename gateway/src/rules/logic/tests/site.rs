@@ -11,7 +11,7 @@ use crate::plugin::{ChosenAction, DeviceValue, PluginFault, RuleDecision, RuleSi
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::logic::evaluator::{Evaluated, Evaluator};
 use crate::rules::logic::values::{MINUTE_MS, Row, as_number};
-use crate::rules::logic::{CommandResult, Effect, Engine, Event, Firing, Input, Limits, Origin, Report};
+use crate::rules::logic::{CommandResult, Effect, Event, Firing, Freshness, Limits, Report, RuleEngine, TimedEvent};
 use crate::rules::spec::tests::{fields, guide_rules, parse};
 use crate::rules::spec::{Name, Rule, ValueRef};
 
@@ -70,19 +70,19 @@ impl Evaluator for FakeEvaluator {
     }
 }
 
-pub(super) fn report(minute: i64, address: &str, value: impl Into<Value>, origin: Origin) -> Report {
+pub(super) fn report(minute: i64, address: &str, value: impl Into<Value>, origin: Freshness) -> Report {
     let (device, name) = address.split_once('/').unwrap();
     let values = vec![(name.into(), serde_json::from_value(value.into()).unwrap())];
     Report { device: device.into(), other_addresses: Vec::new(), values, time_ms: ms(minute), origin }
 }
 
-fn new_engine() -> Engine {
+fn new_engine() -> RuleEngine {
     let site = SiteSettings { time_zone: Some("Europe/Berlin".into()), latitude: Some(52.52), longitude: Some(13.4) };
-    Engine::new(Calendar::new(&site).unwrap(), LIMITS, true)
+    RuleEngine::new(Calendar::new(&site).unwrap(), LIMITS, true)
 }
 
 pub(super) struct Site {
-    pub engine: Engine,
+    pub engine: RuleEngine,
     pub evaluator: FakeEvaluator,
     pub firings: Vec<Firing>,
     pub faults: Vec<&'static str>,
@@ -135,12 +135,13 @@ impl Site {
     }
 
     fn seed(&mut self, minute: i64) {
-        let stored = self.current.values().map(|report| Report { origin: Origin::Stored, ..report.clone() });
-        let inputs: Vec<_> = stored.map(|report| Input { at_ms: ms(minute), event: Event::Report(report) }).collect();
+        let stored = self.current.values().map(|report| Report { origin: Freshness::Stored, ..report.clone() });
+        let inputs: Vec<_> =
+            stored.map(|report| TimedEvent { at_ms: ms(minute), event: Event::Report(report) }).collect();
         self.process(&inputs, ms(minute));
     }
 
-    pub(super) fn process(&mut self, inputs: &[Input], until_ms: i64) {
+    pub(super) fn process(&mut self, inputs: &[TimedEvent], until_ms: i64) {
         let outcome = self.engine.process(inputs, until_ms, &mut self.evaluator).now_or_never().unwrap();
         assert!(self.engine.next_wake_ms().is_none_or(|wake_ms| wake_ms > until_ms));
         self.firings.extend(outcome.firings);
@@ -153,7 +154,7 @@ impl Site {
     }
 
     pub(super) fn send(&mut self, minute: i64, event: Event) {
-        self.process(&[Input { at_ms: ms(minute), event }], ms(minute));
+        self.process(&[TimedEvent { at_ms: ms(minute), event }], ms(minute));
     }
 
     pub(super) fn deliver(&mut self, minute: i64, report: Report) {
@@ -164,7 +165,7 @@ impl Site {
     /// Delivers live readings, each at its minute.
     pub(super) fn read<V: Into<Value> + Copy>(&mut self, address: &str, readings: &[(i64, V)]) {
         for &(minute, value) in readings {
-            self.deliver(minute, report(minute, address, value, Origin::Live));
+            self.deliver(minute, report(minute, address, value, Freshness::Live));
         }
     }
 

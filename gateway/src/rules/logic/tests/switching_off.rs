@@ -2,7 +2,7 @@
 
 use super::faults::failure;
 use super::site::{DAY, Site, ms, report};
-use crate::rules::logic::{CommandResult, Effect, Event, Origin};
+use crate::rules::logic::{CommandResult, Effect, Event, Freshness};
 use crate::rules::spec::tests::fields;
 
 const HEAT: &str = "values.t = 'room/t'; when = 't < 19'
@@ -98,7 +98,7 @@ fn a_command_for_another_value_ends_the_retries_and_starts_the_override() {
         let mut site = heating(&format!("{HEAT}; {option}"));
         site.finish(1, "rule", "plug", true, failure(true));
         site.expect(1, &["1 plug failed"]);
-        site.send(2, Event::ManualSet(report(2, "plug/POWER", to, Origin::Live)));
+        site.send(2, Event::ManualSet(report(2, "plug/POWER", to, Freshness::Live)));
         site.restart(3);
         site.read("plug/online", &[(4, true)]);
         site.read("plug/POWER", &[(4, false)]);
