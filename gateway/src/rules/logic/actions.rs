@@ -113,7 +113,7 @@ impl InstanceStep<'_> {
         state.alarms.iter().any(|alarm| alarm.branch != branch) || delayed.any(|delayed| delayed.branch != branch)
     }
 
-    /// Beyond the rate limit, only the essential actions remain, and they wait until the limit ends.
+    /// Beyond the rate limit, only the off actions remain, and they wait until the limit ends.
     pub(super) fn start_within_rate_limit(&mut self, cause: Cause, branch: Branch, mut actions: Vec<DelayedAction>) {
         if self.admit_firing() {
             return self.start(cause, branch, actions);

@@ -1,6 +1,6 @@
 //! Rules for which a plugin decides.
 
-use base64::RuleEngine as _;
+use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::firing::{Cause, Effect};

@@ -14,11 +14,11 @@ use crate::rules::spec::{Action, Branch, Rule, ValueRef};
 const LAST_COMMAND_TIMEOUT_MS: i64 = 24 * 60 * MINUTE_MS;
 
 impl InstanceStep<'_> {
-    /// Before the instance is removed, runs its essential delayed actions, switches off, and clears its alarms.
+    /// Before the instance is removed, runs its delayed off actions, switches off, and clears its alarms.
     pub(super) fn finish(&mut self) {
         let state = self.instance.state.clone();
-        let essential = state.delayed.into_iter().filter(DelayedAction::is_off_action);
-        let mut effects: Vec<_> = essential.map(|action| action.effect).collect();
+        let off_actions = state.delayed.into_iter().filter(DelayedAction::is_off_action);
+        let mut effects: Vec<_> = off_actions.map(|action| action.effect).collect();
         for off in state.held.iter().filter_map(|held| self.missing_off(held)) {
             if !effects.iter().any(|effect| effect.has_same_target(&off)) {
                 effects.push(off);

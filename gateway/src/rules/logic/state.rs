@@ -117,7 +117,7 @@ pub(super) struct LastCommand {
 }
 
 impl LastCommand {
-    /// Whether it comes from an essential action.
+    /// Whether it comes from an off action.
     pub(super) fn is_off_action(&self) -> bool {
         self.validity == RetryScope::UntilReplaced || is_off(&self.to)
     }

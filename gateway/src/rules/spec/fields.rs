@@ -233,7 +233,8 @@ pub(super) struct ActionSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub(super) unit: Option<String>,
-    /// The device of an alarm or event. With `set` or `store`, those then have only the value's name.
+    /// The device of an alarm or event. With `set` or `store`, the target's device; the target is then only a
+    /// value's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) device: Option<String>,
     /// The time after which a command or publication expires.
