@@ -37,7 +37,7 @@ impl Fan {
     }
 
     async fn connect(gateway: &Gateway) -> Self {
-        Self(Mqtt5Login::new("plug").persistent(3600).connect(gateway.listener_addr("mqtt")).await)
+        Self(Mqtt5Login::new("plug").persistent(86_400).connect(gateway.listener_addr("mqtt")).await)
     }
 
     async fn report(&mut self, values: Value) {
