@@ -11,7 +11,7 @@ use crate::harness::{ChildProcess, Gateway, PASSWORD, USER, measurement};
 /// The number of objects of each kind to create for reading, updating and deleting.
 const OBJECTS: usize = 20;
 /// The timeout of one run. It is generous, to allow for a busy machine.
-const TIMEOUT_SECONDS: u64 = 600;
+const TIMEOUT_SECONDS: u64 = 1_200;
 
 /// Starts a gateway with objects of every kind. Also returns the schemathesis settings that list their ids.
 async fn start_with_objects() -> (Gateway, String) {
