@@ -3,8 +3,8 @@
 use jiff::{Span, SpanRelativeTo};
 
 use super::text::shorten;
+use super::timestamps::DAY_MS;
 
-const DAY_MS: i64 = 86_400_000;
 const MAX_DAYS: i64 = 400;
 const UNITS: [(i64, &str); 5] = [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
 

@@ -107,7 +107,7 @@ pub struct StatefulOutcome {
     pub values: Vec<ReportedValues>,
     /// What the devices of a decoder's message can set.
     pub declarations: Vec<SettableDeclaration>,
-    /// The commands that a decoder's message ends.
+    /// The commands that a decoded message acknowledges or rejects.
     pub acknowledgements: Vec<CommandAcknowledgement>,
     /// A processor's messages.
     pub messages: Vec<Arc<Message>>,

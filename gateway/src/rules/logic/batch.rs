@@ -2,7 +2,7 @@
 //!
 //! A call into the sandbox costs far more than an expression, so a first pass applies the reports to copies of the
 //! values, and queues the rows that will probably be needed. The second pass decides strictly in order. A row that the
-//! first pass did not foresee, such as one with another rule's stored value, only costs a call of its own.
+//! first pass did not prefetch, such as one with another rule's stored value, only costs a call of its own.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ use crate::rules::spec::{Name, Trigger, ValueRef, is_off};
 const MAX_CHAIN_LENGTH: usize = 16;
 /// Limit on the values that indirectly triggered rules pass on for one input, because chains can branch.
 const MAX_CHAINED_VALUES: usize = 50_000;
-/// The first pass foresees this many minutes between two readings for a condition that reads the clock.
+/// A condition on the time of day is evaluated each minute. This limits the minutes prefetched between two readings.
 const MAX_PREFETCHED_MINUTES: usize = 60;
 
 impl RuleEngine {
