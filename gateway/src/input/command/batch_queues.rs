@@ -1,17 +1,19 @@
 //! Queues of which each has at most one batch in progress. That keeps the order within a queue, while a slow queue does
 //! not delay the others.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::hash::Hash;
 
+use crate::base::fast_hash::FastHashMap;
+
 pub(super) struct BatchQueues<K, T> {
-    waiting: HashMap<K, Vec<T>>,
+    waiting: FastHashMap<K, Vec<T>>,
     busy: HashSet<K>,
 }
 
 impl<K, T> Default for BatchQueues<K, T> {
     fn default() -> Self {
-        Self { waiting: HashMap::new(), busy: HashSet::new() }
+        Self { waiting: FastHashMap::default(), busy: HashSet::new() }
     }
 }
 

@@ -102,11 +102,20 @@ impl Dispatcher<'_> {
             Some((input, batch)) = self.encodings.next() => {
                 shared.update_quietly(|outbox| self.send_encoded(outbox, &input, batch));
             }
-            Some(id) = self.settlements.next() => shared.update_quietly(|outbox| self.advance(outbox, id)),
+            Some(id) = self.settlements.next() => shared.update_quietly(|outbox| self.advance_settled(outbox, id)),
             Some(()) = self.result_commits.next() => {}
             () = sleep_until(next_step.unwrap_or_else(Instant::now)), if next_step.is_some() => {}
             () = shared.has_work.notified() => {}
             () = self.stop.cancelled() => {}
+        }
+    }
+
+    /// Advances a settled command and those that have settled with it, since a batch leaves its queues together.
+    fn advance_settled(&mut self, outbox: &mut Outbox, first: u64) {
+        self.advance(outbox, first);
+        for _ in 1..STEPS_PER_LOCK {
+            let Some(id) = self.settlements.next().now_or_never().flatten() else { break };
+            self.advance(outbox, id);
         }
     }
 
@@ -132,17 +141,20 @@ impl Dispatcher<'_> {
         let now = Instant::now();
         let is_overtaken = outbox.is_overtaken(id);
         let Some(pending) = outbox.get_mut(id) else { return };
-        let step = pending.progress().step(now);
-        match (step, self.commands.outcome_of_orphan(&pending.command)) {
-            (NextStep::Finish(outcome), _) | (_, Some(outcome)) => {
+        let step = match pending.progress().step(now) {
+            NextStep::Finish(outcome) => NextStep::Finish(outcome),
+            step => self.commands.outcome_of_orphan(&pending.command).map_or(step, NextStep::Finish),
+        };
+        match step {
+            NextStep::Finish(outcome) => {
                 outbox.finish(id, outcome);
             }
-            (NextStep::Send, _) if is_overtaken => {
+            NextStep::Send if is_overtaken => {
                 outbox.finish(id, CommandOutcome::replaced());
             }
-            (NextStep::Send, _) if matches!(pending.encoding, Encoding::Needed) => self.queue_for_encoding(pending),
-            (NextStep::Send, _) => self.send(pending, now),
-            (NextStep::Wait, _) => {}
+            NextStep::Send if matches!(pending.encoding, Encoding::Needed) => self.queue_for_encoding(pending),
+            NextStep::Send => self.send(pending, now),
+            NextStep::Wait => {}
         }
         outbox.reschedule(id, now);
     }

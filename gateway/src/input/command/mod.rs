@@ -43,7 +43,9 @@ use tokio::sync::{Notify, watch};
 
 use self::limits::CommandLimits;
 use self::model::CommandOutcome;
-pub(crate) use self::model::{CommandAction, CommandIssuer, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult};
+pub(crate) use self::model::{
+    CommandAction, CommandIssuer, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult, delete_statements,
+};
 pub(crate) use self::operations::parse_set_request;
 use self::outbox::Outbox;
 pub(crate) use self::record::CommandView;

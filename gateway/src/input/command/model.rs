@@ -106,6 +106,7 @@ impl From<CommandState> for CommandOutcome {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct SendPolicy {
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) at_most_once: bool,
     pub(super) confirmation: Confirmation,
     pub(super) created_ms: i64,
@@ -126,6 +127,7 @@ pub(super) struct CommandBody {
     pub(super) input: Option<String>,
     pub(super) origin: CommandIssuer,
     pub(super) policy: SendPolicy,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) posted: Option<PostedOperation>,
 }
 
@@ -174,11 +176,16 @@ impl Command {
         }
     }
 
+    /// Whether a rule must learn this result. If so, the rule deletes the command from the outbox.
+    pub(super) fn is_reported_to_rule(&self, state: CommandState) -> bool {
+        let is_of_rule = matches!(self.body.origin, CommandIssuer::Rule { .. });
+        is_of_rule && (self.target().is_some() || state == CommandState::Failed)
+    }
+
     /// What the command's rule must learn, if anything.
     pub(super) fn rule_result(&self, outcome: CommandOutcome) -> Option<RuleResult> {
-        let is_reported = self.target().is_some() || outcome.state == CommandState::Failed;
         let CommandIssuer::Rule { name, tag } = &self.body.origin else { return None };
-        is_reported.then(|| RuleResult {
+        self.is_reported_to_rule(outcome.state).then(|| RuleResult {
             tenant: self.tenant.clone(),
             id: self.id,
             rule: name.clone(),
@@ -191,11 +198,17 @@ impl Command {
     }
 }
 
-pub(super) fn delete_statement(id: u64) -> Statement {
-    Statement { sql: "DELETE FROM command WHERE id = ?", values: vec![Value::Int(id.cast_signed())] }
+/// Deletes commands from the outbox. Those of one step have consecutive ids, and so share a statement.
+pub(crate) fn delete_statements(mut ids: Vec<u64>) -> Vec<Statement> {
+    ids.sort_unstable();
+    let delete = |run: &[u64]| Statement {
+        sql: "DELETE FROM command WHERE id BETWEEN ? AND ?",
+        values: vec![Value::Int(run[0].cast_signed()), Value::Int(run[run.len() - 1].cast_signed())],
+    };
+    ids.chunk_by(|id, next| id + 1 == *next).map(delete).collect()
 }
 
-/// The result of a rule's command. Each start reports it again, until its acknowledgement is committed.
+/// The result of a rule's command. Each start reports it again, until the command is deleted from the outbox.
 #[derive(Clone, Debug)]
 pub(crate) struct RuleResult {
     pub(crate) tenant: Tenant,
@@ -206,10 +219,4 @@ pub(crate) struct RuleResult {
     pub(crate) at_most_once: bool,
     pub(crate) state: CommandState,
     pub(crate) reason: Option<String>,
-}
-
-impl RuleResult {
-    pub(crate) fn acknowledgement(&self) -> Statement {
-        delete_statement(self.id)
-    }
 }

@@ -18,6 +18,7 @@ use crate::http::caller::Caller;
 use crate::plugin::DeviceValue;
 
 const FAILURE_REASON: &str = "failureReason";
+const TYPICAL_BODY_BYTES: usize = 256;
 
 /// The contents of [`COMMAND_FRAGMENT`].
 #[derive(Serialize, Deserialize)]
@@ -51,7 +52,7 @@ impl From<&CommandIssuer> for Author {
 pub(super) fn to_operation(command: &Command, outcome: &CommandOutcome) -> Option<Operation> {
     let Command { id, body, .. } = command;
     let CommandAction::Set { device, name, .. } = &body.action else { return None };
-    let mut fields = Vec::new();
+    let mut fields = Vec::with_capacity(TYPICAL_BODY_BYTES);
     match (&body.posted, &body.value) {
         (Some(posted), _) => fields.extend_from_slice(posted.fields.as_bytes()),
         (None, Some(value)) => json::write_string_field("description", &format!("Set {name} to {value}"), &mut fields),

@@ -2,17 +2,16 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
 use super::Commands;
-use super::model::{CommandState, RuleResult, delete_statement};
+use super::model::{CommandState, RuleResult, delete_statements};
 use super::outbox::FinishedCommand;
 use super::record::{CommandView, notification, to_operation};
 use crate::base::fault_points;
-use crate::base::message::{Action, Message, Tenant};
+use crate::base::message::{Action, Tenant};
 use crate::base::telemetry::commands_finished;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::device_data::list;
@@ -20,21 +19,12 @@ use crate::core::error::ApiError;
 use crate::core::operations::operation::Operation;
 use crate::core::operations::storage;
 use crate::core::processing_mode::ProcessingOptions;
+use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
-use crate::store::{Statement, WriteEffect};
+use crate::store::WriteEffect;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// What a batch of results writes, and what follows its commit.
-#[derive(Default)]
-struct ResultCommit {
-    statements: Vec<Statement>,
-    messages: Vec<Arc<Message>>,
-    is_urgent: bool,
-    states: Vec<(u64, CommandState)>,
-    rule_results: Vec<RuleResult>,
-}
 
 impl Commands {
     /// Commits results. Retries until that works or the gateway stops, in which case the tenant's later results are not
@@ -46,67 +36,68 @@ impl Commands {
         expedite: CancellationToken,
         stop: &CancellationToken,
     ) {
-        let mut commit = self.build_commit(&tenant, batch);
         fault_points::async_point("command-finished").await;
-        while let Err(error) = self.submit_results(&tenant, &commit, &expedite, stop).await {
-            if is_caused_by_messages(&error) && !commit.messages.is_empty() {
+        let mut notifies = true;
+        loop {
+            let request = self.build_request(&tenant, &batch, notifies);
+            let has_messages = !request.messages.is_empty();
+            let Err(error) = self.submit_results(&tenant, request, &expedite, stop).await else { break };
+            if has_messages && is_caused_by_messages(&error) {
                 // The pipeline has counted the refusal. The results matter more than the notifications about them.
-                commit.messages.clear();
+                notifies = false;
             } else if stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await.is_none() {
                 return;
             }
         }
+        for same_state in batch.chunk_by(|finished, next| finished.outcome.state == next.outcome.state) {
+            commands_finished(same_state[0].outcome.state.as_str()).increment(same_state.len() as u64);
+        }
         self.outbox.update_quietly(|outbox| {
             outbox.results.end_batch(&tenant);
-            for (id, _) in &commit.states {
-                outbox.uncommitted.remove(id);
-            }
-            for same_state in commit.states.chunk_by(|(_, state), (_, next)| state == next) {
-                commands_finished(same_state[0].1.as_str()).increment(same_state.len() as u64);
+            for finished in &batch {
+                outbox.uncommitted.remove(&finished.command.id);
             }
         });
-        self.rule_results.lock().extend(commit.rule_results);
+        let rule_results = batch.into_iter().filter_map(|finished| finished.command.rule_result(finished.outcome));
+        self.rule_results.lock().extend(rule_results);
         self.results_stored.send_replace(());
     }
 
-    fn build_commit(&self, tenant: &Tenant, batch: Vec<FinishedCommand>) -> ResultCommit {
+    fn build_request(&self, tenant: &Tenant, batch: &[FinishedCommand], notifies: bool) -> PipelineRequest {
         let caller = Caller::internal(tenant, &self.base_url);
-        let is_urgent = batch.iter().any(FinishedCommand::is_urgent);
-        let mut commit = ResultCommit { is_urgent, ..ResultCommit::default() };
+        let mut request = ProcessingOptions::skipping_full_topics().into_request();
+        let mut unreported = Vec::new();
         for FinishedCommand { command, outcome } in batch {
-            let id = command.id;
-            commit.states.push((id, outcome.state));
-            if let Some(operation) = to_operation(&command, &outcome) {
-                commit.statements.push(storage::update_statement(&operation));
-                commit.messages.extend(notification(&self.app, &caller, &operation, Action::Update));
+            if !command.is_reported_to_rule(outcome.state) {
+                unreported.push(command.id);
             }
-            match command.rule_result(outcome) {
-                Some(result) => commit.rule_results.push(result),
-                None => commit.statements.push(delete_statement(id)),
+            let Some(operation) = to_operation(command, outcome) else { continue };
+            request.change.statements.push(storage::update_statement(&operation));
+            if notifies {
+                request.messages.extend(notification(&self.app, &caller, &operation, Action::Update));
             }
         }
-        commit
+        request.change.statements.extend(delete_statements(unreported));
+        request.change.effect = WriteEffect::Bookkeeping;
+        let is_urgent = batch.iter().any(FinishedCommand::is_urgent);
+        request.change.defer_until = (!is_urgent).then(|| self.app.writer.deferred_commit_at());
+        request
     }
 
     async fn submit_results(
         &self,
         tenant: &Tenant,
-        commit: &ResultCommit,
+        request: PipelineRequest,
         expedite: &CancellationToken,
         stop: &CancellationToken,
     ) -> Result<(), WriteError> {
         let app = &self.app;
-        if commit.statements.is_empty() {
+        if request.change.statements.is_empty() {
             return Ok(());
         }
         if !app.auth.has_tenant(tenant) {
-            return app.writer.commit_bookkeeping(commit.statements.clone()).await;
+            return app.writer.commit_bookkeeping(request.change.statements).await;
         }
-        let mut request = ProcessingOptions::skipping_full_topics().into_request();
-        request.messages.clone_from(&commit.messages);
-        request.change.statements.clone_from(&commit.statements);
-        request.change.effect = WriteEffect::Bookkeeping;
-        request.change.defer_until = (!commit.is_urgent).then(|| app.writer.deferred_commit_at());
         let replies = app.pipeline.queue_all(tenant, vec![request]).await;
         let mut outcomes = pin!(replies.outcomes());
         let outcomes = tokio::select! {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::Commands;
 use super::lifecycle::outcome_at_restart;
 use super::limits::CommandLimits;
-use super::model::{Command, CommandOutcome, CommandState, delete_statement};
+use super::model::{Command, CommandOutcome, CommandState, delete_statements};
 use super::outbox::PendingCommand;
 use super::record::CommandView;
 use crate::base::message::Tenant;
@@ -89,7 +89,7 @@ async fn load_commands(app: &App) -> Result<Vec<Command>, StoreError> {
             Err(error) => {
                 tracing::warn!(id, %error, "a stored command is damaged, and is not sent");
                 // If this fails, the next start tries again.
-                let _ = app.writer.delete_rows(vec![delete_statement(id)]).await;
+                let _ = app.writer.delete_rows(delete_statements(vec![id])).await;
             }
         }
     }

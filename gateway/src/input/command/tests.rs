@@ -101,3 +101,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn deleting_runs_of_commands_keeps_those_in_between() {
+    let store = rusqlite::Connection::open_in_memory().unwrap();
+    store.execute_batch("CREATE TABLE command AS SELECT value AS id FROM json_each('[1,2,3,4,5,6]')").unwrap();
+    let statements = super::delete_statements(vec![5, 3, 2]);
+    assert_eq!(statements.len(), 2);
+    for statement in statements {
+        store.execute(statement.sql, rusqlite::params_from_iter(statement.values)).unwrap();
+    }
+    let left: String = store.query_row("SELECT group_concat(id) FROM command", [], |row| row.get(0)).unwrap();
+    assert_eq!(left, "1,4,6");
+}

@@ -21,7 +21,7 @@ use crate::engine::subscription_extension::PluginRef;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::input::Inputs;
-use crate::input::command::Commands;
+use crate::input::command::{Commands, delete_statements};
 use crate::plugin::PluginId;
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::{Name, Rule, RuleSpec};
@@ -98,12 +98,12 @@ impl Rules {
             for result in self.context.commands.rule_results().await {
                 match self.of_tenant(&result.tenant) {
                     Some(rules) => rules.notify(Notification::CommandResult(result)),
-                    None => orphaned.push(result.acknowledgement()),
+                    None => orphaned.push(result.id),
                 }
             }
             if !orphaned.is_empty() {
                 // If this fails, they are delivered again after the next start.
-                let _ = self.context.app.writer.commit_bookkeeping(orphaned).await;
+                let _ = self.context.app.writer.commit_bookkeeping(delete_statements(orphaned)).await;
             }
         }
     }

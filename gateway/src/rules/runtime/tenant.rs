@@ -26,7 +26,7 @@ use crate::core::reported::{Reaction, ValueReport};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{ChainLink, CommitChain};
 use crate::http::caller::Caller;
-use crate::input::command::{RuleResult, StagedCommands};
+use crate::input::command::{RuleResult, StagedCommands, delete_statements};
 use crate::rules::logic::Event;
 use crate::store::{Statement, WriteEffect};
 
@@ -316,18 +316,18 @@ impl TenantRules {
 
 /// Returns the statements that record the notifications as delivered.
 fn deliver(notifications: &[Notification], live: &mut LiveRules) -> Vec<Statement> {
-    let mut acknowledgements = Vec::new();
+    let mut finished_commands = Vec::new();
     for notification in notifications {
         match notification {
             Notification::ManualSet(command) => live.manual_sets.push(command.clone()),
             Notification::Event(event) => live.events.push(event.clone()),
             Notification::CommandResult(result) => {
                 live.add_result(result);
-                acknowledgements.push(result.acknowledgement());
+                finished_commands.push(result.id);
             }
         }
     }
-    acknowledgements
+    delete_statements(finished_commands)
 }
 
 impl StepState {
