@@ -13,12 +13,10 @@ use super::served_devices::ServedDevice;
 use super::spec::ActiveInput;
 use crate::base::message::Tenant;
 use crate::broker::{Outbound, Transmission, check_ordinary_topic};
+use crate::core::devices::value_names;
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable};
 use crate::store::StoreError;
-
-/// A faulty device can have any number of values. Only this many are read.
-const MAX_VALUE_NAMES: i64 = 10_000;
 
 /// A value that a device can set, and the input that sends its commands.
 #[derive(Clone)]
@@ -91,9 +89,9 @@ impl Inputs {
                 }
                 if let Some(required) = settable.requires.as_ref().filter(|name| !device.has_values.contains(name)) {
                     if stored_names.is_none() {
-                        stored_names = Some(self.stored_value_names(id).await?);
+                        stored_names = Some(value_names::of_device(&self.context.app.store, id).await?);
                     }
-                    if !stored_names.iter().flatten().any(|stored| stored == required) {
+                    if !stored_names.iter().flatten().any(|(stored, _)| stored == required) {
                         continue;
                     }
                     self.served.record_value(input.queue.id, id, required);
@@ -104,15 +102,6 @@ impl Inputs {
         routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
         routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
         Ok(routes)
-    }
-
-    /// The names of a device's values, whichever input or API has stored them.
-    async fn stored_value_names(&self, device: u64) -> Result<Vec<String>, StoreError> {
-        let sql = "SELECT name FROM discrete_value WHERE source = ?1 UNION ALL
-                   SELECT iif(fragment = name, name, fragment || '.' || name) FROM measurement_series WHERE source = ?1
-                   LIMIT ?2";
-        let query = sqlx::query_scalar(sql).bind(device.cast_signed()).bind(MAX_VALUE_NAMES);
-        Ok(query.fetch_all(&self.context.app.store).await?)
     }
 
     /// Returns a result for each command, in order. The commands must belong to one input.

@@ -11,11 +11,11 @@ use super::input_json::InputJson;
 use super::raw_json::render_raw;
 use super::{INPUTS_PATH, ROLE, find_input, no_such_input};
 use crate::access::Role;
-use crate::admin::pagination::{paginate, parse_limit};
+use crate::admin::pagination::{page_response, paginate, parse_limit};
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::core::error::ApiError;
-use crate::core::paging::{PageEnvelope, PageRequest};
+use crate::core::paging::PageRequest;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
@@ -31,14 +31,9 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let inputs = app.inputs.list(Some(&caller.require(ROLE)?.tenant));
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let (url, total) = (format!("{}{INPUTS_PATH}", caller.base_url), inputs.len() as u64);
-    let has_more = page.offset() + u64::from(page.size) < total;
+    let url = format!("{}{INPUTS_PATH}", caller.base_url);
     let rendered = paginate(&inputs, page).map(|input| InputJson::summary(input, &caller.base_url).to_text());
-    let push = |input: String, out: &mut Vec<u8>| out.extend_from_slice(input.as_bytes());
-    let envelope = PageEnvelope { url: &url, query: &query, name: "inputs", page, has_more, total: Some(total) };
-    let mut body = Vec::new();
-    envelope.render(rendered, push, &mut body);
-    Ok((JSON, body).into_response())
+    Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered))
 }
 
 /// GET `/{name}`.

@@ -9,6 +9,7 @@ use crate::access::{Principal, Role};
 use crate::admin::AdminState;
 use crate::base::text::suggestion;
 use crate::core::devices::address::{ambiguous_address, candidates};
+use crate::core::devices::value_names;
 use crate::core::error::ApiError;
 use crate::input::command::convert_value;
 use crate::plugin::{DeviceValue, Settable, TrialRunner};
@@ -18,8 +19,6 @@ use crate::rules::spec::{Name, Rule, ValueRef, Write};
 const MAX_DEVICE_SUGGESTIONS: usize = 20;
 const MAX_DEVICE_NAMES: usize = 10_000;
 const DEVICE_NAMES: &str = "SELECT DISTINCT value FROM external_id WHERE tenant = ? LIMIT ?";
-const VALUE_NAMES: &str = "SELECT iif(fragment = name, name, fragment || '.' || name), 0 FROM measurement_series
-     WHERE source = ?1 UNION SELECT name, json_type(json) = 'text' FROM discrete_value WHERE source = ?1";
 
 #[derive(Clone)]
 pub(super) enum Finding {
@@ -104,7 +103,7 @@ impl<'a> DeviceChecks<'a> {
         };
         let names = self.value_names.entry(id).or_default();
         if names.is_empty() {
-            *names = sqlx::query_as(VALUE_NAMES).bind(id.cast_signed()).fetch_all(&self.app.store).await?;
+            *names = value_names::of_device(&self.app.store, id).await?;
         }
         if names.iter().any(|(name, _)| **name == *read.value) {
             return Ok(None);

@@ -16,13 +16,13 @@ use super::validation::{
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, no_such_rule};
 use crate::access::{Principal, Role};
-use crate::admin::pagination::paginate;
+use crate::admin::pagination::{page_response, paginate};
 use crate::admin::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::admin::site::handlers::parse_flag;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{JsonFields, write_field};
 use crate::core::error::ApiError;
-use crate::core::paging::{PageEnvelope, PageRequest};
+use crate::core::paging::PageRequest;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::caller::Caller;
@@ -62,7 +62,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let page = PageRequest::parse(&query)?;
     let mut rules = app.rules.list(tenant);
     if parse_flag(&query, "problems")? {
-        let problems = app.rules.problems().await.into_iter().filter(|(owner, ..)| owner == tenant);
+        let problems = app.rules.problems(Some(tenant)).await.into_iter();
         let names: BTreeSet<_> = problems.map(|(_, name, _)| name).collect();
         rules.retain(|(name, _)| names.contains(&**name));
     }
@@ -75,12 +75,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
         Some(to_text(&RuleJson { name, url: rule_url(&caller, name), spec, status: status?, warnings: None }))
     });
     let url = format!("{}{RULES_PATH}", caller.base_url);
-    let total = rules.len() as u64;
-    let has_more = page.offset() + u64::from(page.size) < total;
-    let envelope = PageEnvelope { url: &url, query: &query, name: "rules", page, has_more, total: Some(total) };
-    let mut body = Vec::new();
-    envelope.render(rendered, |rule: String, out: &mut Vec<u8>| out.extend_from_slice(rule.as_bytes()), &mut body);
-    Ok((JSON, body).into_response())
+    Ok(page_response(&url, &query, "rules", page, rules.len(), rendered))
 }
 
 /// GET `/{name}`.

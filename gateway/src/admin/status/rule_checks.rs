@@ -11,11 +11,9 @@ const MAX_REASON_CHARS: usize = 200;
 /// Returns the summary and the problems of the rules, as `viewer` may see them. It must run on a blocking thread.
 pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, StatusProblems) {
     let mut problems = StatusProblems::new();
-    for (tenant, name, reason) in tokio::runtime::Handle::current().block_on(app.rules.problems()) {
+    let only_tenant = (!sees_all_tenants(viewer)).then_some(&viewer.tenant);
+    for (tenant, name, reason) in tokio::runtime::Handle::current().block_on(app.rules.problems(only_tenant)) {
         let is_own = tenant == viewer.tenant;
-        if !is_own && !sees_all_tenants(viewer) {
-            continue;
-        }
         // A reason can quote values, which the metrics and statistics roles may not read.
         let sees_reason = (is_own && viewer.allows(Role::TidegateRuleAdmin)) || viewer.allows(Role::TidegateOperator);
         let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { "see `tidegate rule show`".into() };

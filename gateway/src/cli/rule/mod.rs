@@ -48,9 +48,9 @@ enum RuleCommand {
     },
     /// Start a disabled rule
     Enable(RuleName),
-    /// Stop a rule, but keep its definition
+    /// Stop a rule and run its pending off actions, but keep its definition
     Disable(RuleName),
-    /// Delete a rule with its state and timers
+    /// Delete a rule, and run its pending off actions
     Delete(RuleName),
     /// Show when a rule would have fired, on stored history or a CSV file; nothing is sent or stored
     Try(Box<TrialArgs>),

@@ -18,3 +18,4 @@ pub mod relation;
 pub(crate) mod status;
 pub(crate) mod storage;
 pub(crate) mod update;
+pub(crate) mod value_names;

@@ -169,7 +169,7 @@ impl InstanceStep<'_> {
     /// Notes in the state what the action leaves behind.
     fn perform(&mut self, action: DelayedAction) -> Effect {
         let has_state = self.rule.trigger.has_state() || self.rule.plugin.is_some();
-        let validity = if has_state && !action.ends_sequence {
+        let retry_scope = if has_state && !action.ends_sequence {
             RetryScope::UntilTransition
         } else if action.is_off_action() {
             RetryScope::UntilReplaced
@@ -180,14 +180,14 @@ impl InstanceStep<'_> {
         let state = &mut self.instance.state;
         match &mut effect {
             Effect::Set { target, to, timeout_ms } => {
-                state.held.retain(|held| held.target != *target);
-                state.held.push(LastCommand {
+                state.last_commands.retain(|last| last.target != *target);
+                state.last_commands.push(LastCommand {
                     target: target.clone(),
                     to: to.clone(),
                     timeout_ms: *timeout_ms,
                     branch,
-                    validity,
-                    delivery: RetryState::Sent,
+                    retry_scope,
+                    retry: RetryState::Sent,
                 });
                 self.instance.reset_backoff();
             }
@@ -241,7 +241,7 @@ impl InstanceStep<'_> {
         self.instance.last_step_ms = None;
         let state = &mut self.instance.state;
         state.delayed.retain(|delayed| delayed.effect.device() != Some(device));
-        state.held.retain(|held| &*held.target.device != device);
+        state.last_commands.retain(|last| &*last.target.device != device);
         state.alarms.retain(|alarm| &*alarm.device != device);
         state.failed.retain(|target| &*target.device != device);
         state.totals.retain(|total| &*total.address.device != device);

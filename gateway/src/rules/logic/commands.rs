@@ -18,8 +18,8 @@ impl LastCommand {
     }
 
     pub(super) fn stop_repeating(&mut self) {
-        self.validity = RetryScope::Moment;
-        self.delivery = RetryState::Sent;
+        self.retry_scope = RetryScope::Moment;
+        self.retry = RetryState::Sent;
     }
 }
 
@@ -28,13 +28,13 @@ impl InstanceState {
         self.reset_pending();
         self.overridden_ms = Some(now_ms);
         self.must_resume = rule.trigger.has_state();
-        self.held.retain(|held| held.target != *target);
+        self.last_commands.retain(|last| last.target != *target);
     }
 }
 
 impl InstanceStep<'_> {
     pub(super) fn finish_command(&mut self, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
-        let delivery = match result {
+        let retry = match result {
             // The command that replaced this one may have the same value.
             CommandResult::Cancelled => return,
             CommandResult::Discarded => RetryState::AwaitsReading,
@@ -48,13 +48,14 @@ impl InstanceStep<'_> {
             }
         };
         let was_backing_off = self.instance.backoff_end_ms().is_some();
-        let held = self.instance.state.held.iter_mut().find(|held| held.target == *target && held.to.matches(to));
-        if let Some(held) = held.filter(|held| held.validity != RetryScope::Moment) {
-            held.delivery = delivery;
+        let last =
+            self.instance.state.last_commands.iter_mut().find(|last| last.target == *target && last.to.matches(to));
+        if let Some(last) = last.filter(|last| last.retry_scope != RetryScope::Moment) {
+            last.retry = retry;
             if matches!(result, CommandResult::Failed { is_repeatable: false, .. }) {
-                held.stop_repeating();
+                last.stop_repeating();
             }
-            if held.awaits_backoff() && !was_backing_off {
+            if last.awaits_backoff() && !was_backing_off {
                 self.instance.start_backoff(self.rule, self.now_ms);
             }
         }
@@ -98,12 +99,12 @@ impl InstanceStep<'_> {
     /// Leaves a target to the instance that has set it since. That one raises its own alarm if it fails too.
     pub(super) fn release_target(&mut self, target: &ValueRef) {
         self.clear_failure(target, Cause::Replaced);
-        self.instance.state.held.retain(|held| held.target != *target);
+        self.instance.state.last_commands.retain(|last| last.target != *target);
     }
 
     fn record_for_target(&mut self, cause: Cause, target: &ValueRef, effect: Effect) {
-        let held = self.instance.state.held.iter().find(|held| held.target == *target);
-        self.record_firing(cause, held.map_or(self.instance.branch(), |held| held.branch), vec![effect]);
+        let last = self.instance.state.last_commands.iter().find(|last| last.target == *target);
+        self.record_firing(cause, last.map_or(self.instance.branch(), |last| last.branch), vec![effect]);
     }
 
     /// Any live message but a last will shows that a device is back, whatever its clock says. A value that had been
@@ -111,10 +112,10 @@ impl InstanceStep<'_> {
     pub(super) fn notice_device(&mut self, report: &Report) {
         let is_online = report.values.iter().find(|(name, _)| &**name == ONLINE).map(|(_, value)| !is_off(value));
         let mut reached = Vec::new();
-        for held in self.instance.state.held.iter_mut().filter(|held| report.is_from(&held.target.device)) {
-            let is_reached = report.value_of(&held.target, "").map(|value| held.to.matches(value));
-            let state_holds = held.validity == RetryScope::UntilTransition;
-            held.delivery = match (held.delivery, is_reached) {
+        for last in self.instance.state.last_commands.iter_mut().filter(|last| report.is_from(&last.target.device)) {
+            let is_reached = report.value_of(&last.target, "").map(|value| last.to.matches(value));
+            let state_holds = last.retry_scope == RetryScope::UntilTransition;
+            last.retry = match (last.retry, is_reached) {
                 (_, Some(true)) => RetryState::Sent,
                 (RetryState::Sent, None) if is_online.is_some() && state_holds => RetryState::Unverified,
                 (RetryState::Unverified, Some(false)) => RetryState::AwaitsRetry,
@@ -122,7 +123,7 @@ impl InstanceStep<'_> {
                 (unchanged, _) => unchanged,
             };
             if is_reached == Some(true) {
-                reached.push(held.target.clone());
+                reached.push(last.target.clone());
             }
         }
         for target in reached {
@@ -135,13 +136,13 @@ impl InstanceStep<'_> {
     fn end_waits(&mut self) {
         let has_backoff_ended = self.is_due(self.instance.backoff_end_ms());
         let is_current = self.instance.is_live || matches!(self.rule.trigger, Trigger::Silence { .. });
-        for held in &mut self.instance.state.held {
-            let is_ready = match held.delivery {
-                RetryState::AwaitsReading => is_current || held.is_off_action(),
-                _ => has_backoff_ended && held.awaits_backoff(),
+        for last in &mut self.instance.state.last_commands {
+            let is_ready = match last.retry {
+                RetryState::AwaitsReading => is_current || last.is_off_action(),
+                _ => has_backoff_ended && last.awaits_backoff(),
             };
             if is_ready {
-                held.delivery = RetryState::AwaitsRetry;
+                last.retry = RetryState::AwaitsRetry;
             }
         }
     }
@@ -152,11 +153,12 @@ impl InstanceStep<'_> {
             return;
         }
         self.instance.last_retry_ms = Some(self.now_ms);
-        while let Some(held) = self.instance.state.held.iter_mut().find(|held| held.delivery == RetryState::AwaitsRetry)
+        while let Some(last) =
+            self.instance.state.last_commands.iter_mut().find(|last| last.retry == RetryState::AwaitsRetry)
         {
-            held.delivery = RetryState::Sent;
-            let branch = held.branch;
-            let effect = held.effect();
+            last.retry = RetryState::Sent;
+            let branch = last.branch;
+            let effect = last.effect();
             self.record_firing(Cause::Retry, branch, vec![effect]);
         }
     }
@@ -175,16 +177,16 @@ impl InstanceStep<'_> {
     pub(super) fn yield_to(&mut self, command: &Report) {
         let state = &self.instance.state;
         let watched = self.instance.watched.iter().map(|watched| &watched.target);
-        let mut targets = state.held.iter().map(|held| &held.target).chain(watched);
+        let mut targets = state.last_commands.iter().map(|last| &last.target).chain(watched);
         let Some((target, to)) = targets.find_map(|target| Some((target.clone(), command.value_of(target, "")?)))
         else {
             return;
         };
-        if let Some(held) = self.instance.state.held.iter_mut().find(|held| held.target == target) {
-            if held.to.matches(to) {
+        if let Some(last) = self.instance.state.last_commands.iter_mut().find(|last| last.target == target) {
+            if last.to.matches(to) {
                 return;
             }
-            held.stop_repeating();
+            last.stop_repeating();
         }
         self.clear_failure(&target, Cause::Replaced);
         if self.rule.override_ms.is_some() {
@@ -211,8 +213,8 @@ impl InstanceStep<'_> {
                 continue;
             }
             // A slow confirmation is no manual change, and neither is the state in which a device comes back.
-            let held = state.held.iter().find(|held| held.target == watched.target);
-            let is_explained = held.is_some_and(|held| held.to.matches(value) || held.delivery != RetryState::Sent);
+            let last = state.last_commands.iter().find(|last| last.target == watched.target);
+            let is_explained = last.is_some_and(|last| last.to.matches(value) || last.retry != RetryState::Sent);
             if has_changed && !is_explained {
                 state.start_override(self.rule, &watched.target, self.now_ms);
             }

@@ -245,8 +245,8 @@ impl RuleEngine {
         if is_edited {
             instance.adapt_to_edit(&running.rule);
         }
-        for held in &instance.state.held {
-            self.setters.insert(&held.target, key);
+        for last in &instance.state.last_commands {
+            self.setters.insert(&last.target, key);
         }
         self.instance_count += 1;
         self.environment.usage.add(&instance.state);
@@ -268,7 +268,7 @@ impl RuleEngine {
         let instance = *self.rules.get_mut(&key.rule)?.instances.remove(&key.instance)?;
         self.instance_count -= 1;
         self.environment.usage.subtract(&instance.state);
-        instance.state.held.iter().for_each(|held| self.setters.remove(&held.target));
+        instance.state.last_commands.iter().for_each(|last| self.setters.remove(&last.target));
         if let Some(wake_ms) = instance.wake_ms {
             self.timers.remove(&(wake_ms, key.clone()));
         }

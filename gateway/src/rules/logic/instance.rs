@@ -109,7 +109,7 @@ impl Instance {
         state.overridden_ms = rule.override_ms.and(state.overridden_ms);
         state.delayed.iter_mut().for_each(|delayed| delayed.action = None);
         state.totals.retain(|total| rule.sources.iter().any(|source| total.belongs_to(source)));
-        state.held.retain(|held| rule.sets(&self.name, &held.target));
+        state.last_commands.retain(|last| rule.sets(&self.name, &last.target));
     }
 
     /// Keeps all durations running as if the clock had not jumped.
@@ -170,12 +170,12 @@ impl Instance {
     }
 
     pub(super) fn retry_ms(&self) -> Option<i64> {
-        let is_wanted = self.state.held.iter().any(|held| held.delivery == RetryState::AwaitsRetry);
+        let is_wanted = self.state.last_commands.iter().any(|last| last.retry == RetryState::AwaitsRetry);
         is_wanted.then(|| self.last_retry_ms.map_or(self.started_ms, |last_ms| last_ms + RETRY_INTERVAL_MS))
     }
 
     pub(super) fn backoff_end_ms(&self) -> Option<i64> {
-        self.state.held.iter().any(LastCommand::awaits_backoff).then_some(self.backoff_end_ms)
+        self.state.last_commands.iter().any(LastCommand::awaits_backoff).then_some(self.backoff_end_ms)
     }
 
     /// Without jitter, the commands that a rate limit has refused together would be refused together again.

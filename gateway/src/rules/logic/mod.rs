@@ -34,5 +34,5 @@ pub(crate) use self::engine::{RuleEngine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, Effect, Firing, alarm_owner};
 pub(crate) use self::input::{CommandResult, Event, Freshness, Report, TimedEvent};
-pub(crate) use self::status::RuleStatus;
+pub(crate) use self::status::RuleState;
 pub(crate) use self::step::Limits;

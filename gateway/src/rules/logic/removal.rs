@@ -19,7 +19,7 @@ impl InstanceStep<'_> {
         let state = self.instance.state.clone();
         let off_actions = state.delayed.into_iter().filter(DelayedAction::is_off_action);
         let mut effects: Vec<_> = off_actions.map(|action| action.effect).collect();
-        for off in state.held.iter().filter_map(|held| self.missing_off(held)) {
+        for off in state.last_commands.iter().filter_map(|last| self.missing_off(last)) {
             if !effects.iter().any(|effect| effect.has_same_target(&off)) {
                 effects.push(off);
             }
@@ -36,20 +36,20 @@ impl InstanceStep<'_> {
             Effect::Set { target, .. } => delayed.is_off_action() || edited.sets(name, target),
             _ => true,
         });
-        let left = self.instance.state.held.iter().filter(|held| !edited.sets(name, &held.target));
-        let effects = left.filter_map(|held| self.missing_off(held)).collect();
+        let left = self.instance.state.last_commands.iter().filter(|last| !edited.sets(name, &last.target));
+        let effects = left.filter_map(|last| self.missing_off(last)).collect();
         self.record_removal(effects);
     }
 
     /// The "off" that has failed, or the rule's "off" for a target that it has switched on.
-    fn missing_off(&self, held: &LastCommand) -> Option<Effect> {
-        if held.is_off_action() {
-            let has_failed = matches!(held.delivery, RetryState::AwaitsDevice | RetryState::AwaitsRetry);
-            return has_failed.then(|| held.effect());
+    fn missing_off(&self, last: &LastCommand) -> Option<Effect> {
+        if last.is_off_action() {
+            let has_failed = matches!(last.retry, RetryState::AwaitsDevice | RetryState::AwaitsRetry);
+            return has_failed.then(|| last.effect());
         }
         let mut offs = self.rule.actions.iter().filter(|action| action.switches_off()).filter_map(Action::constant_set);
-        let (_, to) = offs.find(|(target, _)| target.for_instance(&self.instance.name) == held.target)?;
-        Some(Effect::Set { target: held.target.clone(), to: to.clone(), timeout_ms: held.timeout_ms })
+        let (_, to) = offs.find(|(target, _)| target.for_instance(&self.instance.name) == last.target)?;
+        Some(Effect::Set { target: last.target.clone(), to: to.clone(), timeout_ms: last.timeout_ms })
     }
 
     fn record_removal(&mut self, mut effects: Vec<Effect>) {

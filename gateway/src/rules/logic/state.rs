@@ -49,8 +49,8 @@ pub(super) struct InstanceState {
     /// Ordered by the time at which they are due.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delayed: Vec<DelayedAction>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub held: Vec<LastCommand>,
+    #[serde(rename = "held", default, skip_serializing_if = "is_default")]
+    pub last_commands: Vec<LastCommand>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub alarms: Vec<OpenAlarm>,
     /// The targets for which the alarm for a failed command is open.
@@ -111,20 +111,21 @@ pub(super) struct LastCommand {
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout_ms: Option<i64>,
     pub branch: Branch,
-    pub validity: RetryScope,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub delivery: RetryState,
+    #[serde(rename = "validity")]
+    pub retry_scope: RetryScope,
+    #[serde(rename = "delivery", default, skip_serializing_if = "is_default")]
+    pub retry: RetryState,
 }
 
 impl LastCommand {
     /// Whether it comes from an off action.
     pub(super) fn is_off_action(&self) -> bool {
-        self.validity == RetryScope::UntilReplaced || is_off(&self.to)
+        self.retry_scope == RetryScope::UntilReplaced || is_off(&self.to)
     }
 
     /// A device that is online may send nothing for hours, so a failed "off" does not wait for it.
     pub(super) fn awaits_backoff(&self) -> bool {
-        self.delivery == RetryState::AwaitsDevice && self.is_off_action()
+        self.retry == RetryState::AwaitsDevice && self.is_off_action()
     }
 }
 

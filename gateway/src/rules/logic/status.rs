@@ -18,7 +18,7 @@ const STATES: [&str; 7] = ["failed", "active", "overridden", "pending", "unknown
 
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RuleStatus {
+pub(crate) struct RuleState {
     pub state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -57,7 +57,7 @@ pub(crate) struct InstanceStatus {
     pub next_timer: Option<TimerStatus>,
 }
 
-impl RuleStatus {
+impl RuleState {
     /// The status of a rule that does not run.
     pub(crate) fn without_instances(state: &'static str, problem: Option<String>) -> Self {
         Self { state, problem, ..Self::default() }
@@ -72,7 +72,7 @@ impl TimerStatus {
 
 impl RuleEngine {
     /// Lists up to `max_instances` instances, those that need attention first.
-    pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleStatus> {
+    pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleState> {
         let running = self.rules.get(rule)?;
         let rule = &*running.rule;
         let calendar = self.environment.calendar_if_set();
@@ -81,7 +81,7 @@ impl RuleEngine {
         let mut ranked: Vec<_> = instances().map(|it| (state_of(rule, it, &row(it)), it)).collect();
         ranked.sort_by_key(|&(state, instance)| (STATES.iter().position(|other| *other == state), &instance.name));
         let listed = ranked.iter().take(max_instances);
-        Some(RuleStatus {
+        Some(RuleState {
             state: ranked.first().map_or("unknown", |(state, _)| state),
             problem: self.problem_of(running, now_ms),
             instance_count: ranked.len(),

@@ -196,8 +196,8 @@ impl InstanceStep<'_> {
         if is_active {
             state.fired_ms = self.rule.cooldown_ms.and(now_ms);
         }
-        for held in state.held.iter_mut().filter(|held| held.validity == RetryScope::UntilTransition) {
-            held.stop_repeating();
+        for last in state.last_commands.iter_mut().filter(|last| last.retry_scope == RetryScope::UntilTransition) {
+            last.stop_repeating();
         }
         state.delayed.retain(|delayed| delayed.ends_sequence);
         let branch = Branch::of(is_active);
@@ -213,7 +213,7 @@ impl InstanceStep<'_> {
         let branch = self.instance.branch();
         let mut actions = self.plan_branch(branch, |action| action.set_target().is_some() && !action.is_in_sequence);
         let state = &self.instance.state;
-        actions.retain(|action| state.held.iter().all(|held| held.effect() != action.effect));
+        actions.retain(|action| state.last_commands.iter().all(|last| last.effect() != action.effect));
         actions.retain(|action| state.delayed.iter().all(|delayed| delayed.effect != action.effect));
         if !actions.is_empty() {
             self.start(Cause::Resumed, branch, actions);

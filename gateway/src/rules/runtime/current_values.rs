@@ -7,11 +7,11 @@ use super::watched::WatchedValues;
 use crate::base::message::Tenant;
 use crate::core::App;
 use crate::core::devices::status::add_discrete;
+use crate::core::devices::value_names;
 use crate::core::error::ApiError;
 use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 use crate::core::reported::{Arrival, ValueReport};
 use crate::plugin::DeviceValue;
-use crate::rules::spec::Name;
 
 /// Few enough for the limit on the values of one read.
 const DEVICES_PER_READ: usize = 32;
@@ -47,19 +47,13 @@ async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) ->
     let mut connection = app.long_reads.begin_step().await?;
     if !watched.by_external_id.is_empty() {
         let sql = "SELECT object FROM external_id WHERE tenant = ? AND value IN (SELECT value FROM json_each(?))";
-        let query = sqlx::query_scalar::<_, u64>(sql).bind(tenant.as_str()).bind(list(watched.by_external_id.keys()));
+        let ids: serde_json::Value = watched.by_external_id.keys().map(|id| &**id).collect();
+        let query = sqlx::query_scalar::<_, u64>(sql).bind(tenant.as_str()).bind(ids.to_string());
         devices.extend(query.fetch_all(&mut *connection).await?);
     }
     if let Some(wildcards) = &watched.of_every_device {
-        let sql = "SELECT source FROM measurement_series
-                   WHERE iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?1))
-                   UNION SELECT source FROM discrete_value WHERE name IN (SELECT value FROM json_each(?1))";
-        let query = sqlx::query_scalar::<_, u64>(sql).bind(list(wildcards.names.iter()));
-        devices.extend(query.fetch_all(&mut *connection).await?);
+        let names: Vec<&str> = wildcards.names.iter().map(|name| &**name).collect();
+        devices.extend(value_names::devices_with(&mut *connection, &names).await?);
     }
     Ok(devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect())
-}
-
-fn list<'a>(names: impl Iterator<Item = &'a Name>) -> String {
-    names.map(|name| &**name).collect::<serde_json::Value>().to_string()
 }

@@ -13,7 +13,7 @@ use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
-use crate::rules::logic;
+use crate::rules::logic::RuleState;
 use crate::rules::spec::Name;
 
 const MAX_LISTED_INSTANCES: usize = 100;
@@ -25,11 +25,8 @@ const NOT_LOADED: &str = "it is waiting for the store";
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RuleStatus {
-    /// Its `problem` has moved to the next field.
     #[serde(flatten)]
-    state: logic::RuleStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) problem: Option<String>,
+    state: RuleState,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_fired: Option<String>,
     /// Newest first. A summary has none.
@@ -57,22 +54,21 @@ impl<'a> Snapshot<'a> {
         self.live().into_iter().flat_map(move |live| live.states.firings(name)).map(|(_, record)| record)
     }
 
-    fn state(&self, name: &str, definition: &Definition, max_instances: usize) -> logic::RuleStatus {
+    fn state(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleState {
         let running = self.live().and_then(|live| live.engine.status(name, self.now_ms, max_instances));
         let mut state = running.unwrap_or_else(|| match &definition.rule {
-            _ if !definition.spec.enabled => logic::RuleStatus::without_instances("disabled", None),
-            Err(error) => logic::RuleStatus::without_instances("failed", Some(error.to_string())),
-            Ok(_) => logic::RuleStatus::without_instances("unknown", Some(NOT_LOADED.to_owned())),
+            _ if !definition.spec.enabled => RuleState::without_instances("disabled", None),
+            Err(error) => RuleState::without_instances("failed", Some(error.to_string())),
+            Ok(_) => RuleState::without_instances("unknown", Some(NOT_LOADED.to_owned())),
         });
         state.problem = state.problem.or_else(|| self.live()?.failed_actions.get(name).cloned());
         state
     }
 
     fn status(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleStatus {
-        let mut state = self.state(name, definition, max_instances);
-        let problem = state.problem.take();
+        let state = self.state(name, definition, max_instances);
         let last_fired = self.firings(name).next().map(|firing| firing.time);
-        RuleStatus { state, problem, last_fired, firings: None }
+        RuleStatus { state, last_fired, firings: None }
     }
 }
 
@@ -108,10 +104,13 @@ impl Rules {
         Ok(Some(RuleStatus { firings: Some(firings), ..status }))
     }
 
-    /// The tenant, name and problem of each rule that has one.
-    pub(crate) async fn problems(&self) -> Vec<(Tenant, String, String)> {
+    /// The tenant, name and problem of each rule that has one, in one tenant or in all.
+    pub(crate) async fn problems(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, String, String)> {
         let mut problems = Vec::new();
         for rules in self.all_tenants() {
+            if tenant.is_some_and(|tenant| tenant != rules.tenant()) {
+                continue;
+            }
             let snapshot = Snapshot::take(&rules).await;
             for (name, definition) in &rules.committed().definitions {
                 if let Some(problem) = snapshot.state(name, definition, 0).problem {

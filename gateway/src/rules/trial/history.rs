@@ -17,6 +17,7 @@ use crate::base::reading::for_each_value;
 use crate::base::supervisor::supervised_thread;
 use crate::core::App;
 use crate::core::devices::address::{address_of, candidates};
+use crate::core::devices::value_names;
 use crate::plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, ValueRef};
 use crate::store::StoreError;
@@ -29,9 +30,6 @@ const MAX_PAGE_ROWS: usize = 8_192;
 const READ_AHEAD_SAMPLES: usize = 4_096;
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-const DEVICES_WITH_VALUE: &str = "SELECT source FROM measurement_series
-     WHERE iif(fragment = name, name, fragment || '.' || name) = ?1
-     UNION SELECT source FROM discrete_value WHERE name = ?1";
 /// A device's last 100 measurements before the period give its values at the start.
 const MEASUREMENTS_START: &str = "SELECT ifnull(min(time), ?2) FROM (
        SELECT time FROM measurement_place WHERE source = ?1 AND time < ?2 ORDER BY time DESC LIMIT 100)";
@@ -98,8 +96,7 @@ async fn find_devices(
             }
             continue;
         }
-        let query = sqlx::query_scalar(DEVICES_WITH_VALUE).bind(&*read.value);
-        let mut ids: Vec<u64> = query.fetch_all(&mut *app.long_reads.begin().await?).await?;
+        let mut ids = value_names::devices_with(&mut *app.long_reads.begin().await?, &[&read.value]).await?;
         ids.retain(|id| app.inventory.exists(tenant, *id));
         if ids.len() > MAX_DEVICES {
             warnings.push(format!("{read} was tried for only {MAX_DEVICES} of its {} devices", ids.len()));

@@ -1,0 +1,22 @@
+//! Finds stored values by name, whichever input or API has stored them.
+
+use sqlx::SqliteExecutor;
+
+/// A faulty device can have any number of values. Only this many are read.
+const MAX_NAMES: i64 = 10_000;
+
+/// The names of a device's values, each with whether the value is a text.
+pub(crate) async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sqlx::Result<Vec<(String, bool)>> {
+    let sql = "SELECT name, json_type(json) = 'text' FROM discrete_value WHERE source = ?1 UNION ALL
+               SELECT iif(fragment = name, name, fragment || '.' || name), 0 FROM measurement_series WHERE source = ?1
+               LIMIT ?2";
+    sqlx::query_as(sql).bind(device.cast_signed()).bind(MAX_NAMES).fetch_all(store).await
+}
+
+/// The devices of all tenants that have a value with one of these names.
+pub(crate) async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sqlx::Result<Vec<u64>> {
+    let sql = "SELECT source FROM measurement_series
+               WHERE iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?1))
+               UNION SELECT source FROM discrete_value WHERE name IN (SELECT value FROM json_each(?1))";
+    sqlx::query_scalar(sql).bind(serde_json::json!(names).to_string()).fetch_all(store).await
+}
