@@ -5,8 +5,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
-    MINUTE_MS, StoppedClock, connect_devices, create_plug_input, expect_message, obey, post_number, put_rule,
-    rule_status, wait_for_alarm, wait_for_confirmation, wait_for_rule, wait_until_settable,
+    MINUTE_MS, RULES, StoppedClock, connect_devices, create_plug_input, expect_message, obey, post_number, put_rule,
+    rule_status, wait_for_alarm, wait_for_confirmation, wait_for_json, wait_for_rule, wait_until_settable,
 };
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{Gateway, Mqtt5Client, eventually, measurement_subscription};
@@ -50,6 +50,33 @@ async fn a_heater_that_was_offline_is_switched_off_when_it_returns() {
     publish(&mut heater, "up/heater", r#"{"signal":-60}"#).await;
     obey(&mut heater, "heater", false).await;
     wait_for_alarm(&gateway, "rule-command:heat", &json!({"status": "CLEARED"})).await;
+}
+
+#[tokio::test]
+async fn a_manual_command_overrides_a_rule_and_deleting_a_rule_cancels_its_command() {
+    let gateway = Gateway::start().await;
+    create_plug_input(&gateway).await;
+    let mut plugs = connect_devices(&gateway).await;
+    for plug in ["lamp", "pump"] {
+        publish(&mut plugs, &format!("up/{plug}"), r#"{"power":false}"#).await;
+        wait_until_settable(&gateway, plug, "power").await;
+        let on = json!([{"set": format!("{plug}/power"), "to": true, "timeout": "1h"}]);
+        let rule = json!({"values": {"t": format!("{plug}/t")}, "when": "t > 0", "manualOverride": "1h", "then": on});
+        put_rule(&gateway, plug, &rule).await.expect(201);
+    }
+    publish(&mut plugs, "up/lamp", r#"{"t":1}"#).await;
+    obey(&mut plugs, "lamp", true).await;
+    wait_for_confirmation(&gateway, "lamp").await;
+    publish(&mut plugs, "up/pump", r#"{"t":1}"#).await;
+    expect_message(&mut plugs, "down/pump", "ON").await;
+
+    // The lamp does not answer, so only the command can cause the override.
+    gateway.put("/tidegate/v1/devices/lamp/values/power", &json!({"value": false})).await.expect(202);
+    wait_for_rule(&gateway, "lamp", "", &json!({"state": "overridden"})).await;
+
+    gateway.delete(&format!("{RULES}/pump")).await.expect(204);
+    let cancelled = json!({"state": "cancelled", "reason": "its rule was changed or deleted"});
+    wait_for_json(&gateway, "/tidegate/v1/devices/pump/commands", "/commands/0", &cancelled).await;
 }
 
 #[tokio::test]

@@ -99,6 +99,21 @@ async fn history_has_the_on_off_and_text_values_of_each_device() {
 }
 
 #[tokio::test]
+async fn report_limits_its_charts_and_the_size_of_its_firings() {
+    let gateway = Gateway::start().await;
+    let columns: Vec<_> = (0..20).map(|number| format!("room{number}/t")).collect();
+    let rows: String = (0..30).map(|minute| format!("{}{}\n", time(minute), ",1".repeat(20))).collect();
+    let mut actions = vec![json!({"publish": "out", "payload": "x".repeat(250)}); 10];
+    actions.push(json!({"store": "*/double", "compute": "2 * t"}));
+    let rule = json!({"values": {"t": "*/t"}, "on": "t", "then": actions});
+    let report = trial(&gateway, json!({"rule": rule, "csv": format!("time,{}\n{rows}", columns.join(","))})).await;
+    assert_eq!(report["firingCount"], 600);
+    assert_eq!(report["series"].as_array().unwrap().len(), 12 + 4);
+    let firing_bytes = report["firings"].to_string().len();
+    assert!((1 << 20..(1 << 20) + 8_192).contains(&firing_bytes), "{firing_bytes}");
+}
+
+#[tokio::test]
 async fn command_tries_the_rules_of_a_site_file() {
     let gateway = Gateway::start().await;
     let site = r#"site.timeZone = "Europe/Berlin"
