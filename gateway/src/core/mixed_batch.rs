@@ -9,7 +9,7 @@ use super::alarms::transaction::AlarmTransaction;
 use super::device_data::ingest::add_to_request;
 use super::device_data::object::NewObject;
 use super::devices::managed_object::ManagedObject;
-use super::devices::storage;
+use super::devices::{retained_values, storage};
 use super::discrete::cache::{DiscreteReport, UnwrittenValues};
 use super::error::ApiError;
 use super::events::event::Event;
@@ -31,20 +31,35 @@ use crate::store::{FeedEntry, FeedValues, WriteEffect};
 pub(crate) async fn store_objects<'a>(
     app: &Arc<App>,
     caller: &Caller,
-    objects: Vec<(u64, ParsedObject)>,
+    mut objects: Vec<(u64, ParsedObject)>,
     reports: &'a [(u64, DiscreteReport)],
-    change: Change,
+    mut change: Change,
     now_ms: i64,
 ) -> Result<UnwrittenValues<'a>, ApiError> {
     let tenant = &caller.principal.tenant;
-    let reporting = reports.iter().filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
-    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
     // Inputs start before rules, which must not miss the messages that were stored raw.
     let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
     let observed = observer.observe(tenant, &mut reported(&objects, reports));
+    stage_retained(&mut objects, reports, &mut change);
+    let reporting = with_history(reports).filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
+    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
     let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
     let reaction = react(app, tenant, observed, &mut request).await?;
     commit(app, caller, request, objects, reports, reaction, now_ms).await
+}
+
+/// Adds the values that skip the history to `change`, and removes their measurements from `objects`.
+fn stage_retained(objects: &mut Vec<(u64, ParsedObject)>, reports: &[(u64, DiscreteReport)], change: &mut Change) {
+    for (device, values) in reported(objects, reports).filter(|(_, values)| values.skips_history()) {
+        retained_values::write(device, values, &mut change.statements);
+        change.effect = WriteEffect::Grows;
+        change.only_appends = false;
+    }
+    objects.retain(|(_, object)| !matches!(object, ParsedObject::Measurement(new) if new.arrival.skips_history));
+}
+
+fn with_history(reports: &[(u64, DiscreteReport)]) -> impl Iterator<Item = &(u64, DiscreteReport)> {
+    reports.iter().filter(|(_, report)| !report.arrival.skips_history)
 }
 
 /// Whether a rule or a pending command waits for one of these values.
@@ -106,9 +121,9 @@ async fn commit<'a>(
     let tenant = &caller.principal.tenant;
     let reaction_start = objects.len();
     objects.extend(reaction.objects);
-    let all_reports = reports.iter().chain(&reaction.reports);
+    let all_reports: Vec<_> = with_history(reports).chain(&reaction.reports).collect();
     app.current_values.discrete.note_measurements(measurements(&objects));
-    let mut discrete = app.current_values.discrete.begin(all_reports.clone(), now_ms);
+    let mut discrete = app.current_values.discrete.begin(all_reports.iter().copied(), now_ms);
     let mut changed: BTreeSet<u64> =
         objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();
     changed.extend(&discrete.devices);
@@ -129,7 +144,7 @@ async fn commit<'a>(
 
     updated.values().for_each(|device| storage::update_index(app, tenant, device));
     let unwritten = discrete.finish().among(reports);
-    app.current_values.feed().offer(&all_reports.map(|(source, report)| {
+    app.current_values.feed().offer(&all_reports.iter().map(|(source, report)| {
         let values = FeedValues::Discrete(report.values.clone());
         (tenant, FeedEntry { source: *source, time_ms: report.time_ms, values })
     }));

@@ -15,6 +15,14 @@ pub const MAX_PAGE_BYTES: usize = 16 << 20;
 pub const MAX_PAGE_SIZE: u32 = 2000;
 const DEFAULT_PAGE_SIZE: u32 = 5;
 
+/// Limits the memory for the values of the devices in one read.
+pub(super) fn check_value_bytes(bytes: usize) -> Result<(), ApiError> {
+    if bytes > MAX_PAGE_BYTES {
+        return Err(ApiError::unprocessable("The devices have too many values; use fewer devices at a time."));
+    }
+    Ok(())
+}
+
 /// The requested page of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageRequest {

@@ -26,6 +26,13 @@ pub(crate) enum ReportedValues<'a> {
 }
 
 impl ReportedValues<'_> {
+    pub(super) fn skips_history(self) -> bool {
+        match self {
+            Self::Measurement(measurement) => measurement.arrival.skips_history,
+            Self::Discrete(report) => report.arrival.skips_history,
+        }
+    }
+
     /// Extracts the values whose displayed names `is_wanted` accepts. Returns `None` if there are none.
     pub(crate) fn extract(self, device: u64, mut is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
         let mut values = Vec::new();

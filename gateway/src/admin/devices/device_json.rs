@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use crate::base::timestamps::format_ms;
+use crate::core::devices::descriptions::DeviceDescription;
 use crate::core::devices::status::DeviceStatus;
 use crate::core::measurements::value_search::CurrentValue;
 use crate::input::CommandRoute;
@@ -18,6 +19,7 @@ pub(super) fn render_device(device: &DeviceStatus, routes: &[CommandRoute]) -> V
         "online": device.online,
         "lastSeen": device.last_seen_ms.map(format_ms),
     });
+    add_description(&device.description, &mut rendered);
     if let Some(found) = &device.values {
         add_values(&found.values, &mut rendered);
         if !found.is_complete {
@@ -28,6 +30,18 @@ pub(super) fn render_device(device: &DeviceStatus, routes: &[CommandRoute]) -> V
         rendered["settable"][&route.settable.name] = render_settable(&route.settable.kind, route.input_name());
     }
     rendered
+}
+
+fn add_description(description: &DeviceDescription, device: &mut Value) {
+    if let Some(model) = &description.model {
+        device["model"] = json!(model);
+    }
+    if let Some(manufacturer) = &description.manufacturer {
+        device["manufacturer"] = json!(manufacturer);
+    }
+    if !description.values.is_empty() {
+        device["descriptions"] = json!(description.values);
+    }
 }
 
 fn render_settable(kind: &SettableKind, input: &str) -> Value {
@@ -75,6 +89,9 @@ pub(crate) fn add_values(found: &[CurrentValue], device: &mut Value) {
 
 fn render_value(value: &CurrentValue) -> Value {
     let mut rendered = json!({"value": value.data, "time": format_ms(value.time_ms)});
+    if value.is_retained {
+        rendered["retained"] = true.into();
+    }
     if !value.unit.is_empty() {
         rendered["unit"] = value.unit.as_str().into();
     }

@@ -32,7 +32,12 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let search = parameter(&query, "search").unwrap_or_default();
-    let ids = parameter(&query, "ids").map(parse_ids).transpose()?;
+    let mut ids = parameter(&query, "ids").map(parse_ids).transpose()?;
+    if flag(&query, "offline") {
+        let mut offline = status::offline_ids(&app, tenant).await?;
+        offline.retain(|id| ids.as_ref().is_none_or(|ids| ids.contains(id)));
+        ids = Some(offline);
+    }
     let found = listing::list(&app, tenant, search, ids.as_ref(), page).await?;
     let url = format!("{}{DEVICES_PATH}", caller.base_url);
     let envelope =

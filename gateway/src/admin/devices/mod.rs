@@ -3,5 +3,7 @@
 pub(super) mod commands;
 pub(super) mod device_json;
 pub(super) mod handlers;
+pub(super) mod pins;
 
 pub(crate) const DEVICES_PATH: &str = "/tidegate/v1/devices";
+pub(crate) const PINS_PATH: &str = "/tidegate/v1/pins";

@@ -15,7 +15,7 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::fresh_instance::{FreshInstance, PluginStep};
+use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
 use super::sample_validation::{self, ValidationFailure};
 use super::samples;
 use super::samples::{EmittedMessage, MessageMeta, RenderedBody};
@@ -30,6 +30,7 @@ use crate::core::fields::parse_id;
 use crate::core::subscriptions::errors::not_found;
 use crate::core::subscriptions::subscription_index::source_ancestors;
 use crate::engine::consumer::slot_of;
+use crate::engine::plugin_state::StateTable;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
@@ -96,7 +97,7 @@ pub(crate) async fn explain(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
     let _permit = acquire_permit(&app, tenant)?;
@@ -109,7 +110,8 @@ pub(crate) async fn explain(
         None => None,
     };
     let index = match_index(&app, &route, &message)?;
-    let mut dry_run = DryRun::new(&app, &route);
+    let states = initial_states(&app, &uri, route.id).await?;
+    let mut dry_run = DryRun::new(&app, &route, &states);
     let mut forwarded = Vec::new();
     if refusal.is_some() {
         dry_run.outcome = "refused";
@@ -188,6 +190,7 @@ impl TracedMessage {
 struct DryRun<'a> {
     app: &'a AdminState,
     route: &'a SubscriptionRoute,
+    states: &'a StateTable,
     steps: Vec<PluginStep>,
     outcome: &'static str,
     started: Instant,
@@ -196,8 +199,8 @@ struct DryRun<'a> {
 }
 
 impl<'a> DryRun<'a> {
-    fn new(app: &'a AdminState, route: &'a SubscriptionRoute) -> Self {
-        Self { app, route, steps: Vec::new(), outcome: "not-selected", started: Instant::now(), bytes: 0 }
+    fn new(app: &'a AdminState, route: &'a SubscriptionRoute, states: &'a StateTable) -> Self {
+        Self { app, route, states, steps: Vec::new(), outcome: "not-selected", started: Instant::now(), bytes: 0 }
     }
 
     /// Runs the plugins in order, until no message is left. Returns the messages that are forwarded.
@@ -206,8 +209,10 @@ impl<'a> DryRun<'a> {
         for world in [World::Filter, World::Transform] {
             for (step, instance) in self.route.instances(world).iter().enumerate() {
                 let canary = self.route.canary_for(world, step, &message.source);
-                let canary = canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true));
-                messages = self.run_step(FreshInstance::new(self.app, instance, false), canary, messages).await?;
+                let canary =
+                    canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true, self.states, step));
+                let current = FreshInstance::new(self.app, instance, false, self.states, step);
+                messages = self.run_step(current, canary, messages).await?;
                 if messages.is_empty() {
                     return Ok(messages);
                 }

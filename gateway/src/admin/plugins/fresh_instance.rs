@@ -1,15 +1,18 @@
-//! Runs a plugin of a subscription or an input for `explain`, on a new instance with empty state.
+//! Runs a plugin of a subscription or an input for `explain`, on a new instance, so that the live one is unaffected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::Uri;
 use serde::Serialize;
 
 use super::samples::TrialOutcome;
 use crate::admin::AdminState;
 use crate::base::message::{Message, SourceId};
-use crate::base::raw_message::RawMessage;
 use crate::core::error::ApiError;
+use crate::core::parameters::flag;
+use crate::engine::plugin_state::StateTable;
+use crate::http::request::query;
 use crate::plugin::{
     PluginError, PluginFault, PluginInstance, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
 };
@@ -35,43 +38,63 @@ pub(super) struct PluginStep {
 /// A call as it is shown, and its result.
 pub(super) type ExplainedCall = (PluginStep, Result<Verdict, PluginFault>);
 
+/// The states with which the plugins of an input or subscription start: the stored ones with `withState`, or none.
+pub(super) async fn initial_states(app: &AdminState, uri: &Uri, owner: u64) -> Result<StateTable, ApiError> {
+    if flag(&query(uri), "withState") {
+        return Ok(StateTable::load(&app.store, owner).await?);
+    }
+    Ok(StateTable::new(owner))
+}
+
 /// A copy of a live instance, which is started at its first call. A plugin that is quarantined or cannot be
 /// instantiated yields faults.
 pub(super) struct FreshInstance<'a> {
     app: &'a AdminState,
     instance: &'a PluginInstance,
     is_canary: bool,
+    states: &'a StateTable,
+    /// The plugin's index in the keys of `states`.
+    step: usize,
     runner: Option<TrialRunner>,
 }
 
 impl<'a> FreshInstance<'a> {
-    pub(super) fn new(app: &'a AdminState, instance: &'a PluginInstance, is_canary: bool) -> Self {
-        Self { app, instance, is_canary, runner: None }
+    pub(super) fn new(
+        app: &'a AdminState,
+        instance: &'a PluginInstance,
+        is_canary: bool,
+        states: &'a StateTable,
+        step: usize,
+    ) -> Self {
+        Self { app, instance, is_canary, states, step, runner: None }
     }
 
     /// Calls a filter, transform or processor.
     pub(super) async fn run_message(&mut self, message: &Arc<Message>) -> Result<ExplainedCall, ApiError> {
-        let (world, now_ms) = (self.instance.plugin().world(), self.app.clock.now_ms());
+        if self.instance.plugin().world() == World::Processor {
+            let event = StatefulEvent::Message(message.clone());
+            return self.run_stateful(&message.source, event, self.app.clock.now_ms()).await;
+        }
         let result = match self.runner().await {
-            Ok(runner) if world == World::Processor => {
-                runner.run_stateful(message.source.clone(), StatefulEvent::Message(message.clone()), now_ms).await
-            }
             Ok(runner) => runner.run(message.clone()).await,
             Err(error) => Err(error),
         };
         self.explain(result)
     }
 
-    /// Calls a decoder with a message that matched `filter`.
-    pub(super) async fn run_raw(
+    /// Calls a decoder or processor.
+    pub(super) async fn run_stateful(
         &mut self,
-        message: &Arc<RawMessage>,
-        filter: &Arc<str>,
         source: &SourceId,
+        event: StatefulEvent,
+        now_ms: i64,
     ) -> Result<ExplainedCall, ApiError> {
-        let event = StatefulEvent::Raw(message.clone(), filter.clone());
+        let state = self.states.get(&(self.step, source.clone()));
         let result = match self.runner().await {
-            Ok(runner) => runner.run_stateful(source.clone(), event, message.time_ms).await,
+            Ok(runner) => {
+                runner.seed_state(source.clone(), state);
+                runner.run_stateful(source.clone(), event, now_ms).await
+            }
             Err(error) => Err(error),
         };
         self.explain(result)

@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::fresh_instance::{FreshInstance, PluginStep};
+use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
 use super::trial::acquire_permit;
 use crate::access::Role;
 use crate::admin::inputs::find_input;
@@ -23,10 +23,10 @@ use crate::core::devices::external_id::ExternalId;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::ParsedObject;
 use crate::engine::consumer::slot_of;
+use crate::engine::plugin_state::StateTable;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
 use crate::input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFault, PlannedDevice, parse_objects};
-use crate::mqtt::topics::filters_overlap;
 use crate::plugin::{PluginFault, Verdict};
 
 type ValidObjects = Vec<(ExternalId, ParsedObject)>;
@@ -43,7 +43,7 @@ struct InputExplanation<'a> {
     source: Option<String>,
     /// The call of the canary if it covers the source, and of the current version unless the canary succeeded.
     steps: Vec<PluginStep>,
-    /// Always `fresh`: the decoder ran with empty state.
+    /// Always `fresh`: the decoder ran on a new instance.
     instances: &'static str,
     devices: Vec<ExplainedDevice>,
     on_fault: InputOnFault,
@@ -74,7 +74,7 @@ pub(crate) async fn explain(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegateInputAdmin)?.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let input = find_input(&app, &caller, &name)?;
     let _permit = acquire_permit(&app, tenant)?;
@@ -96,11 +96,12 @@ pub(crate) async fn explain(
         reason: None,
         waits: false,
     };
-    if filters_overlap(&active.filter, &message.topic) {
+    if input.reads(&message.topic) {
         let source = active.source_of(&message);
         explanation.source = Some(source.to_string());
         explanation.waits = input.queue.is_blocked(&source);
-        let objects = decode(&app, &active, &message, &source, &mut explanation.steps).await?;
+        let states = initial_states(&app, &uri, input.queue.id).await?;
+        let objects = decode(&app, &input, &active, &states, &message, &source, &mut explanation.steps).await?;
         let objects = objects.map_err(|fault| fault.to_string());
         match objects.and_then(|objects| plan_devices(&app, &input, &active, &message, objects)) {
             Ok(devices) => (explanation.outcome, explanation.devices) = ("decoded", devices),
@@ -121,17 +122,21 @@ fn no_sample() -> ApiError {
 /// Runs the canary if it covers the source, and the current version unless the canary succeeds.
 async fn decode(
     app: &AdminState,
+    input: &Input,
     active: &ActiveInput,
+    states: &StateTable,
     message: &Arc<RawMessage>,
     source: &SourceId,
     steps: &mut Vec<PluginStep>,
 ) -> Result<Result<ValidObjects, PluginFault>, ApiError> {
     let canary = active.canary.as_ref().filter(|canary| canary.covers(slot_of(source)));
-    let mut decoders: Vec<_> = canary.iter().map(|canary| FreshInstance::new(app, &canary.instance, true)).collect();
-    decoders.push(FreshInstance::new(app, &active.decoder, false));
+    let mut decoders: Vec<_> =
+        canary.iter().map(|canary| FreshInstance::new(app, &canary.instance, true, states, 0)).collect();
+    decoders.push(FreshInstance::new(app, &active.decoder, false, states, 0));
     let mut objects = Ok(Vec::new());
     for mut decoder in decoders {
-        let (mut step, result) = decoder.run_raw(message, &active.filter, source).await?;
+        let (mut step, result) =
+            decoder.run_stateful(source, input.event_for(message.clone()), message.time_ms).await?;
         objects = result.and_then(|verdict| match verdict {
             Verdict::Results(results) => parse_objects(&results, message.time_ms, &app.config),
             _ => Ok(Vec::new()),

@@ -67,11 +67,18 @@ fn describe(device: &Value) -> Vec<String> {
         format!("online:     {online}"),
         format!("last seen:  {}", cell(&device["lastSeen"])),
     ];
-    let values = named_values(device);
-    if !values.is_empty() {
-        let rows = values.into_iter().map(|(name, value)| vec![name, value_with_unit(value), cell(&value["time"])]);
-        lines.push(String::new());
-        lines.extend(table(&["NAME", "VALUE", "TIME"], 3, rows));
+    let hardware: Vec<_> = ["manufacturer", "model"].into_iter().filter_map(|key| device.get(key)).map(cell).collect();
+    if !hardware.is_empty() {
+        lines.push(format!("model:      {}", hardware.join(" ")));
+    }
+    let (diagnostic, main): (Vec<_>, Vec<_>) =
+        named_values(device).into_iter().partition(|(name, _)| device["descriptions"][name]["diagnostic"] == true);
+    for (heading, values) in [("NAME", main), ("DIAGNOSTIC", diagnostic)] {
+        if !values.is_empty() {
+            let rows = values.into_iter().map(|(name, value)| vec![name, value_with_unit(value), time_of(value)]);
+            lines.push(String::new());
+            lines.extend(table(&[heading, "VALUE", "TIME"], 3, rows));
+        }
     }
     if let Some(settable) = device["settable"].as_object() {
         let rows = settable.iter().map(|(name, settable)| vec![name.clone(), accepted_values(settable)]);
@@ -79,6 +86,10 @@ fn describe(device: &Value) -> Vec<String> {
         lines.extend(table(&["CAN SET", "TO"], 2, rows));
     }
     lines
+}
+
+fn time_of(value: &Value) -> String {
+    if value["retained"] == true { "unknown (retained)".to_owned() } else { cell(&value["time"]) }
 }
 
 fn accepted_values(settable: &Value) -> String {

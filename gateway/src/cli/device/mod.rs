@@ -3,6 +3,7 @@
 mod commands;
 mod list;
 mod manage;
+mod pins;
 mod register;
 mod send;
 mod values;
@@ -14,6 +15,7 @@ use serde_json::Value;
 use self::commands::{CancelArgs, SetArgs};
 use self::list::ListArgs;
 use self::manage::{RenameArgs, TargetArgs};
+use self::pins::{PinArgs, PinnedValueArgs, PinsArgs};
 use self::register::RegisterArgs;
 use self::send::SendArgs;
 use self::watch::WatchArgs;
@@ -46,6 +48,12 @@ enum DeviceCommand {
     Commands(TargetArgs),
     /// Cancel a pending command
     Cancel(CancelArgs),
+    /// List the values that are pinned to the console's first page
+    Pins(PinsArgs),
+    /// Pin a value to the console's first page, or move it
+    Pin(PinArgs),
+    /// Remove a value from the pinned ones
+    Unpin(PinnedValueArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
     /// Delete a device with its data
@@ -68,6 +76,9 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::Set(args) => commands::set(&client, &args).await,
         DeviceCommand::Commands(args) => commands::list(&client, &args).await,
         DeviceCommand::Cancel(args) => commands::cancel(&client, &args).await,
+        DeviceCommand::Pins(args) => pins::list(&client, &args).await,
+        DeviceCommand::Pin(args) => pins::pin(&client, &args).await,
+        DeviceCommand::Unpin(args) => pins::unpin(&client, &args).await,
         DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
         DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,

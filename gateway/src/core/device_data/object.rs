@@ -55,6 +55,8 @@ pub struct Arrival {
     pub is_retained: bool,
     /// Whether it has been held or set aside.
     pub is_late: bool,
+    /// Whether its values are only kept as retained values, and not stored as readings.
+    pub skips_history: bool,
 }
 
 /// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,

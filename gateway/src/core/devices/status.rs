@@ -1,21 +1,31 @@
 //! A device as users see it: its address, its name, whether it is online, and its current values.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::address::address_of;
 use super::availability::AvailabilityStatus;
+use super::descriptions::{self, DeviceDescription};
 use super::listing::DeviceEntry;
+use super::retained_values;
 use crate::access::Role;
+use crate::base::message::Tenant;
 use crate::base::reading::DiscreteValue;
 use crate::core::App;
+use crate::core::device_data::table_mapping::id_list;
 use crate::core::discrete::ONLINE;
 use crate::core::discrete::device_state::DiscreteState;
 use crate::core::error::ApiError;
-use crate::core::measurements::value_search::{CurrentValue, DeviceValues};
+use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 use crate::http::caller::Caller;
+
+/// Keeps each read short.
+const DEVICES_PER_READ: usize = 2000;
 
 pub(crate) struct DeviceStatus {
     pub(crate) id: u64,
     pub(crate) address: String,
     pub(crate) name: Option<String>,
+    pub(crate) description: DeviceDescription,
     /// Only known for a device that is connected, or whose availability is reported or monitored.
     pub(crate) online: Option<bool>,
     pub(crate) last_seen_ms: Option<i64>,
@@ -30,53 +40,94 @@ pub(crate) async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) 
         |entry: &DeviceEntry, role: Role| principal.allows(role) || entry.owner.as_deref() == Some(&*principal.user);
     let readable: Vec<u64> =
         entries.iter().filter(|entry| may_read(entry, Role::MeasurementRead)).map(|entry| entry.id).collect();
-    let mut all_values = app.current_values.read(app, &readable).await?.into_iter();
+    let mut all_values = current_values(app, &readable).await?.into_iter();
     let ids: Vec<u64> = entries.iter().map(|entry| entry.id).collect();
-    let mut all_discrete = app.current_values.discrete.read(app, &ids).await?;
+    let all_online = reported_online(app, &ids).await?;
+    let mut all_descriptions = descriptions::load(&app.store, &ids).await?;
     let mut devices = Vec::with_capacity(entries.len());
     for entry in entries {
-        let mut values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
-        let discrete = all_discrete.remove(&entry.id).unwrap_or_default();
-        let reported_online = match discrete.get(ONLINE).map(|state| &state.value) {
-            Some(DiscreteValue::OnOff(is_online)) => Some(*is_online),
-            _ => None,
-        };
-        if let Some(found) = &mut values {
-            add_discrete(discrete, &mut found.values);
-        }
-        let availability = app.availability.state(entry.id, &app.clock);
-        let is_available = availability.and_then(|state| match state.status {
-            AvailabilityStatus::Available => Some(true),
-            AvailabilityStatus::Unavailable => Some(false),
-            AvailabilityStatus::Maintenance => None,
-        });
-        let online = if app.device_connections.is_connected(entry.id) {
-            Some(true)
-        } else if reported_online == Some(false) {
-            Some(false)
-        } else {
-            is_available.or(reported_online)
-        };
+        let id = entry.id;
+        let values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
         // The monitor uses the gateway's clock, so it is more reliable than the times in the data.
-        let mut last_seen_ms = availability.map(|state| state.last_message_ms);
+        let mut last_seen_ms = app.availability.state(id, &app.clock).map(|state| state.last_message_ms);
         if last_seen_ms.is_none() {
-            // It is not the device that says that it is offline.
-            let is_offline_report =
-                |value: &CurrentValue| reported_online == Some(false) && value.name().is_displayed_as(ONLINE);
-            let sent = values.iter().flat_map(|found| &found.values).filter(|value| !is_offline_report(value));
+            let sent = values.iter().flat_map(|found| &found.values).filter(|value| is_sign_of_life(value));
             last_seen_ms = sent.map(|value| value.time_ms).max();
             if may_read(&entry, Role::EventRead) {
-                last_seen_ms = last_seen_ms.max(newest_event_time(app, entry.id).await?);
+                last_seen_ms = last_seen_ms.max(newest_event_time(app, id).await?);
             }
         }
-        let address = address_of(app, &principal.tenant, entry.id).await?;
-        devices.push(DeviceStatus { id: entry.id, address, name: entry.name, online, last_seen_ms, values });
+        devices.push(DeviceStatus {
+            id,
+            address: address_of(app, &principal.tenant, id).await?,
+            name: entry.name,
+            description: all_descriptions.remove(&id).unwrap_or_default(),
+            online: is_online(app, id, all_online.get(&id).copied()),
+            last_seen_ms,
+            values,
+        });
     }
     Ok(devices)
 }
 
+/// Returns the managed objects of a tenant that are known to be offline.
+pub(crate) async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u64>> {
+    let query = sqlx::query_scalar("SELECT id FROM managed_object_key WHERE tenant = ?").bind(tenant.as_str());
+    let ids: Vec<u64> = query.fetch_all(&mut *app.long_reads.begin_step().await?).await?;
+    let mut offline = BTreeSet::new();
+    for ids in ids.chunks(DEVICES_PER_READ) {
+        let reported = reported_online(app, ids).await?;
+        offline.extend(ids.iter().copied().filter(|id| is_online(app, *id, reported.get(id).copied()) == Some(false)));
+    }
+    Ok(offline)
+}
+
+/// The value `online` of those devices that have it.
+async fn reported_online(app: &App, devices: &[u64]) -> sqlx::Result<BTreeMap<u64, bool>> {
+    let sql = "SELECT id, state = 'true' FROM (
+                 SELECT wanted.value AS id, coalesce(
+                   (SELECT own.json FROM discrete_value AS own WHERE source = wanted.value AND name = ?2),
+                   (SELECT own.json FROM retained_value AS own WHERE device = wanted.value AND name = ?2)) AS state
+                 FROM json_each(?1) AS wanted)
+               WHERE state IN ('true', 'false')";
+    let rows: Vec<(u64, bool)> = sqlx::query_as(sql).bind(id_list(devices)).bind(ONLINE).fetch_all(&app.store).await?;
+    Ok(rows.into_iter().collect())
+}
+
+fn is_online(app: &App, id: u64, reported: Option<bool>) -> Option<bool> {
+    if app.device_connections.is_connected(id) {
+        return Some(true);
+    }
+    match app.availability.state(id, &app.clock).map(|state| state.status) {
+        Some(AvailabilityStatus::Available) => reported.or(Some(true)),
+        Some(AvailabilityStatus::Unavailable) => Some(false),
+        Some(AvailabilityStatus::Maintenance) | None => reported,
+    }
+}
+
+fn is_sign_of_life(value: &CurrentValue) -> bool {
+    // It is not the device that says that it is offline.
+    let is_off = value.data == ValueData::Discrete(DiscreteValue::OnOff(false));
+    let is_offline_report = is_off && value.name().is_displayed_as(ONLINE);
+    !value.is_retained && !is_offline_report
+}
+
+/// Returns the values of all types of distinct devices, in the same order. The caller must check access to them.
+pub(crate) async fn current_values(app: &App, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
+    let mut all_values = app.current_values.read(app, devices).await?;
+    let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
+    let mut all_retained = retained_values::load(&app.store, devices).await?;
+    for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
+        add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+        let mut retained = all_retained.remove(device).unwrap_or_default();
+        retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
+        values.append(&mut retained);
+    }
+    Ok(all_values)
+}
+
 /// Of a number and a discrete value with the same name, the newer one is current.
-pub(crate) fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
+fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
     for state in discrete.values {
         let has_same_name = |other: &CurrentValue| other.name().is_displayed_as(&state.name);
         if !values.iter().any(|other| has_same_name(other) && other.time_ms > state.time_ms) {

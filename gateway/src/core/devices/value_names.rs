@@ -9,7 +9,7 @@ const MAX_NAMES: i64 = 10_000;
 pub(crate) async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sqlx::Result<Vec<(String, bool)>> {
     let sql = "SELECT name, json_type(json) = 'text' FROM discrete_value WHERE source = ?1 UNION ALL
                SELECT iif(fragment = name, name, fragment || '.' || name), 0 FROM measurement_series WHERE source = ?1
-               LIMIT ?2";
+               UNION SELECT name, json_type(json) = 'text' FROM retained_value WHERE device = ?1 LIMIT ?2";
     sqlx::query_as(sql).bind(device.cast_signed()).bind(MAX_NAMES).fetch_all(store).await
 }
 
@@ -17,6 +17,7 @@ pub(crate) async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sq
 pub(crate) async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sqlx::Result<Vec<u64>> {
     let sql = "SELECT source FROM measurement_series
                WHERE iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?1))
+               UNION SELECT device FROM retained_value WHERE name IN (SELECT value FROM json_each(?1))
                UNION SELECT source FROM discrete_value WHERE name IN (SELECT value FROM json_each(?1))";
     sqlx::query_scalar(sql).bind(serde_json::json!(names).to_string()).fetch_all(store).await
 }

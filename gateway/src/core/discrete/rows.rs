@@ -10,7 +10,7 @@ use crate::base::reading::DiscreteValue;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
-use crate::core::paging::{MAX_PAGE_BYTES, PageRequest};
+use crate::core::paging::{PageRequest, check_value_bytes};
 use crate::http::shared_state::SharedState;
 use crate::store::{Statement, Value};
 
@@ -28,9 +28,7 @@ pub(super) async fn load_states(app: &SharedState, devices: &[u64]) -> Result<Di
         let Ok(value) = serde_json::from_str(&json) else { continue };
         let state = ValueState::written(name, value, time_ms);
         bytes += state.bytes();
-        if bytes > MAX_PAGE_BYTES {
-            return Err(ApiError::unprocessable("The devices have too many values; use fewer devices at a time."));
-        }
+        check_value_bytes(bytes)?;
         states.entry(device.cast_unsigned()).or_default().values.push(state);
     }
     Ok(states)

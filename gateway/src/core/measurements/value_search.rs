@@ -4,7 +4,7 @@
 //! cursor has been applied, or is superseded by one that has. So a value found there is the newest of its series, while
 //! a value from a back-dated measurement before the cursor is only a candidate.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Number;
 
 use crate::base::json::InvalidInput;
@@ -23,7 +23,7 @@ const DEVICE_BYTES: usize = 200;
 const VALUE_BYTES: usize = 160;
 
 /// What a value holds.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum ValueData {
     Number(Number),
@@ -39,17 +39,33 @@ pub(crate) struct CurrentValue {
     /// Empty if the value has no unit.
     pub(crate) unit: String,
     pub(crate) time_ms: i64,
+    /// Whether it comes from a retained state, and so may be much older than its time.
+    pub(crate) is_retained: bool,
 }
 
 impl CurrentValue {
     pub(crate) fn from_reading(Reading { time_ms, value, .. }: &Reading<'_>) -> Option<Self> {
         let (data, unit) = data_and_unit(value)?;
         let ValueName { fragment, series } = value.name;
-        Some(Self { fragment: fragment.to_owned(), series: series.to_owned(), data, unit, time_ms: *time_ms })
+        Some(Self {
+            fragment: fragment.to_owned(),
+            series: series.to_owned(),
+            data,
+            unit,
+            time_ms: *time_ms,
+            is_retained: false,
+        })
     }
 
     pub(crate) fn from_discrete(name: String, value: DiscreteValue, time_ms: i64) -> Self {
-        Self { fragment: name.clone(), series: name, data: ValueData::Discrete(value), unit: String::new(), time_ms }
+        Self {
+            fragment: name.clone(),
+            series: name,
+            data: ValueData::Discrete(value),
+            unit: String::new(),
+            time_ms,
+            is_retained: false,
+        }
     }
 
     pub(crate) fn name(&self) -> ValueName<'_> {
@@ -146,6 +162,7 @@ impl ValueSearch {
                 data: newest.data.clone(),
                 unit: newest.unit.clone(),
                 time_ms: newest.position.0,
+                is_retained: false,
             })
         });
         DeviceValues { values: values.collect(), is_complete: self.is_complete() }

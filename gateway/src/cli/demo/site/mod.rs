@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use self::pump::Pump;
 use super::gateway_process::{ADMIN_USER, GatewayProcess};
 use super::print_line;
+use crate::admin::devices::PINS_PATH;
 use crate::base::clock::Clock;
 use crate::base::random::random_fraction;
 use crate::cli::client::GatewayClient;
@@ -71,6 +72,7 @@ async fn simulate(gateway: &mut GatewayProcess) -> anyhow::Result<()> {
     let client = gateway.start().await?;
     let endpoint = TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the outputs' endpoint")?;
     create_outputs(&client, &format!("http://{}", endpoint.local_addr()?)).await?;
+    arrange_first_page(&client).await?;
     print_instructions(gateway)?;
 
     let (client, clock) = (&client, &clock);
@@ -137,6 +139,20 @@ async fn create_outputs(client: &GatewayClient, endpoint_url: &str) -> anyhow::R
     Ok(())
 }
 
+async fn arrange_first_page(client: &GatewayClient) -> anyhow::Result<()> {
+    for sensors in sensors::CLIENTS {
+        sensors.describe(client).await?;
+    }
+    let pins = json!([
+        {"device": "cold-store", "value": "temperature"},
+        {"device": "compressor", "value": "ENERGY.Power"},
+        {"device": "pump1", "value": "coolant.flow"},
+        {"device": "warehouse", "value": "humidity"},
+    ]);
+    client.put(PINS_PATH, &json!({"pins": pins})).await?;
+    Ok(())
+}
+
 fn print_instructions(gateway: &GatewayProcess) -> anyhow::Result<()> {
     let (http, mqtt) = (gateway.address("http")?, gateway.address("mqtt")?);
     let (password, directory) = (gateway.password(), gateway.directory().display());
@@ -148,6 +164,7 @@ fn print_instructions(gateway: &GatewayProcess) -> anyhow::Result<()> {
   MQTT      {mqtt}, with the same user and password
 
 Things to try:
+  - Switch the compressor off on the first page, and watch its power drop.
   - No input decodes the greenhouses yet. Find tele/greenhouse1/SENSOR in the
     MQTT explorer, and create one.
   - The cooling pump overheats every five minutes. Restart it to clear its alarm.

@@ -1,15 +1,17 @@
 //! Simulated Tasmota, Zigbee2MQTT and Shelly devices, which publish their own formats on ordinary MQTT topics.
 
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::interval;
 
 use super::{SEND_INTERVAL, rounded, wave};
+use crate::admin::devices::DEVICES_PATH;
 use crate::base::clock::Clock;
 use crate::base::random::random_fraction;
 use crate::base::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
-use crate::cli::client::mqtt::MqttClient;
+use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;
+use crate::cli::output::text;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Model {
@@ -50,8 +52,12 @@ pub(super) fn inputs() -> Value {
             "device": "{1}", "type": "energy", "time": "/Time",
             "units": {"Power": "W", "Voltage": "V", "Current": "A"},
         })),
+        "switches": input("workshop/stat/+/RESULT", json!({
+            "device": "{1}",
+            "commands": {"POWER": {"topic": "workshop/cmnd/{device}/POWER", "on": "ON", "off": "OFF"}},
+        })),
         "zigbee": input("zigbee2mqtt/+", json!({
-            "device": "{1}", "type": "climate", "time": "/last_seen", "exclude": ["linkquality"],
+            "device": "{1}", "type": "climate", "time": "/last_seen",
             "units": {"temperature": "°C", "humidity": "%", "battery": "%"},
         })),
         "shelly": input("+/events/rpc", json!({
@@ -69,30 +75,68 @@ impl SensorClient {
             return Ok(0);
         }
         let mut mqtt = MqttClient::open(client, self.id, None).await?;
-        self.publish(&mut mqtt, times).await?;
+        for &time_ms in times {
+            self.publish(&mut mqtt, time_ms, true)?;
+        }
+        let count = times.len() * self.devices.len();
+        for _ in 0..count {
+            mqtt.wait_for_ack().await?;
+        }
         mqtt.disconnect().await;
-        Ok(times.len() * self.devices.len())
+        Ok(count)
     }
 
-    /// Publishes readings until the connection fails.
+    /// Gives the devices that the history has created a readable name and a model.
+    pub(super) async fn describe(&self, client: &GatewayClient) -> anyhow::Result<()> {
+        let model = match self.model {
+            Model::TasmotaPlug => "Tasmota plug",
+            Model::TasmotaThermometer => return Ok(()),
+            Model::ZigbeeClimate => "Zigbee climate sensor",
+            Model::ShellyThermometer => "Shelly Plus H&T",
+        };
+        for (id, _) in self.devices {
+            let device = client.get(&format!("{DEVICES_PATH}/{id}")).await?;
+            let first_letter = id.find(char::is_alphabetic).unwrap_or_default();
+            let mut name = id.replace('-', " ");
+            name[..=first_letter].make_ascii_uppercase();
+            let path = format!("/inventory/managedObjects/{}", text(&device["objectId"]));
+            client.put(&path, &json!({"name": name, "c8y_Hardware": {"model": model}})).await?;
+        }
+        Ok(())
+    }
+
+    /// Publishes readings until the connection fails. A plug also obeys its switch.
     pub(super) async fn run(&self, client: &GatewayClient, clock: &Clock) -> Result<(), ConnectError> {
         let mut mqtt = MqttClient::open(client, self.id, None).await?;
+        let (name, _) = self.devices[0];
+        let mut is_on = true;
+        if self.model == Model::TasmotaPlug {
+            mqtt.subscribe(&format!("workshop/cmnd/{name}/POWER")).await?;
+            report_switch(&mut mqtt, name, is_on)?;
+        }
+        let mut ticks = interval(SEND_INTERVAL);
         loop {
-            self.publish(&mut mqtt, &[clock.now_ms()]).await?;
-            // The jitter keeps the devices out of step.
-            sleep(SEND_INTERVAL.mul_f64(0.8 + 0.4 * random_fraction())).await;
+            tokio::select! {
+                _ = ticks.tick() => {
+                    self.publish(&mut mqtt, clock.now_ms(), is_on)?;
+                    // The jitter keeps the devices out of step.
+                    ticks.reset_after(SEND_INTERVAL.mul_f64(0.8 + 0.4 * random_fraction()));
+                }
+                event = mqtt.next() => {
+                    let MqttEvent::Message(command) = event? else { continue };
+                    mqtt.acknowledge(&command)?;
+                    is_on = command.payload.eq_ignore_ascii_case(b"ON");
+                    report_switch(&mut mqtt, name, is_on)?;
+                    ticks.reset_immediately();
+                }
+            }
         }
     }
 
-    async fn publish(&self, mqtt: &mut MqttClient, times: &[i64]) -> Result<(), ConnectError> {
-        for &time_ms in times {
-            for &(name, typical) in self.devices {
-                let (topic, payload) = self.reading(name, typical, time_ms);
-                mqtt.publish(&topic, payload.to_string().into())?;
-            }
-        }
-        for _ in 0..times.len() * self.devices.len() {
-            mqtt.wait_for_ack().await?;
+    fn publish(&self, mqtt: &mut MqttClient, time_ms: i64, is_on: bool) -> Result<(), ConnectError> {
+        for &(name, typical) in self.devices {
+            let (topic, payload) = self.reading(name, if is_on { typical } else { 0.0 }, time_ms);
+            mqtt.publish(&topic, payload.to_string().into())?;
         }
         Ok(())
     }
@@ -135,4 +179,9 @@ impl SensorClient {
             }
         }
     }
+}
+
+fn report_switch(mqtt: &mut MqttClient, plug: &str, is_on: bool) -> Result<(), ConnectError> {
+    let state = if is_on { "ON" } else { "OFF" };
+    mqtt.publish(&format!("workshop/stat/{plug}/RESULT"), json!({"POWER": state}).to_string().into())
 }
