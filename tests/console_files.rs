@@ -31,13 +31,26 @@ fn files() -> Vec<String> {
     files
 }
 
-/// A served module has the lines of its source, and lacks only indentation and comments at their start.
+/// A served file has the lines of its source, and lacks only spaces and comments. `tests/console/shell.test.js` checks
+/// that none of the spaces mattered.
 fn assert_same_code(path: &str, served: &str, source: &str) {
     assert_eq!(served.lines().count(), source.lines().count(), "{path}");
     for (served, line) in served.lines().zip(source.lines()) {
-        let removed = line.strip_suffix(served).unwrap_or_else(|| panic!("{path} has {served} for {line}")).trim();
-        let is_comment = ["//", "/*", "*"].iter().any(|start| removed.starts_with(start));
-        assert!(removed.is_empty() || is_comment, "{path} lacks {removed}");
+        let continues_comment = served.is_empty() && line.trim_start().starts_with('*');
+        assert!(continues_comment || lacks_only_spaces_and_comments(served, line), "{path} has {served} for {line}");
+    }
+}
+
+fn lacks_only_spaces_and_comments(served: &str, line: &str) -> bool {
+    let Some(first) = line.chars().next() else { return served.is_empty() };
+    let after_first = &line[first.len_utf8()..];
+    match served.strip_prefix(first) {
+        Some(served) => lacks_only_spaces_and_comments(served, after_first),
+        None if first == ' ' => lacks_only_spaces_and_comments(served, after_first),
+        None if line.starts_with("/*") => {
+            lacks_only_spaces_and_comments(served, line.split_once("*/").unwrap_or_default().1)
+        }
+        None => served.is_empty() && line.starts_with("//"),
     }
 }
 
@@ -78,7 +91,7 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
         let mut content = String::new();
         GzDecoder::new(&*response.body).read_to_string(&mut content).unwrap();
         let source = fs::read_to_string(folder().join(&path)).unwrap();
-        if content_type.contains("javascript") {
+        if content_type.contains("javascript") || content_type.contains("css") {
             assert_same_code(&path, &content, &source);
         } else {
             assert!(content == source, "{path} differs from the embedded file");

@@ -4,8 +4,9 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import { test } from "node:test";
 
+import { require } from "./gateway.js";
 import {
-  AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, openLoginPage, startGateway, visit,
+  AWKWARD_TEXT, PASSWORD, SOURCES, actionsOn, checkPage, eventually, openConsole, openLoginPage, startGateway, visit,
 } from "./harness.js";
 
 const OPENAPI = JSON.parse(fs.readFileSync(new URL("../../docs/openapi.json", import.meta.url)));
@@ -29,6 +30,19 @@ async function visitAll(page) {
   return problems;
 }
 
+/** The syntax tree, without positions. */
+function parseModule(text) {
+  const tree = require("acorn").parse(text, { ecmaVersion: "latest", sourceType: "module" });
+  return JSON.stringify(tree, (key, value) => (key === "start" || key === "end" ? undefined : value));
+}
+
+/** Runs in the page. Browsers keep the spaces after commas in values that use variables. */
+function parseStyleSheet(text) {
+  const sheet = new CSSStyleSheet();
+  sheet.replaceSync(text);
+  return [...sheet.cssRules].map((rule) => rule.cssText.replace(/,\s+/g, ",")).join();
+}
+
 test("the shell", async (t) => {
   const gateway = await startGateway(t);
   const page = await openLoginPage(t, gateway);
@@ -36,6 +50,14 @@ test("the shell", async (t) => {
   const token = () => page.evaluate(() => JSON.parse(sessionStorage.getItem("tidegate:login")).token);
   const statusWith = async (token) =>
     (await fetch(`${gateway.url}/user/currentUser`, { headers: { Authorization: `Bearer ${token}` } })).status;
+
+  await t.test("minifying changes the meaning of no file", async () => {
+    for (const name of fs.readdirSync(SOURCES, { recursive: true }).filter((name) => /\.(js|css)$/.test(name))) {
+      const parse = name.endsWith(".js") ? parseModule : (text) => page.evaluate(parseStyleSheet, text);
+      const served = await (await fetch(`${gateway.url}/console/${name}`)).text();
+      assert.ok(await parse(served) === await parse(fs.readFileSync(SOURCES + name, "utf8")), name);
+    }
+  });
 
   await t.test("the root leads to the login, which works by keyboard and keeps no password", async () => {
     await page.goto(gateway.url);
@@ -47,13 +69,13 @@ test("the shell", async (t) => {
     await checkPage(page, "login");
     await page.getByLabel("Password").fill(PASSWORD);
     await page.keyboard.press("Enter");
-    await page.getByRole("heading", { name: "Overview" }).waitFor();
+    await page.getByRole("heading", { name: "Home" }).waitFor();
     const stored = await page.evaluate(() => JSON.stringify([{ ...sessionStorage }, { ...localStorage }]));
     assert.ok(!stored.includes(PASSWORD) && !stored.includes(btoa(`admin:${PASSWORD}`)), stored);
   });
 
   await t.test("every page opens, with documented routes only", async () => {
-    assert.equal(await pageLinks(page).count(), 13);
+    assert.equal(await pageLinks(page).count(), 17);
     const folded = await pageLinks(page).filter({ visible: false }).allTextContents();
     assert.deepEqual(folded, ["Subscriptions", "Streams", "NGSI-LD"]);
     assert.deepEqual(await visitAll(page), []);
@@ -70,7 +92,7 @@ test("the shell", async (t) => {
       document.dispatchEvent(new Event("visibilitychange"));
     }, value);
     await visit(page, "#/explorer");
-    await visit(page, "#/");
+    await visit(page, "#/system");
     await eventually("only the overview is live", () => open.size === 1 && [...open][0].url().includes("overview"));
     await setHidden(true);
     await eventually("the connection is closed", () => open.size === 0);
@@ -112,15 +134,16 @@ test("the shell", async (t) => {
     const { roles } = await gateway.api("GET", "/user/roles?pageSize=100");
     await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
-    assert.deepEqual(await pageLinks(reader).allTextContents(), ["Overview", "Devices", "Alarms", "Queues", "NGSI-LD"]);
+    assert.deepEqual(await pageLinks(reader).allTextContents(),
+      ["Home", "Devices", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Queues", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
-    await visit(reader, "#/outputs");
+    await visit(reader, "#/subscriptions");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();
 
     await gateway.api("PUT", "/user/edge/users/reader", { roles: ["ROLE_INVENTORY_READ"] });
     await reader.reload();
     await reader.getByText("This page needs").waitFor();
-    assert.deepEqual(await pageLinks(reader).allTextContents(), ["Overview", "Devices", "NGSI-LD"]);
+    assert.deepEqual(await pageLinks(reader).allTextContents(), ["Home", "Devices", "System", "NGSI-LD"]);
 
     gateway.process.kill("SIGSTOP");
     await click("Log out", reader);

@@ -27,7 +27,7 @@ use hyper::{HeaderMap, Method, StatusCode, Uri};
 use siphasher::sip::SipHasher13;
 
 use self::files::FILES;
-use self::minify::minify;
+use self::minify::{Language, minify};
 use super::routes::not_found;
 use super::{AdminState, AdminStateExtractor};
 use crate::http::request::{accepts, list_items};
@@ -48,6 +48,7 @@ const ALL_METHODS: MethodFilter = MethodFilter::GET
     .or(MethodFilter::TRACE);
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -65,7 +66,11 @@ struct PreparedFile {
 
 impl PreparedFile {
     fn new(path: &str, source: &str) -> Self {
-        let text = if content_type(path) == JAVASCRIPT { minify(source) } else { source.to_owned() };
+        let text = match content_type(path) {
+            JAVASCRIPT => minify(source, Language::JavaScript),
+            CSS => minify(source, Language::Css),
+            _ => source.to_owned(),
+        };
         let content = text.as_bytes();
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         let gzip = encoder.write_all(content).and_then(|()| encoder.finish());
@@ -129,9 +134,8 @@ fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("js") => JAVASCRIPT,
-        Some("css") => "text/css; charset=utf-8",
+        Some("css") => CSS,
         Some("svg") => "image/svg+xml",
-        Some("json") => "application/json",
         _ => "application/octet-stream",
     }
 }
