@@ -4,7 +4,8 @@ import { ApiError, hooks, renewLogin, renewLoginIfDue, send } from "./lib/api.js
 import { fill, h } from "./lib/dom.js";
 import { every } from "./lib/live.js";
 import { askForPassword, showLoginPage } from "./lib/login.js";
-import { SECTIONS } from "./lib/sections.js";
+import { missingRoleError } from "./lib/resources.js";
+import { SECTIONS, STYLED_MODULES } from "./lib/sections.js";
 import { currentLogin } from "./lib/session.js";
 import { createShell, isAllowed, restoreTheme } from "./lib/shell.js";
 import { button, card, emptyState, errorText, linkButton, pageHeader } from "./lib/ui.js";
@@ -25,7 +26,7 @@ const styleSheets = new Map();
  * @returns {Promise<{render: (page: Page) => Promise<void>}>}
  */
 async function loadModule(name) {
-  if (!styleSheets.has(name)) {
+  if (STYLED_MODULES.includes(name) && !styleSheets.has(name)) {
     styleSheets.set(name, new Promise((onload, onerror) => {
       document.head.append(h("link", { rel: "stylesheet", href: `pages/${name}.css`, onload, onerror }));
     }));
@@ -53,10 +54,7 @@ function parseAddress() {
 async function renderSection(page) {
   const section = SECTIONS.find(({ segment }) => segment === page.segments[0]);
   if (!section) throw new ApiError(404, "The console has no page at this address.");
-  if (!isAllowed(section)) {
-    const roles = section.roles.map((role) => `ROLE_${role}`).join(" or ");
-    throw new ApiError(403, `This page needs ${roles}. An administrator can grant it.`);
-  }
+  if (!isAllowed(section)) throw missingRoleError(section.roles);
   await (await loadModule(section.module)).render(page);
 }
 
@@ -67,7 +65,7 @@ async function renderSection(page) {
 function errorPage(error, retry) {
   const status = error instanceof ApiError ? error.status : 0;
   const title = { 403: "Not allowed", 404: "Not found" }[status] ?? "Cannot show this page";
-  const actions = [button("Try again", retry), linkButton("Go to the overview", "#/")];
+  const actions = [button("Try again", retry), linkButton("Go to the home page", "#/")];
   return [pageHeader(title), card({}, emptyState("warning", errorText(error), null, actions))];
 }
 
@@ -116,7 +114,9 @@ async function showPage(isNavigation) {
   const heading = root.querySelector("h1");
   document.title = `${heading?.textContent ?? "Console"} · Tidegate`;
   const hasFocus = isNavigation ? root.contains(document.activeElement) : document.activeElement !== document.body;
-  if (!hasFocus) heading?.focus({ preventScroll: true });
+  /** @type {HTMLElement | null} */
+  const first = root.querySelector("[autofocus]") ?? heading;
+  if (!hasFocus) first?.focus({ preventScroll: true });
 }
 
 function probe() {

@@ -328,7 +328,8 @@ test("subscriptions, outputs and queues", async (t) => {
     const reader = await openConsole(t, gateway, { user: "reader", address: "#/topics/persistent/cloud" });
     await reader.getByRole("cell", { name: "hook" }).waitFor();
     assert.deepEqual(await reader.getByRole("main").getByRole("button").allTextContents(), []);
-    assert.deepEqual(await reader.getByRole("navigation").getByRole("link").allTextContents(), ["Overview", "Queues"]);
+    const pages = await reader.getByRole("navigation").getByRole("link").allTextContents();
+    assert.deepEqual(pages, ["Home", "System", "Queues"]);
   });
 
   await t.test("a user who only manages subscriptions also gets a topic that drops its oldest messages", async (t) => {

@@ -116,7 +116,7 @@ test("an output with its own queue", async (t) => {
   await t.test("is linked from the overview when it fails, and deleted with its queue", async () => {
     endpoint.status = 503;
     await measure(inside, 1);
-    await visit(page, "#/");
+    await visit(page, "#/system");
     await follow(/^Open the output$/);
     await click("Delete");
     await confirm("Delete");

@@ -127,11 +127,12 @@ async function fetchOnce(method, target, { query = {}, json, body, headers, sign
  * @throws {ApiError}
  */
 export async function send(method, target, options = {}) {
+  const canLogInAgain = target !== LOGIN_PATH && !options.headers?.Authorization;
   for (;;) {
     const token = currentLogin()?.token;
     const response = await fetchOnce(method, target, options);
     if (response.ok) return response;
-    if (response.status !== 401 || target === LOGIN_PATH) throw await toApiError(response);
+    if (response.status !== 401 || !canLogInAgain) throw await toApiError(response);
     if (token === currentLogin()?.token) await hooks.onExpiredLogin();
   }
 }
@@ -183,9 +184,17 @@ export function getIfExists(target, signal) {
  * @param {string} user `USER` or `TENANT/USER`.
  * @param {string} password
  */
-export async function logIn(user, password) {
+export function passwordHeader(user, password) {
   const credentials = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
-  storeLogin(await request("POST", LOGIN_PATH, { headers: { Authorization: `Basic ${credentials}` } }));
+  return { Authorization: `Basic ${credentials}` };
+}
+
+/**
+ * @param {string} user
+ * @param {string} password
+ */
+export async function logIn(user, password) {
+  storeLogin(await request("POST", LOGIN_PATH, { headers: passwordHeader(user, password) }));
 }
 
 /**

@@ -1,9 +1,11 @@
 // Forms, with drafts that survive a reload.
 
+import { ApiError, path, request } from "./api.js";
 import { fill, h, uniqueId } from "./dom.js";
 import { icon } from "./icons.js";
+import { DESTINATIONS, canChange } from "./resources.js";
 import { draft } from "./session.js";
-import { button, dialog, errorNotice, linkButton, notice, showError, whileBusy } from "./ui.js";
+import { button, dialog, errorNotice, linkButton, notice, row, showError, whileBusy } from "./ui.js";
 
 /** @import { Attributes, Child } from "./dom.js" */
 /** @typedef {HTMLInputElement | HTMLSelectElement | HTMLTextAreaElement} Control */
@@ -71,6 +73,33 @@ export function field(label, control, hint) {
   return h("div", { class: "field" }, h("label", { for: control.id }, label), control, hintElement);
 }
 
+/** @param {Child[]} children Fields side by side, as far as they fit. */
+export const fields = (...children) => h("div", { class: "fields" }, ...children);
+
+/**
+ * The name of a new input, rule or bridge.
+ * @param {string} [value]
+ * @param {Attributes} [attributes]
+ */
+export function nameField(value, attributes) {
+  const rules = { required: true, maxlength: 64, pattern: "[\\w\\-]+" };
+  const control = input("name", value, { ...rules, autofocus: true, ...attributes });
+  return field("Name", control, "Letters, digits, - and _.");
+}
+
+/** @type {typeof input} */
+export function passwordInput(name, value, attributes) {
+  return input(name, value, { type: "password", autocomplete: "new-password", ...attributes });
+}
+
+/**
+ * The lines that are not blank. They are not trimmed, because a topic can begin or end with a space.
+ * @param {string} text
+ */
+export function linesOf(text) {
+  return text.split("\n").filter((line) => line.trim());
+}
+
 /**
  * A search box that calls `search` when the user stops typing.
  * @param {string} label
@@ -112,11 +141,24 @@ function conflictNotice(stored) {
     stored?.discard();
     location.reload();
   };
-  const element = notice("bad",
-    h("p", null, "Nothing was saved: the settings were changed elsewhere after you began to edit them."),
-    h("div", { class: "row" }, button("Discard my edits and reload", startAgain, { small: true })));
-  element.role = "alert";
-  return element;
+  return errorNotice("Nothing was saved: the settings were changed elsewhere after you began to edit them.",
+    button("Discard my edits and reload", startAgain, { small: true }));
+}
+
+/**
+ * Shows why a form was refused. If the reason is a private address, an operator can allow it here.
+ * @param {unknown} error
+ * @param {HTMLFormElement} element
+ */
+function refusalNotice(error, element) {
+  const destination = error instanceof ApiError && error.body?.allowableDestination;
+  if (!destination || !canChange(DESTINATIONS)) return errorNotice(error);
+  async function allow() {
+    await request("PUT", DESTINATIONS + path`/${destination}`);
+    element.requestSubmit();
+  }
+  const consequence = "Allowing it lets all outputs, inputs and bridges connect to it, also without TLS.";
+  return errorNotice(`${destination} is not allowed yet. ${consequence}`, button("Allow it and save", allow));
 }
 
 /**
@@ -140,7 +182,7 @@ export function form({ submitText, submit, update, draftName, original, cancel, 
   const submitButton = h("button", { type: "submit", class: "button primary" }, submitText);
   const cancelButton = typeof cancel === "string" ? linkButton("Cancel", cancel) : cancel && button("Cancel", cancel);
   cancelButton?.addEventListener("click", () => stored?.discard());
-  const buttons = h("div", { class: "row" }, submitButton, cancelButton, actions);
+  const buttons = row(submitButton, cancelButton, actions);
   const opened = JSON.stringify(original?.opened);
   /** The settings that the edits are based on. Those of a restored draft can be older than the form. */
   let base = stored?.load()?.$base ?? opened;
@@ -165,7 +207,7 @@ export function form({ submitText, submit, update, draftName, original, cancel, 
         await submit(valuesOf(controlsOf(element)));
       } catch (error) {
         if (edits) stored?.save(edits);
-        fill(message, error instanceof ConflictError ? conflictNotice(stored) : errorNotice(error));
+        fill(message, error instanceof ConflictError ? conflictNotice(stored) : refusalNotice(error, element));
       }
     });
   });

@@ -6,7 +6,7 @@ import { count, dateTime, number, shorten } from "./format.js";
 import { ownFieldsText, parseExactly } from "./json.js";
 import { payloadButton, payloadPreview, viewsOf } from "./payload.js";
 import { pageFrom, pageOf, pageQuery, pagedTable } from "./table.js";
-import { button, card, confirmAction, timeAgo, toast } from "./ui.js";
+import { button, card, code, confirmAction, muted, timeAgo, toast } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
 
@@ -49,7 +49,7 @@ export function messageButton(message) {
  */
 function messageColumns(showsReasons, actions) {
   return [
-    { title: "Message", cell: ({ topic, source, notification }) => h("code", null, topic ?? source ?? notification) },
+    { title: "Message", cell: ({ topic, source, notification }) => code(topic ?? source ?? notification) },
     { title: "Payload", cell: preview },
     showsReasons && { title: "Reason", cell: ({ error }) => h("span", { class: error ? "fault" : "muted" },
       error ? shorten(error, MAX_REASON_CHARS) : "Waits behind an earlier message") },
@@ -207,6 +207,6 @@ export function deadLetterCard(url, signal, onChange) {
   const actions = [retryAllButton(retryAll, onChange), discardButton("Discard all", consequence, target, onChange)];
   /** @type {HTMLElement} */
   const element = card({ title: "Dead letters", actions, class: "held-messages" },
-    h("p", { class: "muted" }, "The destination refused these messages, and later ones continue."), list.element);
+    muted("The destination refused these messages, and later ones continue."), list.element);
   return { element, refresh: list.refresh };
 }

@@ -2,6 +2,7 @@ import { svg } from "./dom.js";
 
 /** Line drawings on a grid of 20 by 20. */
 const PATHS = {
+  home: "M3 9l7-6 7 6v8h-5v-5H8v5H3z",
   overview: "M2 10h4l2.5-6 3 12 2.5-6h4",
   explorer: "M3 3h5v4H3zM12 7h5v4h-5zM12 13h5v4h-5zM5.5 7v8H12M5.5 9H12",
   input: "M2 10h10M9 6.5l3.5 3.5L9 13.5M11 3h6v14h-6",
@@ -14,11 +15,14 @@ const PATHS = {
   filter: "M3 4h14l-5.5 6.5V15l-3 2v-6.5z",
   topic: "M10 3l7.5 3.5L10 10 2.5 6.5zM2.5 10l7.5 3.5 7.5-3.5M2.5 13.5L10 17l7.5-3.5",
   output: "M8 10h10M14.5 6.5L18 10l-3.5 3.5M9 3H3v14h6",
+  bridge: "M3 7h14l-3.5-3.5M17 13H3l3.5 3.5",
+  settings: "M3 6h14M3 14h14M7 3v6M13 11v6",
   stream: "M2 7q2-3 4 0t4 0 4 0 4 0M2 13q2-3 4 0t4 0 4 0 4 0",
   entity: "M8 2.5h4v4H8zM2.5 13h4v4h-4zM13.5 13h4v4h-4zM9 6.5L5 13M11 6.5l4 6.5M6.5 15h7",
   trace: "M3 3h4v4H3zM13 13h4v4h-4zM7 5h6a2.5 2.5 0 0 1 0 5H7a2.5 2.5 0 0 0 0 5h6",
   search: "M3 8.5a5.5 5.5 0 1 0 11 0 5.5 5.5 0 1 0-11 0M12.5 12.5L17 17",
   user: "M7 6a3 3 0 1 0 6 0 3 3 0 1 0-6 0M4 17a6 5 0 0 1 12 0",
+  pin: "M7 3h6M8 3v5l-3 4h10l-3-4V3M10 12v5.5",
   plus: "M10 4v12M4 10h12",
   check: "M4 10.5l4 4 8-9",
   close: "M5 5l10 10M15 5L5 15",

@@ -2,9 +2,9 @@
 
 import { ON_FULL } from "./consumers.js";
 import { h } from "./dom.js";
-import { checkbox, field, input, select, urlInput } from "./form.js";
+import { checkbox, field, fields, input, passwordInput, select, urlInput } from "./form.js";
 import { MIB, number } from "./format.js";
-import { card, copyable, notice } from "./ui.js";
+import { card, code, copyable, muted, notice } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
 /** @typedef {Record<string, any>} Values The values of the form's controls. */
@@ -23,7 +23,9 @@ import { card, copyable, notice } from "./ui.js";
  */
 
 const OWN_BROKER = "mqtt";
-const SECRET = { type: "password", autocomplete: "new-password" };
+
+/** @type {Record<string, string>} */
+export const DISCOVERY_FORMATS = { homeassistant: "Home Assistant", tasmota: "Tasmota", shelly: "Shelly" };
 
 /** The values of an input's `onFault`, with the default first. @type {Record<string, string>} */
 export const INPUT_ON_FAULT = {
@@ -32,19 +34,25 @@ export const INPUT_ON_FAULT = {
   drop: "Drop the message",
 };
 
-const fields = (/** @type {Child[]} */ ...children) => h("div", { class: "fields" }, ...children);
-const code = (/** @type {string} */ text) => text && h("code", null, text);
-
 /**
  * By the name of the kind's field in an input. The gateway keeps a secret or password that `read` leaves out.
  * @type {Record<string, InputKind>}
  */
 export const INPUT_KINDS = {
   [OWN_BROKER]: { title: "This gateway's broker", choice: "A topic of this gateway's broker", needsTopic: true },
+  discovery: {
+    title: "Discovery",
+    choice: "Devices that announce themselves",
+    describe: ({ discovery }) => `Discovery: ${DISCOVERY_FORMATS[discovery]}`,
+    controls: ({ discovery }) => field("Format",
+      select("discovery", Object.entries(DISCOVERY_FORMATS), discovery, { disabled: Boolean(discovery) }),
+      "Zigbee2MQTT and ESPHome use Home Assistant's format."),
+    read: ({ discovery }) => discovery,
+  },
   webhook: {
     title: "Webhook",
     choice: "A webhook",
-    controls: ({ webhook }) => field("Secret", input("secret", "", { ...SECRET, minlength: 16, maxlength: 256 }),
+    controls: ({ webhook }) => field("Secret", passwordInput("secret", "", { minlength: 16, maxlength: 256 }),
       `At least 16 characters. Leave it blank to ${webhook ? "keep the current one" : "have one generated"}.`),
     read: ({ secret }) => ({ secret: secret || undefined }),
     card: webhookCard,
@@ -55,11 +63,10 @@ export const INPUT_KINDS = {
     needsTopic: true,
     describe: ({ broker }) => `Broker ${broker.url}`,
     controls: ({ broker }) => [
-      field("Broker URL", urlInput("url", broker?.url, { required: true, placeholder: "mqtts://broker.example.com" }),
-        "A broker in a private network must be listed in the setting push.allowed_networks."),
+      field("Broker URL", urlInput("url", broker?.url, { required: true, placeholder: "mqtts://broker.example.com" })),
       fields(
         field("User", input("user", broker?.user)),
-        field("Password", input("password", "", SECRET), broker && "Leave it blank to keep the current one.")),
+        field("Password", passwordInput("password"), broker && "Leave it blank to keep the current one.")),
       notice("warning", "Another URL or user removes the stored password. Enter it again."),
       broker && checkbox("removesPassword", "Remove the stored password"),
       fields(
@@ -147,7 +154,7 @@ export function inputSpec(values, current) {
   return {
     ...current,
     ...Object.fromEntries(sources),
-    topic: values.topic || undefined,
+    topic: (kind !== "discovery" && values.topic) || undefined,
     sourceKey: values.sourceKey || undefined,
     maxDevices: Number(values.maxDevices),
     quotaBytes: values.quota ? Math.round(values.quota * MIB) : undefined,
@@ -162,7 +169,7 @@ export function inputSpec(values, current) {
 export function inputFacts(input) {
   return [
     ["Source", describeSource(input)],
-    ["Topic filter", code(input.topic)],
+    ["Topic filter", !input.discovery && code(input.topic)],
     ...INPUT_KINDS[kindOfInput(input)].facts?.(input) ?? [],
     ["Source key", code(input.sourceKey)],
     ["On a fault", INPUT_ON_FAULT[input.onFault]],
@@ -175,12 +182,12 @@ export function inputFacts(input) {
 function webhookCard({ webhook }) {
   const { secret } = webhook;
   return card({ title: "Webhook" },
-    h("p", null, "POST to this URL with the header ", h("code", null, "Authorization: Bearer SECRET"),
+    h("p", null, "POST to this URL with the header ", code("Authorization: Bearer SECRET"),
       ". A path after the URL becomes the message's topic."),
     copyable(webhookUrl(webhook)),
     secret
       ? [notice("warning", "Copy the secret now. The gateway cannot show it again."), copyable(secret)]
-      : h("p", { class: "muted" }, "The secret cannot be shown again. Edit the input to set a new one."));
+      : muted("The secret cannot be shown again. Edit the input to set a new one."));
 }
 
 /**

@@ -4,7 +4,7 @@ import { hooks, logIn } from "./api.js";
 import { fill, h } from "./dom.js";
 import { field, form, input } from "./form.js";
 import { clearSession, currentLogin } from "./session.js";
-import { button, dialog } from "./ui.js";
+import { button, code, dialog } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
 
@@ -40,8 +40,8 @@ export function showLoginPage() {
       h("h1", { class: "brand" }, h("img", { src: "logo.svg", alt: "" }), "Tidegate"),
       loginForm(null, resolve),
       h("small", { class: "muted" },
-        "At its first start, the gateway prints the password of ", h("code", null, "admin"),
-        ". Users of other tenants log in as ", h("code", null, "TENANT/USER"), "."))));
+        "At its first start, the gateway prints the password of ", code("admin"),
+        ". Users of other tenants log in as ", code("TENANT/USER"), "."))));
     document.querySelector("input")?.focus();
   });
 }

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { bytes, shorten } from "./format.js";
 import { indentJson } from "./json.js";
-import { button, copyable, facts, infoDialog } from "./ui.js";
+import { button, code, copyable, facts, infoDialog } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
 /** @typedef {{payload?: string, payloadBase64?: string, truncated?: boolean}} Payload */
@@ -71,7 +71,7 @@ export function payloadExcerpt({ payload, payloadBase64 = "" }, maxChars = PREVI
  * @param {Payload} message
  */
 export function payloadPreview(message) {
-  return [message.payloadBase64 && h("small", { class: "muted" }, "Binary "), h("code", null, payloadExcerpt(message))];
+  return [message.payloadBase64 && h("small", { class: "muted" }, "Binary "), code(payloadExcerpt(message))];
 }
 
 /**

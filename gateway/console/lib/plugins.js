@@ -23,6 +23,7 @@ export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
   "fragments-to-copy": "Keeps only the fragments that the subscription names. It has no settings.",
   "type-filter": "Forwards the selected types.",
   json: "Reads the values in a JSON payload.",
+  discovery: "Reads the announcements and states of discovered devices.",
   senml: "Reads SenML in JSON (RFC 8428).",
   "ngsi-metadata": "Changes the metadata that is sent with NGSI-LD notifications.",
 });

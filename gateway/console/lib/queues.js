@@ -10,7 +10,7 @@ import { payloadExcerpt } from "./payload.js";
 import { faultCount, pluginLink } from "./plugins.js";
 import { NEARLY_FULL, describeSelector, topicPath } from "./resources.js";
 import { pageOf, pagedTable } from "./table.js";
-import { badge, button, card, codeBlock, disclosure, errorNotice, infoDialog, linkButton, meter } from "./ui.js";
+import { badge, button, card, codeBlock, disclosure, errorNotice, infoDialog, linkButton, meter, muted } from "./ui.js";
 
 const MAX_MESSAGES = 50;
 
@@ -44,7 +44,7 @@ export async function showWaitingMessages(topic, { name }, signal) {
   const query = { subscriber: name, limit: MAX_MESSAGES };
   const { messages } = await get(`/tidegate/v1${topicPath(topic)}/messages`, query, signal);
   infoDialog("Waiting messages",
-    h("p", { class: "muted" }, `The next ${count(messages.length, "message")} for `, isolate(name), ", oldest first."),
+    muted(`The next ${count(messages.length, "message")} for `, isolate(name), ", oldest first."),
     h("div", { class: "queue-messages" }, messages.map(messageElement)));
 }
 
@@ -109,7 +109,7 @@ export async function pluginCards(selector, signal) {
       await held.update(usage.heldMessages, usage.plugins.map(faultCount).join());
       return pageOf(usage.plugins.concat(usage.canary ?? []), page);
     },
-    empty: () => h("p", { class: "muted" }, "None. Every selected message is forwarded as it is."),
+    empty: () => muted("None. Every selected message is forwarded as it is."),
   });
   await keepLoaded(plugins, signal);
   const actions = linkButton("Open in the workbench", workbench, { icon: "code", small: true });

@@ -1,6 +1,6 @@
 // The paths, roles and requests of the gateway's objects. The API calls a queue a topic, and an output a consumer.
 
-import { get, getIfExists, path } from "./api.js";
+import { ApiError, get, getIfExists, path } from "./api.js";
 import { hasRole } from "./session.js";
 
 const MAX_PAGE_SIZE = 2000;
@@ -13,18 +13,43 @@ export const PLUGINS = "/tidegate/v1/plugins";
 export const DEVICES = "/tidegate/v1/devices";
 export const INPUTS = "/tidegate/v1/inputs";
 export const RULES = "/tidegate/v1/rules";
+export const BRIDGES = "/tidegate/v1/bridges";
+export const DESTINATIONS = "/tidegate/v1/allowed-destinations";
 
-/** @type {Record<string, string[]>} */
-const READ_ROLES = {
-  [INPUTS]: ["TIDEGATE_INPUT_ADMIN"],
-  [RULES]: ["TIDEGATE_RULE_ADMIN"],
-  [PLUGINS]: ["TIDEGATE_PLUGIN_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"],
+export const STATISTICS_ROLES = ["TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
+const CONFIG_READ = "TIDEGATE_CONFIG_READ";
+/** @type {Record<string, string[]>} The roles that can read each list. The first one can also change it. */
+export const ROLES = {
+  [INPUTS]: ["TIDEGATE_INPUT_ADMIN", CONFIG_READ],
+  [RULES]: ["TIDEGATE_RULE_ADMIN", CONFIG_READ],
+  [PLUGINS]: ["TIDEGATE_PLUGIN_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN", CONFIG_READ],
   [SUBSCRIPTIONS]: ["NOTIFICATION_2_ADMIN"],
-  [OUTPUTS]: ["NOTIFICATION_2_ADMIN"],
+  [OUTPUTS]: ["NOTIFICATION_2_ADMIN", CONFIG_READ],
+  [BRIDGES]: ["TIDEGATE_MQTT_ADMIN", CONFIG_READ],
+  [DESTINATIONS]: ["TIDEGATE_OPERATOR"],
 };
 
-export const canManageDelivery = () => hasRole("NOTIFICATION_2_ADMIN");
-export const canReadTopics = () => hasRole("TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR");
+/** @param {string} list */
+export function canChange(list) {
+  return hasRole(ROLES[list][0]);
+}
+
+/** @param {string[]} roles */
+export function missingRoleError(roles) {
+  const names = roles.map((role) => `ROLE_${role}`).join(" or ");
+  return new ApiError(403, `This page needs ${names}. An administrator can grant it.`);
+}
+
+/**
+ * Keeps a user who may only read from filling in a form in vain.
+ * @param {string} list
+ */
+export function requireChange(list) {
+  if (!canChange(list)) throw missingRoleError([ROLES[list][0]]);
+}
+
+export const canManageDelivery = () => canChange(SUBSCRIPTIONS);
+export const canReadTopics = () => hasRole(...STATISTICS_ROLES);
 
 /**
  * Reads all pages of one of the lists above. The result is empty if the user may not read the list.
@@ -35,7 +60,7 @@ export const canReadTopics = () => hasRole("TENANT_STATISTICS_READ", "TIDEGATE_M
 export async function getAll(target, signal, query) {
   /** @type {any[]} */
   const items = [];
-  if (!hasRole(...READ_ROLES[target])) return items;
+  if (!hasRole(...ROLES[target])) return items;
   for (let currentPage = 1; ; currentPage++) {
     const response = await get(target, { ...query, pageSize: MAX_PAGE_SIZE, currentPage }, signal);
     const page = response[target.slice(target.lastIndexOf("/") + 1)];

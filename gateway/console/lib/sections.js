@@ -1,5 +1,9 @@
 // The pages, in the order of the navigation.
 
+import {
+  BRIDGES, DESTINATIONS, INPUTS, OUTPUTS, PLUGINS, ROLES, RULES, STATISTICS_ROLES, SUBSCRIPTIONS,
+} from "./resources.js";
+
 /** @import { IconName } from "./icons.js" */
 
 /**
@@ -7,7 +11,7 @@
  * @property {string} segment The first segment of the address.
  * @property {string} title
  * @property {IconName} icon
- * @property {string} module The name of the module and the style sheet in `pages/`.
+ * @property {string} module The name of the module in `pages/`.
  * @property {string[]} roles The user needs one of them. An empty list admits every user.
  * @property {string} [standsInFor] Another section with the same pages. The navigation shows that one if it can.
  */
@@ -24,34 +28,42 @@ function section(segment, title, icon, roles, rest) {
   return { segment, title, icon, roles, module: segment, ...rest };
 }
 
-const [INPUTS, PLUGINS, SUBSCRIPTIONS] = ["TIDEGATE_INPUT_ADMIN", "TIDEGATE_PLUGIN_ADMIN", "NOTIFICATION_2_ADMIN"];
-const STATISTICS = ["TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
+const TRACE_ROLES = ["TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"];
 
 /** @type {{title?: string, isFolded?: boolean, sections: Section[]}[]} */
 export const GROUPS = [
   { sections: [
-    section("", "Overview", "overview", [], { module: "overview" }),
+    section("", "Home", "home", [], { module: "home" }),
     section("devices", "Devices", "device", ["INVENTORY_READ"]),
     section("alarms", "Alarms", "alarm", ["ALARM_READ"], { module: "devices" }),
-    section("rules", "Rules", "rule", ["TIDEGATE_RULE_ADMIN"]),
+    section("rules", "Rules", "rule", ROLES[RULES]),
   ] },
   { title: "Connect", sections: [
     section("explorer", "MQTT explorer", "explorer", ["TIDEGATE_MQTT_ADMIN"]),
-    section("inputs", "Inputs", "input", [INPUTS]),
-    section("outputs", "Outputs", "output", [SUBSCRIPTIONS]),
+    section("inputs", "Inputs", "input", ROLES[INPUTS]),
+    section("outputs", "Outputs", "output", ROLES[OUTPUTS]),
+    section("bridges", "Bridges", "bridge", ROLES[BRIDGES]),
   ] },
   { title: "Process", sections: [
-    section("workbench", "Workbench", "code", [INPUTS, PLUGINS, SUBSCRIPTIONS]),
-    section("plugins", "Plugins", "plugin", [PLUGINS, SUBSCRIPTIONS, INPUTS]),
+    section("workbench", "Workbench", "code", [...TRACE_ROLES, "TIDEGATE_PLUGIN_ADMIN"]),
+    section("plugins", "Plugins", "plugin", ROLES[PLUGINS]),
   ] },
-  { title: "Troubleshoot", sections: [section("trace", "Trace a message", "trace", [INPUTS, SUBSCRIPTIONS])] },
+  { title: "Operate", sections: [
+    section("system", "System", "overview", [], { module: "overview" }),
+    section("trace", "Trace a message", "trace", TRACE_ROLES),
+    section("users", "Users", "user", ["USER_MANAGEMENT_ADMIN"]),
+    section("settings", "Settings", "settings", ROLES[DESTINATIONS]),
+  ] },
   // Users of ordinary devices need none of these pages.
   { title: "Other APIs", isFolded: true, sections: [
-    section("subscriptions", "Subscriptions", "filter", [SUBSCRIPTIONS]),
-    section("topics", "Queues", "topic", STATISTICS, { module: "subscriptions", standsInFor: "subscriptions" }),
+    section("subscriptions", "Subscriptions", "filter", ROLES[SUBSCRIPTIONS]),
+    section("topics", "Queues", "topic", STATISTICS_ROLES, { module: "subscriptions", standsInFor: "subscriptions" }),
     section("streams", "Streams", "stream", ["TIDEGATE_STREAM_ADMIN", "TIDEGATE_STREAM_DATA"]),
     section("entities", "NGSI-LD", "entity", ["INVENTORY_READ"]),
   ] },
 ];
 
 export const SECTIONS = GROUPS.flatMap(({ sections }) => sections);
+
+/** The modules that have a style sheet of the same name. */
+export const STYLED_MODULES = ["devices", "explorer", "home", "overview", "rules", "trace", "workbench"];

@@ -2,7 +2,7 @@
 
 import { get, send } from "./api.js";
 import { h } from "./dom.js";
-import { button, codeBlock, dialog, download, notice } from "./ui.js";
+import { button, code, codeBlock, dialog, download, muted, notice, row } from "./ui.js";
 
 /**
  * The site as JSON has each file in the version that the site file means.
@@ -23,13 +23,13 @@ export function siteFileButton(signal) {
     const files = [...toml.matchAll(/^\[plugins\..*\]\nfile = "(.*)"$/gm)].map(([, name]) => name);
     dialog("Site file", (close) => [
       h("p", null, "It describes this gateway's setup, such as its inputs, outputs and plugins. ",
-        h("code", null, "tidegate apply site.toml"), " sets up a gateway from it."),
+        code("tidegate apply site.toml"), " sets up a gateway from it."),
       files.length > 0 && notice("warning",
         h("p", null, "It does not contain your scripts and components. Save these files beside it:"),
-        h("div", { class: "row" },
+        row(
           files.map((name) => button(name, () => savePluginFile(name), { icon: "download", small: true })))),
       codeBlock(toml || "# Nothing is set up yet."),
-      h("p", { class: "muted" }, "Secrets are not in the file: it names an environment variable for each."),
+      muted("Secrets are not in the file: it names an environment variable for each."),
       h("div", { class: "row end" }, button("Close", close),
         button("Save site.toml", () => download("site.toml", toml), { kind: "primary", icon: "download" })),
     ]);

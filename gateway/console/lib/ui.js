@@ -13,6 +13,15 @@ const TOAST_MS = 6000;
 const MAX_TOASTS = 3;
 const MAX_PROBLEM_CHARS = 140;
 
+/** @param {Child[]} children Side by side, as far as they fit. */
+export const row = (...children) => h("div", { class: "row" }, ...children);
+
+/** @param {Child[]} children A paragraph of explanation. */
+export const muted = (...children) => h("p", { class: "muted" }, ...children);
+
+/** @param {string | undefined} text */
+export const code = (text) => text && h("code", null, text);
+
 /**
  * The heading of a page.
  * @param {string} title
@@ -22,9 +31,9 @@ export function pageHeader(title, { description, actions, status, parent } = {})
   return h("div", { class: "page-header" },
     h("div", null,
       parent && h("a", { class: "parent", href: parent[1] }, parent[0], icon("chevron")),
-      h("div", { class: "row" }, h("h1", { tabindex: -1 }, title), status),
-      description && h("p", { class: "muted" }, description)),
-    actions && h("div", { class: "row" }, actions));
+      row(h("h1", { tabindex: -1 }, title), status),
+      description && muted(description)),
+    actions && row(actions));
 }
 
 /**
@@ -45,7 +54,7 @@ export function tabs(links, currentHref) {
 export function card({ title, actions, class: className = "" }, ...children) {
   return h("section", { class: `card ${className}` },
     (title || actions) && h("div", { class: "card-header" },
-      title && h("h2", null, title), actions && h("div", { class: "row" }, actions)),
+      title && h("h2", null, title), actions && row(actions)),
     ...children);
 }
 
@@ -120,9 +129,12 @@ export function errorText(error) {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** @param {unknown} error */
-export function errorNotice(error) {
-  const element = notice("bad", errorText(error));
+/**
+ * @param {unknown} error
+ * @param {HTMLElement} [remedy] A button.
+ */
+export function errorNotice(error, remedy) {
+  const element = notice("bad", h("p", null, errorText(error)), remedy && row(remedy));
   element.role = "alert";
   return element;
 }
@@ -136,12 +148,12 @@ export function errorNotice(error) {
  */
 export function emptyState(name, title, text, actions) {
   return h("div", { class: "empty" },
-    icon(name), h("strong", null, title), text && h("p", null, text), actions && h("div", { class: "row" }, actions));
+    icon(name), h("strong", null, title), text && h("p", null, text), actions && row(actions));
 }
 
 /**
  * One large figure. Put several into an element of class `stats`.
- * @param {string} label
+ * @param {Child} label
  * @param {Child} value
  * @param {{detail?: Child, tone?: Tone}} [options]
  */

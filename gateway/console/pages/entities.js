@@ -7,7 +7,9 @@ import { count, dateTime, shorten } from "../lib/format.js";
 import { REFRESH_MS, every } from "../lib/live.js";
 import { replaceQuery } from "../lib/page.js";
 import { pageOf, pagedTable } from "../lib/table.js";
-import { badge, card, codeBlock, emptyState, linkButton, pageHeader, showError, timeAgo } from "../lib/ui.js";
+import {
+  badge, card, code, codeBlock, emptyState, linkButton, pageHeader, row, showError, timeAgo,
+} from "../lib/ui.js";
 import { NGSI, loadPage, sectionHeader, shortName } from "./entities/common.js";
 import { renderSubscription, renderSubscriptions } from "./entities/subscriptions.js";
 
@@ -93,8 +95,8 @@ async function renderEntities({ root, query, signal }) {
     },
     empty: () => search || type.value
       ? emptyState("search", "No entity matches", search && "The search is case-sensitive.")
-      : emptyState("entity", "No entities yet", ["Clients create them at ", h("code", null, `${NGSI}/entities`),
-        ". With the setting ", h("code", null, "ngsi.mirror = true"), ", every device is also an entity."]),
+      : emptyState("entity", "No entities yet", ["Clients create them at ", code(`${NGSI}/entities`),
+        ". With the setting ", code("ngsi.mirror = true"), ", every device is also an entity."]),
   });
 
   function applyFilter(text = search) {
@@ -105,7 +107,7 @@ async function renderEntities({ root, query, signal }) {
 
   await list.refresh();
   fill(root, sectionHeader("#/entities"), card({ class: "entities-list" },
-    h("div", { class: "row" }, searchBox("Search by ID", applyFilter, search), type), list.element));
+    row(searchBox("Search by ID", applyFilter, search), type), list.element));
   every(2 * REFRESH_MS, signal, list.refresh);
 }
 

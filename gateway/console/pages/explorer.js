@@ -1,6 +1,7 @@
 // The MQTT explorer: the live tree of ordinary topics, and the broker's clients.
 
 import { ApiError, get } from "../lib/api.js";
+import { discoveryOffers } from "../lib/discovery.js";
 import { fill, h } from "../lib/dom.js";
 import { searchBox } from "../lib/form.js";
 import { rate } from "../lib/format.js";
@@ -8,9 +9,12 @@ import { icon } from "../lib/icons.js";
 import { every, follow } from "../lib/live.js";
 import { publishCommand } from "../lib/mqtt.js";
 import { replaceQuery } from "../lib/page.js";
-import { badge, button, card, copyable, emptyState, errorNotice, pageHeader, showError, tabs } from "../lib/ui.js";
+import {
+  badge, button, card, copyable, emptyState, errorNotice, muted, pageHeader, row, showError, tabs,
+} from "../lib/ui.js";
 import { clientCards } from "./explorer/clients.js";
 import { topicDetails } from "./explorer/details.js";
+import { openPublishDialog } from "./explorer/publish.js";
 import { topicTree } from "./explorer/tree.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -25,11 +29,12 @@ const MAX_SEARCH_BYTES = 256;
 /**
  * @param {string} current
  * @param {Child} [status]
+ * @param {Child} [actions]
  */
-function header(current, status) {
+function header(current, status, actions) {
   const description = "See what devices publish to the gateway's broker, and turn it into data.";
   return [
-    pageHeader("MQTT explorer", { description, status }),
+    pageHeader("MQTT explorer", { description, status, actions }),
     tabs([["Topics", "#/explorer"], ["Clients", "#/explorer/clients"]], current),
   ];
 }
@@ -40,7 +45,7 @@ async function noTopics(signal) {
   return card({ class: "explorer-empty" },
     emptyState("explorer", "Waiting for the first message", advice),
     copyable(command),
-    h("p", { class: "muted" }, "Topics of the Cumulocity and DSH APIs are not shown."));
+    muted("Topics of the Cumulocity and DSH APIs are not shown."));
 }
 
 /** @param {Page} page */
@@ -78,7 +83,7 @@ async function renderTopics({ root, query, signal }) {
     showContent();
   }, { icon: "pause" });
   const panes = h("div", { class: "explorer-panes" },
-    card({}, h("div", { class: "row" }, box, pause), tree.element), details.element);
+    card({}, row(box, pause), tree.element), details.element);
 
   /** The number of messages in each of the last ticks, the running one first. */
   const counts = [0];
@@ -133,7 +138,8 @@ async function renderTopics({ root, query, signal }) {
     }
   });
   showContent();
-  fill(root, header("#/explorer", status), problem, empty, panes);
+  const publish = button("Publish", () => openPublishDialog(selected), { icon: "upload" });
+  fill(root, header("#/explorer", status, publish), discoveryOffers(signal), problem, empty, panes);
 }
 
 /** @param {Page} page */

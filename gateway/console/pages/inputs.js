@@ -1,12 +1,13 @@
 // Inputs: where raw messages come from, and what became of them. Decoders are edited in the workbench.
 
 import { get, path } from "../lib/api.js";
+import { discoveryOffers } from "../lib/discovery.js";
 import { fill, h } from "../lib/dom.js";
 import { number } from "../lib/format.js";
 import { describeSource } from "../lib/inputs.js";
-import { REFRESH_MS, every } from "../lib/live.js";
+import { keepLoaded } from "../lib/live.js";
 import { describeUse } from "../lib/plugins.js";
-import { INPUTS } from "../lib/resources.js";
+import { INPUTS, canChange } from "../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
 import { card, emptyState, linkButton, pageHeader, problemText } from "../lib/ui.js";
 import { renderCommands } from "./inputs/commands.js";
@@ -23,10 +24,8 @@ function stateCell({ status }) {
 
 /** @param {Page} page */
 async function renderList({ root, signal }) {
-  const actions = [
-    linkButton("Other source", "#/inputs?new=true", { icon: "plus" }),
-    linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" }),
-  ];
+  const create = () => canChange(INPUTS) && linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" });
+  const actions = canChange(INPUTS) && [linkButton("Other source", "#/inputs?new=true", { icon: "plus" }), create()];
   const list = pagedTable({
     columns: [
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/inputs/${name}` }, name) },
@@ -42,12 +41,11 @@ async function renderList({ root, signal }) {
     load: async (page) => pageFrom(await get(INPUTS, pageQuery(page), signal), "inputs"),
     empty: () => emptyState("input", "No inputs yet",
       "An input takes raw messages from an MQTT topic or another source, such as a webhook, and decodes them.",
-      linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" })),
+      create()),
   });
-  await list.refresh();
+  await keepLoaded(list, signal);
   const description = "Turn raw messages into devices and their values. Counters restart with the gateway.";
-  fill(root, pageHeader("Inputs", { description, actions }), card({}, list.element));
-  every(REFRESH_MS, signal, list.refresh);
+  fill(root, pageHeader("Inputs", { description, actions }), discoveryOffers(signal), card({}, list.element));
 }
 
 /** @param {Page} page */

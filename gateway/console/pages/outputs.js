@@ -10,8 +10,10 @@ import { deadLetterCard } from "../lib/held-messages.js";
 import { link } from "../lib/links.js";
 import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
 import { navigate } from "../lib/page.js";
+import { describeUse, stepsOf } from "../lib/plugins.js";
 import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../lib/queues.js";
-import { NEARLY_FULL, OUTPUTS, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
+import { NEARLY_FULL, OUTPUTS, canChange, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
+import { hasRole } from "../lib/session.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
 import {
@@ -67,7 +69,8 @@ function factsOf(fields, object) {
 
 /** @param {Page} page */
 async function renderList({ root, signal }) {
-  const create = () => linkButton("New output", "#/outputs/new", { kind: "primary", icon: "plus" });
+  const create = () =>
+    canChange(OUTPUTS) && linkButton("New output", "#/outputs/new", { kind: "primary", icon: "plus" });
   const list = pagedTable({
     columns: [
       { title: "Name", cell: ({ id, subscriber }) => h("a", { href: path`#/outputs/${id}` }, subscriber) },
@@ -95,7 +98,7 @@ async function renderList({ root, signal }) {
   });
   await keepLoaded(list, signal);
   const description = "An output sends device data to a destination, and queues it while that is unreachable.";
-  fill(root, pageHeader("Outputs", { description, actions: [siteFileButton(signal), create()] }),
+  fill(root, pageHeader("Outputs", { description, actions: canChange(OUTPUTS) && [siteFileButton(signal), create()] }),
     card({}, list.element));
 }
 
@@ -136,7 +139,8 @@ async function renderDetail({ root, signal }, id) {
   const [status, summary, testResult] = [h("span"), h("div", { class: "stack" }), h("div", { role: "status" })];
   testResult.hidden = true;
   const queue = h("div");
-  const deadLetters = deadLetterCard(target, signal, refresh);
+  const isAdmin = canChange(OUTPUTS);
+  const deadLetters = isAdmin ? deadLetterCard(target, signal, refresh) : undefined;
   const pause = button("", async () => {
     await request("PUT", target, { json: { paused: !output.paused } });
     await refresh();
@@ -155,7 +159,7 @@ async function renderDetail({ root, signal }, id) {
   }
 
   async function refresh() {
-    [output] = await Promise.all([load(), deadLetters.refresh()]);
+    [output] = await Promise.all([load(), deadLetters?.refresh()]);
     show();
   }
 
@@ -175,32 +179,38 @@ async function renderDetail({ root, signal }, id) {
     onDeleted: () => navigate("#/outputs"),
   });
 
-  const [plugins] = await Promise.all([output.ownsQueue && pluginCards(output, signal), deadLetters.refresh()]);
+  const managesQueue = isAdmin && output.ownsQueue;
+  const [plugins] = await Promise.all([managesQueue && pluginCards(output, signal), deadLetters?.refresh()]);
   show();
   every(REFRESH_MS, signal, refresh);
   const { push } = output;
   const keepsLetters = push.deadLetters ?? Boolean(push.format ?? push.batch);
-  const trace = output.ownsQueue && linkButton("Trace a message", path`#/trace?output=${id}`, { small: true });
+  const trace = managesQueue && linkButton("Trace a message", path`#/trace?output=${id}`, { small: true });
   const showWaiting = () => showWaitingMessages(output, { name: output.subscriber }, signal);
+  const readsMessages = isAdmin || hasRole("TIDEGATE_NOTIFICATION_READ");
+  const waiting = readsMessages && button("Show waiting messages", showWaiting, { small: true });
   fill(root,
     pageHeader(output.subscriber, {
       parent: ["Outputs", "#/outputs"],
       status,
-      actions: [button("Send a test", test), pause, linkButton("Edit", path`#/outputs/${id}/edit`), remove],
+      actions: isAdmin && [button("Send a test", test), pause, linkButton("Edit", path`#/outputs/${id}/edit`), remove],
     }),
     testResult,
     summary,
     plugins?.held,
-    deadLetters.element,
+    deadLetters?.element,
     h("div", { class: "columns" },
       card({ title: "Destination" }, facts([
         ["Kind", KINDS[kindOf(push)].title],
         ...factsOf(FIELDS, push),
         ["If it refuses", keepsLetters ? "Keep the message as a dead letter" : "The message blocks the output"],
       ])),
-      card({ title: "What it sends", actions: trace },
-        facts([["Data", dataOf(output)], ...factsOf(Object.values(OWN_QUEUE_FIELDS).flat(), output)])),
-      card({ title: "Queue", actions: button("Show waiting messages", showWaiting, { small: true }) }, queue)),
+      card({ title: "What it sends", actions: trace }, facts([
+        ["Data", dataOf(output)],
+        ...factsOf(Object.values(OWN_QUEUE_FIELDS).flat(), output),
+        ["Plugins", !isAdmin && stepsOf(output).map(({ use }) => describeUse(use)).join(", ")],
+      ])),
+      card({ title: "Queue", actions: waiting }, queue)),
     plugins?.usage,
-    watchCard(queueOf(output), signal));
+    readsMessages && watchCard(queueOf(output), signal));
 }

@@ -6,17 +6,18 @@ import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, capitalize, count, number } from "../lib/format.js";
 import { navigate } from "../lib/page.js";
 import { BUILT_IN_DESCRIPTIONS, faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
-import { INPUTS, PLUGINS, RULES, describeSelector, getAll, getSelectors } from "../lib/resources.js";
-import { hasRole } from "../lib/session.js";
+import {
+  INPUTS, OUTPUTS, PLUGINS, RULES, canChange, describeSelector, getAll, getSelectors,
+} from "../lib/resources.js";
 import { pageOf, pagedTable } from "../lib/table.js";
 import {
-  badge, button, card, download, emptyState, linkButton, notice, pageHeader, stat, timeAgo, toast,
+  badge, button, card, download, emptyState, linkButton, notice, pageHeader, row, stat, timeAgo, toast,
 } from "../lib/ui.js";
 import { openUpload } from "./plugins/upload.js";
 
 /** @import { Page } from "../lib/page.js" */
 
-const canEdit = () => hasRole("TIDEGATE_PLUGIN_ADMIN");
+const canEdit = () => canChange(PLUGINS);
 
 /** @param {Page} page */
 export async function render(page) {
@@ -50,7 +51,7 @@ function usedBy(versions) {
     return total > 0 ? [count(total, noun)] : [];
   });
   const held = sum(versions, ({ heldMessages }) => heldMessages);
-  return h("div", { class: "row" },
+  return row(
     counts.join(", ") || h("span", { class: "muted" }, "Not used"),
     versions.some(({ quarantine }) => quarantine) && badge("Quarantined", "bad"),
     held > 0 && badge(`${number(held)} held`, "warning"));
@@ -146,7 +147,7 @@ async function renderDetail(page, name) {
       { title: "File", cell: ({ language, size }) => [language === "wasm" ? "Component, " : "Script, ", bytes(size)] },
       { title: "Uploaded", cell: ({ creationTime, author }) => [timeAgo(creationTime), " by ", isolate(author)] },
       { title: "Used by", cell: (version) => usedBy([version]) },
-      {
+      [PLUGINS, INPUTS, OUTPUTS].some(canChange) && {
         title: "Actions",
         kind: "actions",
         cell: (item) => [

@@ -5,10 +5,10 @@ import { fill, h } from "../lib/dom.js";
 import { checkbox, searchBox } from "../lib/form.js";
 import { shorten } from "../lib/format.js";
 import { keepLoaded } from "../lib/live.js";
-import { RULES } from "../lib/resources.js";
+import { RULES, canChange } from "../lib/resources.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
-import { card, emptyState, linkButton, pageHeader, problemText, showError, timeAgo } from "../lib/ui.js";
+import { card, emptyState, linkButton, pageHeader, problemText, row, showError, timeAgo } from "../lib/ui.js";
 import { renderRule } from "./rules/detail.js";
 import { renderRuleForm } from "./rules/form.js";
 import { siteBar } from "./rules/site.js";
@@ -21,7 +21,8 @@ const MAX_SUMMARY_CHARS = 120;
 
 /** @param {Page} page */
 async function renderList({ root, signal }) {
-  const create = () => linkButton("New rule", "#/rules?new=true", { kind: "primary", icon: "plus" });
+  const create = () =>
+    canChange(RULES) && linkButton("New rule", "#/rules?new=true", { kind: "primary", icon: "plus" });
   const filter = { search: "", problems: false };
   const list = pagedTable({
     columns: [
@@ -46,9 +47,9 @@ async function renderList({ root, signal }) {
   const [site] = await Promise.all([siteBar(signal), keepLoaded(list, signal)]);
   const description = "Rules switch devices, raise alarms and compute values. Their timers survive a restart.";
   fill(root,
-    pageHeader("Rules", { description, actions: [siteFileButton(signal), create()] }),
+    pageHeader("Rules", { description, actions: canChange(RULES) && [siteFileButton(signal), create()] }),
     card({},
-      h("div", { class: "row" },
+      row(
         searchBox("Search rules", (search) => refine({ search })),
         checkbox("", "Only with problems", false, { oninput: ({ target }) => refine({ problems: target.checked }) })),
       list.element),

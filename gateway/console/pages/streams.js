@@ -10,7 +10,7 @@ import { navigate } from "../lib/page.js";
 import { NEARLY_FULL } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { pageOf, pagedTable } from "../lib/table.js";
-import { badge, card, emptyState, facts, linkButton, notice, pageHeader, stat } from "../lib/ui.js";
+import { badge, card, code, emptyState, facts, linkButton, notice, pageHeader, stat } from "../lib/ui.js";
 import { STREAMS, renderStreamForm } from "./streams/form.js";
 import { latestValuesCard } from "./streams/latest-values.js";
 
@@ -132,7 +132,7 @@ async function renderStream(page, name) {
     kafkaNotices(signal),
     stats,
     stream && card({ title: "Settings" }, facts([
-      ["MQTT topics", h("code", null, `/tt/${name}/#`)],
+      ["MQTT topics", code(`/tt/${name}/#`)],
       ["Tenants", tenantsOf(stream)],
       ["Created", dateTime(stream.creationTime)],
     ])),

@@ -10,7 +10,7 @@ import { quotaUse } from "../lib/queues.js";
 import { SUBSCRIPTIONS, canManageDelivery, canReadTopics, getAll, queueOf, topicPath } from "../lib/resources.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageOf, pageQuery, pagedTable } from "../lib/table.js";
-import { badge, card, emptyState, linkButton, pageHeader } from "../lib/ui.js";
+import { badge, card, emptyState, linkButton, pageHeader, row } from "../lib/ui.js";
 import { describeSelection, renderDetail } from "./subscriptions/detail.js";
 import { renderForm } from "./subscriptions/form.js";
 
@@ -43,7 +43,7 @@ async function renderList({ root, query, signal }) {
   /** @param {any} queue */
   function nameCell(queue) {
     const first = byQueue.get(topicPath(queue))?.[0];
-    return h("div", { class: "row" },
+    return row(
       h("a", { href: first ? path`#/subscriptions/${first.id}` : `#${topicPath(queue)}` }, queue.name),
       queue.persistence !== "persistent" && badge("In memory"),
       queue.figures?.heldMessages > 0 && badge(`${number(queue.figures.heldMessages)} held`, "warning"),

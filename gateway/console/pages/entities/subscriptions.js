@@ -9,7 +9,7 @@ import { navigate } from "../../lib/page.js";
 import { hasRole } from "../../lib/session.js";
 import { pagedTable } from "../../lib/table.js";
 import {
-  badge, button, card, codeBlock, disclosure, emptyState, facts, notice, pageHeader, stat, timeAgo, toast,
+  badge, button, card, code, codeBlock, disclosure, emptyState, facts, notice, pageHeader, stat, timeAgo, toast,
 } from "../../lib/ui.js";
 import { NGSI, loadPage, sectionHeader, shortName } from "./common.js";
 
@@ -31,7 +31,7 @@ function stateBadge({ status, notification }) {
  * @param {any} subscription
  */
 function endpointOf({ notification }) {
-  return h("code", null, notification.endpoint.uri.replace(/\/\/[^/]*@/, "//").split("?")[0]);
+  return code(notification.endpoint.uri.replace(/\/\/[^/]*@/, "//").split("?")[0]);
 }
 
 /** @param {any} subscription */
@@ -87,7 +87,7 @@ export async function renderSubscriptions({ root, signal }) {
     ],
     load: (page) => loadPage("subscriptions", {}, page, signal),
     empty: () => emptyState("output", "No NGSI-LD subscriptions", ["Clients create them at ",
-      h("code", null, `${NGSI}/subscriptions`), ", to be notified over HTTP or MQTT when entities change."]),
+      code(`${NGSI}/subscriptions`), ", to be notified over HTTP or MQTT when entities change."]),
   });
   await refresh();
   fill(root, sectionHeader(LIST), card({}, list.element));
@@ -101,7 +101,7 @@ export async function renderSubscriptions({ root, signal }) {
 export async function renderSubscription({ root, signal, reload }, id) {
   const [state, stats] = [h("span"), h("div", { class: "stats" })];
   const failure = notice("bad", "The last notification failed. The gateway's log has the cause: search it for ",
-    h("code", null, id), ".");
+    code(id), ".");
 
   async function refresh() {
     const subscription = await get(targetOf(id), {}, signal);
@@ -127,10 +127,10 @@ export async function renderSubscription({ root, signal, reload }, id) {
     stats,
     card({ title: "Settings" },
       facts([
-        ["ID", h("code", null, id)],
+        ["ID", code(id)],
         ["Entities", selectionOf(subscription)],
         ["Watched attributes", watchedAttributes?.map(shortName).join(", ")],
-        ["Condition", q && h("code", null, q)],
+        ["Condition", q && code(q)],
         ["Endpoint", endpointOf(subscription)],
         ["Format", subscription.notification.format],
         ["Throttling", throttling && `${number(throttling)} s`],

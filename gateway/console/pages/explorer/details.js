@@ -8,7 +8,7 @@ import { matchesFilter } from "../../lib/mqtt.js";
 import { formatPayload, viewsOf } from "../../lib/payload.js";
 import { INPUTS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { badge, button, card, emptyState, facts, linkButton, notice, timeAgo } from "../../lib/ui.js";
+import { badge, button, card, emptyState, facts, linkButton, muted, notice, row, timeAgo } from "../../lib/ui.js";
 import { describeChange, isSameMessage } from "./messages.js";
 
 /** @import { Message } from "./messages.js" */
@@ -23,7 +23,8 @@ const MAX_HISTORY = 20;
 async function describeInputs(topic, signal) {
   const inputs = await getAll(INPUTS, signal);
   const found = inputs.filter((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
-  if (found.length === 0) return notice("neutral", "No input reads this topic yet.");
+  const exception = inputs.some(({ discovery }) => discovery) && ", unless a discovered device has announced it";
+  if (found.length === 0) return notice("neutral", "No input reads this topic yet", exception, ".");
   const links = found.map(({ name }, index) => [index > 0 && ", ", h("a", { href: path`#/inputs/${name}` }, name)]);
   return notice("good", found.length === 1 ? "Read by the input " : "Read by the inputs ", links, ".");
 }
@@ -48,7 +49,7 @@ export function topicDetails(signal) {
     if (!message) return;
     fill(about, facts([
       ["Published", [timeAgo(message.time), message.clientId !== undefined && [" by ", isolate(message.clientId)]]],
-      ["Message", h("div", { class: "row" },
+      ["Message", row(
         `${bytes(message.bytes)}, QoS ${message.qos}`,
         message.retained && badge("Retained", "info"),
         message.truncated && badge("First 4 KiB shown", "warning"))],
@@ -127,11 +128,11 @@ export function topicDetails(signal) {
       const mayUseInputs = hasRole("TIDEGATE_INPUT_ADMIN");
       const inputs = h("div", { class: "explorer-inputs" });
       fill(historyList);
-      fill(content, h("p", { class: "muted" }, "No recent message. The next one appears here."));
+      fill(content, muted("No recent message. The next one appears here."));
       fill(element,
         h("h2", { class: "explorer-title" }, isolate(name)),
         mayUseInputs && [
-          h("div", { class: "row" },
+          row(
             linkButton("Create an input", path`#/workbench?topic=${name}`, { kind: "primary", icon: "plus" }),
             linkButton("Trace a message", path`#/trace?topic=${name}`, { icon: "trace" })),
           inputs,

@@ -7,9 +7,9 @@ import { checkbox, field, folded, form, select } from "../../lib/form.js";
 import { describeSource, readsOwnBroker } from "../../lib/inputs.js";
 import { matchesFilter } from "../../lib/mqtt.js";
 import { navigate } from "../../lib/page.js";
-import { INPUTS, getAll, unusedName } from "../../lib/resources.js";
+import { INPUTS, canChange, getAll, requireChange, unusedName } from "../../lib/resources.js";
 import { table } from "../../lib/table.js";
-import { button, card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
+import { button, card, code, linkButton, muted, notice, pageHeader, toast } from "../../lib/ui.js";
 import { TASMOTA_STATE_FILTERS, presetsFor } from "./command-presets.js";
 import { canaryNotice } from "./summary.js";
 
@@ -85,13 +85,14 @@ function takesCommands(input) {
 export function commandsCard(input) {
   if (!takesCommands(input)) return null;
   const rows = rowsOf(input);
-  const actions = linkButton("Set up commands", path`#/inputs/${input.name}/commands`, { small: true });
+  const actions = canChange(INPUTS) &&
+    linkButton("Set up commands", path`#/inputs/${input.name}/commands`, { small: true });
   return card({ title: "Commands", actions }, rows.length === 0
-    ? h("p", { class: "muted" }, "None. With commands, you and your rules can switch the devices of this input.")
+    ? muted("None. With commands, you and your rules can switch the devices of this input.")
     : table([
       { title: "Value", cell: ({ name }) => h("strong", null, name) },
       { title: "Control", cell: ({ kind }) => KINDS[kind].title },
-      { title: "Topic", cell: ({ command }) => h("code", null, command.topic) },
+      { title: "Topic", cell: ({ command }) => code(command.topic) },
     ], rows));
 }
 
@@ -116,7 +117,7 @@ function commandEditor(model, row, index) {
   const kinds = select("", Object.entries(KINDS).map(([kind, { title }]) => [kind, title]), row.kind,
     onEdit((kind) => model.change(() => changeKind(row, kind))));
   return card({ title, actions: button("Remove", remove, { small: true, label: `Remove command ${index + 1}` }) },
-    h("div", { class: "fields inputs-command" },
+    h("div", { class: "fields even inputs-command" },
       boundFields(model, row, { name: { label: "Value", required: true, hint: "Its name on the device's page." } }),
       field("Control", kinds),
       boundFields(model, row.command, {
@@ -172,6 +173,7 @@ async function missingInputsNotice(input) {
  * @param {string} name
  */
 export async function renderCommands({ root, signal }, name) {
+  requireChange(INPUTS);
   const target = INPUTS + path`/${name}`;
   const back = path`#/inputs/${name}`;
   const load = () => requestExactly("GET", target, { signal });

@@ -2,6 +2,7 @@
 
 import { get, path } from "../../lib/api.js";
 import { deleteButton } from "../../lib/delete-button.js";
+import { approvalNotice } from "../../lib/discovery.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { bytes, count, dateTime, number } from "../../lib/format.js";
 import { heldCard, messageButton, messageTable } from "../../lib/held-messages.js";
@@ -9,9 +10,10 @@ import { INPUT_KINDS, inputFacts, kindOfInput } from "../../lib/inputs.js";
 import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { pluginLink } from "../../lib/plugins.js";
-import { INPUTS } from "../../lib/resources.js";
-import { card, codeBlock, emptyState, facts, linkButton, notice, pageHeader, stat } from "../../lib/ui.js";
+import { INPUTS, canChange } from "../../lib/resources.js";
+import { card, code, codeBlock, emptyState, facts, linkButton, muted, notice, pageHeader, stat } from "../../lib/ui.js";
 import { commandsCard } from "./commands.js";
+import { entitiesCard } from "./entities.js";
 import { droppedMessages, justSaved, stateBadge } from "./summary.js";
 
 /** @param {any} input */
@@ -34,7 +36,7 @@ function counters({ status, quotaBytes }) {
 function decoderNotice({ text, topic }) {
   // The API writes both parts of a value's name, even if they are equal.
   const plain = text.replace(/ the series (.+)\.\1 of /, " the value $1 of ");
-  return notice("info", "Notice: ", isolate(plain), topic && [" (topic ", h("code", null, topic), ")"]);
+  return notice("info", "Notice: ", isolate(plain), topic && [" (topic ", code(topic), ")"]);
 }
 
 /** @param {any} status */
@@ -50,33 +52,36 @@ function problems(status) {
     status.behindSeconds && notice("warning", "Messages arrive faster than they are decoded."),
     lastFault && heldMessages === 0 && dropped.fault > 0 && notice("warning",
       `The last fault was at ${dateTime(lastFault.time)}: `, isolate(lastFault.reason), " ",
-      messageButton(lastFault.message)),
+      lastFault.message && messageButton(lastFault.message)),
     ...notices.map(decoderNotice),
-  ].filter(Boolean);
+  ];
 }
 
 /** @param {any} input */
 function settingsCards(input) {
   const { name, decoder } = input;
-  const edit = linkButton("Edit", path`#/inputs/${name}/edit`, { small: true });
+  const edit = canChange(INPUTS) && linkButton("Edit", path`#/inputs/${name}/edit`, { small: true });
   return h("div", { class: "columns" },
     card({ title: "Source and limits", actions: edit }, facts(inputFacts(input))),
-    card({ title: "Decoder" },
+    !input.discovery && card({ title: "Decoder" },
       facts([["Plugin", pluginLink(decoder)]]),
       Object.keys(decoder.settings ?? {}).length > 0
         ? codeBlock(decoder.settings)
-        : h("p", { class: "muted" }, "No settings.")));
+        : muted("No settings.")));
 }
 
 /**
  * @param {import("../../lib/page.js").Page} page
  * @param {string} name
  */
-export async function renderInput({ root, signal }, name) {
+export async function renderInput(page, name) {
+  const { root, signal } = page;
+  const isAdmin = canChange(INPUTS);
   const target = INPUTS + path`/${name}`;
   const samples = messageTable(false, async () => (await get(`${target}/samples`, {}, signal)).messages.reverse(),
     () => emptyState("input", "No messages yet", "The input starts with the next message that matches its filter."));
   const held = heldCard(target, signal, refresh);
+  const entities = entitiesCard(target, page);
   const state = h("span");
   const [stats, notices] = [h("div", { class: "stats" }), h("div", { class: "stack" })];
   let shownProblems = "";
@@ -86,11 +91,16 @@ export async function renderInput({ root, signal }, name) {
     const { status } = input;
     const version = [status.faults, droppedMessages(status)].join();
     const isSetAside = status.setAsideMessages === status.heldMessages;
-    await Promise.all([samples.update(`${status.received}`), held.update(status.heldMessages, version, isSetAside)]);
+    await Promise.all([
+      isAdmin && samples.update(`${status.received}`),
+      isAdmin && held.update(status.heldMessages, version, isSetAside),
+      input.discovery && entities.update(status.discovery),
+    ]);
     fill(state, stateBadge(status));
     fill(stats, counters(input));
     // Unchanged errors stay in place, so that the user can select them.
-    const current = problems(status);
+    const approval = input.discovery && approvalNotice([{ name, ...status.discovery }], refresh);
+    const current = [approval, ...problems(status)].filter(Boolean);
     const text = current.map((element) => element.textContent).join();
     if (text !== shownProblems) fill(notices, current);
     shownProblems = text;
@@ -106,18 +116,20 @@ export async function renderInput({ root, signal }, name) {
   });
   const input = await refresh();
   fill(root,
-    pageHeader(name, { parent: ["Inputs", "#/inputs"], status: state, actions: [
+    pageHeader(name, { parent: ["Inputs", "#/inputs"], status: state, actions: isAdmin && [
       linkButton("Trace a message", path`#/trace?input=${name}`, { icon: "trace" }),
-      linkButton("Edit the decoder", path`#/workbench?input=${name}`, { kind: "primary", icon: "code" }),
+      !input.discovery &&
+        linkButton("Edit the decoder", path`#/workbench?input=${name}`, { kind: "primary", icon: "code" }),
       remove,
     ] }),
     notices,
     INPUT_KINDS[kindOfInput(input)].card?.(justSaved.get(name) ?? input),
     stats,
-    held.element,
+    isAdmin && held.element,
+    input.discovery && entities.element,
     settingsCards(input),
     commandsCard(input),
-    card({ title: "Last messages", class: "inputs-messages" }, samples.element));
+    isAdmin && card({ title: "Last messages", class: "inputs-messages" }, samples.element));
   justSaved.delete(name);
   every(REFRESH_MS, signal, refresh);
 }

@@ -2,12 +2,12 @@
 
 import { get, getIfExists, path, request, requestExactly } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, form, input, select, textArea } from "../../lib/form.js";
+import { field, form, input, nameField, select, textArea } from "../../lib/form.js";
 import { INPUT_KINDS, inputSpec, kindOfInput, limitFields, prefilledInput, readsOwnBroker } from "../../lib/inputs.js";
 import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
 import { choicesOf } from "../../lib/plugins.js";
-import { INPUTS, PLUGINS, checkIsNew, getAll } from "../../lib/resources.js";
+import { INPUTS, PLUGINS, checkIsNew, getAll, requireChange } from "../../lib/resources.js";
 import { card, pageHeader, toast } from "../../lib/ui.js";
 import { canaryNotice, justSaved } from "./summary.js";
 
@@ -32,15 +32,20 @@ function shownSettings(input) {
  * @param {string} [name] Of the input to change.
  */
 export async function renderInputForm({ root, query, signal }, name) {
+  requireChange(INPUTS);
   const [current, canary] = name ? await Promise.all([
     get(INPUTS + path`/${name}`, {}, signal),
     getIfExists(INPUTS + path`/${name}/canary`, signal),
   ]) : [prefilledInput(query)];
   // Inputs that read the gateway's own broker usually start in the workbench.
   const kind = !name && readsOwnBroker(current) ? "webhook" : kindOfInput(current);
-  const kinds = Object.entries(INPUT_KINDS);
+  // An existing input cannot start or stop using discovery.
+  const kinds = Object.entries(INPUT_KINDS)
+    .filter(([key]) => !name || (key === "discovery") === (kind === "discovery"));
   const groups = kinds.map(([, { controls }]) => h("fieldset", { class: "stack" }, controls?.(current)));
   const topic = input("topic", current.topic);
+  const topicField = field("Topic filter", topic, "+ matches one level, and # matches all remaining levels.");
+  const newDecoder = !name && await decoderCard(signal);
   const back = name ? path`#/inputs/${name}` : "#/inputs";
 
   /** @param {Values} values */
@@ -50,6 +55,8 @@ export async function renderInputForm({ root, query, signal }, name) {
       group.hidden = group.disabled = key !== values.kind || !controls;
       update?.(values, current, group);
     });
+    topicField.hidden = values.kind === "discovery";
+    if (newDecoder) newDecoder.hidden = topicField.hidden;
     topic.required = Boolean(INPUT_KINDS[values.kind].needsTopic);
     topic.placeholder = topic.required ? "tele/+/SENSOR" : "#";
   }
@@ -60,6 +67,7 @@ export async function renderInputForm({ root, query, signal }, name) {
     if (!name) await checkIsNew(INPUTS, "input", values.name);
     // A PUT replaces all fields, and the decoder may have changed in the workbench since this page was opened.
     const decoder = name ? (await requestExactly("GET", target)).decoder
+      : values.kind === "discovery" ? undefined
       : { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) };
     const saved = await request("PUT", target, { json: { ...inputSpec(values, shownSettings(current)), decoder } });
     justSaved.set(saved.name, saved);
@@ -81,11 +89,10 @@ export async function renderInputForm({ root, query, signal }, name) {
     h("div", { class: "narrow" }, form(options,
       canaryNotice(canary),
       card({ title: "Source" },
-        !name && field("Name", input("name", "", { required: true, maxlength: 64, pattern: "[\\w\\-]+" }),
-          "Letters, digits, - and _."),
+        !name && nameField(),
         field("Read from", select("kind", kinds.map(([key, { choice }]) => [key, choice]), kind)),
         groups,
-        field("Topic filter", topic, "+ matches one level, and # matches all remaining levels.")),
-      !name && await decoderCard(signal),
+        topicField),
+      newDecoder,
       card({ title: "Faults and limits" }, limitFields(current)))));
 }

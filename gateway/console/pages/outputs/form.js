@@ -3,84 +3,20 @@
 import { path, request, requestExactly } from "../../lib/api.js";
 import { DATA_KINDS } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
-import { checkbox, field, folded, form, input, select, textArea, urlInput } from "../../lib/form.js";
+import { checkbox, field, folded, form, input } from "../../lib/form.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
-import { OUTPUTS, PLUGINS, getAll } from "../../lib/resources.js";
+import { OUTPUTS, PLUGINS, getAll, requireChange } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { card, pageHeader, toast } from "../../lib/ui.js";
-import { FIELDS, KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
+import { card, muted, pageHeader, toast } from "../../lib/ui.js";
+import { connectionEditor, createField, grid, hideUnneeded, parseValue } from "./editor.js";
+import { KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
 
 /** @import { Page } from "../../lib/page.js" */
-/** @import { Field } from "./kinds.js" */
 
 /** @type {[string, string]} */
 const PARENT = ["Outputs", "#/outputs"];
-
-/**
- * @param {Field} spec
- * @param {any} value
- * @param {boolean} required
- */
-function createControl({ name, type, example }, value, required) {
-  const attributes = { required, placeholder: example };
-  if (Array.isArray(type)) {
-    return select(name, type.map(([option, text]) => [JSON.stringify(option) ?? "", text]), JSON.stringify(value));
-  }
-  if (type === "text-area" || type === "secret-area") {
-    const text = name === "headers" ? Object.entries(value ?? {}).map((header) => header.join(": ")).join("\n") : value;
-    return textArea(name, text, { ...attributes, rows: 3, "data-secret": type === "secret-area" });
-  }
-  if (type === "password") return input(name, value, { ...attributes, type, autocomplete: "new-password" });
-  if (type === "number") return input(name, value, { ...attributes, type, min: 0, step: "any" });
-  if (type === "url") return urlInput(name, value, attributes);
-  return input(name, type === "list" ? value?.join(", ") : value, attributes);
-}
-
-/**
- * @param {Field} spec
- * @param {string} text
- */
-function parseValue({ name, type, scale }, text) {
-  if (text === "") return undefined;
-  if (Array.isArray(type)) return JSON.parse(text);
-  if (type === "number") return scale ? Math.round(Number(text) * scale) : Number(text);
-  if (type === "list") return text.split(",").map((item) => item.trim());
-  if (name !== "headers") return name === "uri" ? text.trim() : text;
-  return Object.fromEntries(text.split("\n").filter((line) => line.trim()).map((line, index) => {
-    const [, header, value] = /^([^:]+):(.*)$/.exec(line) ?? [];
-    if (!header) throw new Error(`Header ${index + 1} must have the form "Name: value".`);
-    return [header.trim(), value.trim()];
-  }));
-}
-
-/**
- * @param {Field} spec
- * @param {any} object
- */
-function createField(spec, object, required = false) {
-  const control = createControl(spec, valueOf(spec, object), required);
-  const hint = control.value.includes("***") ? "Leave it unchanged to keep the stored secret." : spec.hint;
-  const element = field(spec.label, control, hint);
-  element.classList.toggle("outputs-wide", spec.name === "uri" || control.tagName === "TEXTAREA");
-  return { spec, element };
-}
-
-/** @param {ReturnType<typeof createField>[]} fields */
-function grid(fields) {
-  return h("div", { class: "fields outputs-fields" }, fields.map(({ element }) => element));
-}
-
-/**
- * @param {ReturnType<typeof createField>[]} fields
- * @param {Record<string, string>} values
- */
-function hideUnneeded(fields, values) {
-  for (const { spec: { needs }, element } of fields) {
-    element.hidden = typeof needs === "function" ? !needs(values) : needs !== undefined && values[needs] === "";
-  }
-}
 
 /**
  * The controls for what an output with its own queue selects, and for that queue.
@@ -101,7 +37,7 @@ async function ownQueueEditor(current, signal) {
         Object.entries(DATA_KINDS).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api)))),
       grid(parts.selection),
       steps,
-      folded("Queue", h("p", { class: "muted" }, "Messages wait on disk. Allow for the longest outage."),
+      folded("Queue", muted("Messages wait on disk. Allow for the longest outage."),
         grid(parts.queue))),
     /** @param {Record<string, string>} values */
     update(values) {
@@ -136,32 +72,8 @@ function pushEditor(kindName, current) {
   const initial = structuredClone(current ?? { deadLetters: true, ...kind.defaults });
   if (kindName === "http" && initial.batch) initial.batch.encoding ??= "array";
   const main = (!current && kind.setup) || kind.main;
-  const entries = [...main, ...kind.more.filter((name) => !main.includes(name) && !main.includes(`${name}!`))];
-  const fields = entries.map((entry) => {
-    const spec = /** @type {Field} */ (FIELDS.find(({ name }) => name === entry.replace("!", "")));
-    return createField({ ...spec, ...kind.fields?.[spec.name] }, initial, entry.endsWith("!"));
-  });
-
-  return {
-    element: card({ title: "Destination" },
-      grid(fields.slice(0, main.length)), folded("More settings", grid(fields.slice(main.length)))),
-    update: (/** @type {Record<string, string>} */ values) => hideUnneeded(fields, values),
-    /** @param {Record<string, string>} values */
-    read(values) {
-      const push = structuredClone(initial);
-      const shown = Object.fromEntries(fields.map(({ spec, element }) =>
-        [spec.name, element.hidden ? "" : values[spec.name]]));
-      for (const { spec } of fields.filter(({ spec }) => !spec.name.startsWith("_"))) {
-        const [name, child] = spec.name.split(".");
-        const value = parseValue(spec, shown[spec.name]);
-        push[name] = child ? { ...push[name], [child]: value } : value;
-        if (JSON.stringify(push[name]) === "{}") delete push[name];
-      }
-      /** @type {any} */
-      const composed = current ? {} : kind.compose?.(shown);
-      return { ...push, ...composed, ...(composed?.headers && { headers: { ...push.headers, ...composed.headers } }) };
-    },
-  };
+  const compose = current ? undefined : kind.compose;
+  return connectionEditor("Destination", { ...kind, main, compose }, initial);
 }
 
 /** @param {Page} page */
@@ -178,6 +90,7 @@ function renderKinds({ root, query }) {
 
 /** @param {Page} page */
 export async function renderNew(page) {
+  requireChange(OUTPUTS);
   const { root, query, signal } = page;
   const kind = query.get("kind") ?? "";
   if (!Object.hasOwn(KINDS, kind)) return renderKinds(page);
@@ -202,7 +115,7 @@ export async function renderNew(page) {
     },
   },
   card({}, h("div", { class: "fields" },
-    field("Name", input("subscriber", "", { required: true, pattern: "[A-Za-z0-9]{1,255}" }),
+    field("Name", input("subscriber", "", { required: true, autofocus: true, pattern: "[A-Za-z0-9]{1,255}" }),
       "Only letters and digits, such as cloudHook."),
     !queue && field("Subscription", input("", requested.subscription, { readonly: true, name: null }),
       "The output sends its messages."))),
@@ -223,6 +136,7 @@ function shownSettings(output) {
  * @param {string} id
  */
 export async function renderEdit({ root, signal }, id) {
+  requireChange(OUTPUTS);
   const load = () => requestExactly("GET", OUTPUTS + path`/${id}`, { signal });
   const output = await load();
   const { push, subscriber } = output;

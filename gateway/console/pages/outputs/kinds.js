@@ -9,7 +9,8 @@ import { ON_FAULT } from "../../lib/plugins.js";
  * @typedef {object} Field
  * @property {string} name The path in the edited object. Names that begin with `_` are only for `compose`.
  * @property {string} label
- * @property {"number" | "password" | "url" | "text-area" | "secret-area" | "list" | [unknown, string][]} [type]
+ * @property {"number" | "password" | "url" | "text-area" | "secret-area" | "list" | "lines" | "json" |
+ *   [unknown, string][]} [type]
  * @property {number} [scale] The stored number is the entered one times this.
  * @property {boolean} [isShown] Whether the output's page shows it.
  * @property {string} [hint]
@@ -33,9 +34,10 @@ import { ON_FAULT } from "../../lib/plugins.js";
  */
 
 /** @type {[unknown, string][]} */
-const YES_OR_NO = [[undefined, "Default"], [true, "Yes"], [false, "No"]];
+export const YES_OR_NO = [[undefined, "Default"], [true, "Yes"], [false, "No"]];
 /** @type {[unknown, string][]} */
-const QOS = [[undefined, "Default"], [0, "0: at most once"], [1, "1: at least once"], [2, "2: four-step handshake"]];
+export const QOS =
+  [[undefined, "Default"], [0, "0: at most once"], [1, "1: at least once"], [2, "2: four-step handshake"]];
 /** @type {[unknown, string][]} */
 const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "3.1.1"]];
 /** @type {[unknown, string][]} For the destinations that get metadata in headers. */
@@ -43,7 +45,6 @@ const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body 
 const PLACEHOLDERS = "To tell the receiver which device a message is from, put {device} in it: the external ID. " +
   "It can also contain {source}, {api} and {type}.";
 const TEXT_PLACEHOLDERS = "It can contain {status}, {severity}, {device}, {text}, {type} and {time}.";
-const PRIVATE = "A host in a private network must be listed in the setting push.allowed_networks.";
 /** @param {Record<string, string>} values */
 const hasBatches = (values) => values["batch.encoding"] !== "";
 
@@ -64,7 +65,7 @@ export const OWN_QUEUE_FIELDS = {
 /** @type {Field[]} The fields of `push`. */
 export const FIELDS = [
   { name: "uri", label: "Address", type: "url", isShown: true },
-  { name: "_server", label: "Server URL", type: "url", example: "https://influx.example:8086", hint: PRIVATE },
+  { name: "_server", label: "Server URL", type: "url", example: "https://influx.example:8086" },
   { name: "_bucket", label: "Bucket or database" },
   { name: "_org", label: "Organization", hint: "Leave it blank for InfluxDB 1." },
   { name: "_token", label: "API token", type: "password", needs: "_org" },
@@ -123,10 +124,11 @@ const CONNECTION = ["proxy.url", "proxy.user", "proxy.password", "tls.ca", "tls.
 const BATCH = ["batch.maxMessages", "batch.maxBytes", "batch.maxDelayMs"];
 const HTTP = ["user", "password", ...BATCH, ...LIMITS, ...CONNECTION, "headers"];
 const QUEUE = ["format", "contentType", "retained", "maxInFlight", ...LIMITS];
-const MQTT = [
-  "clientId", "user", "password", "mqttVersion", "qos", "keepAliveSeconds", "webSocket", ...QUEUE,
-  "will.topic", "will.payload", "will.qos", "will.retained", "tls.alpn", ...CONNECTION, "headers",
+export const MQTT_CONNECTION = [
+  "clientId", "user", "password", "mqttVersion", "keepAliveSeconds", "webSocket",
+  "will.topic", "will.payload", "will.qos", "will.retained", "tls.alpn", ...CONNECTION,
 ];
+const MQTT = ["qos", ...QUEUE, ...MQTT_CONNECTION, "headers"];
 const AWS_LOGIN = ["clientId!", "tls.certificate!", "tls.key!"];
 const ALARM_TEXT = "{status}: {device}: {text}";
 /** @type {Omit<Kind, "title" | "description">} Once created, all these outputs are of the kind `template`. */
@@ -144,7 +146,7 @@ export const KINDS = {
     description: "POST each message, or batches of them, to a URL.",
     icon: "output",
     fields: {
-      uri: { example: "https://hooks.example/in", hint: `${PLACEHOLDERS} ${PRIVATE}` },
+      uri: { example: "https://hooks.example/in", hint: PLACEHOLDERS },
       format: { type: HEADER_FORMATS },
     },
     main: ["uri!", "batch.encoding", "headers"],
@@ -154,7 +156,7 @@ export const KINDS = {
     title: "MQTT broker",
     description: "Publish to Mosquitto, EMQX, HiveMQ or any other broker.",
     icon: "explorer",
-    fields: { uri: { example: "mqtts://broker.example/site1/{device}/{type}", hint: `${PLACEHOLDERS} ${PRIVATE}` } },
+    fields: { uri: { example: "mqtts://broker.example/site1/{device}/{type}", hint: PLACEHOLDERS } },
     defaults: { format: "raw" },
     main: ["uri!", "user", "password"],
     more: MQTT,
@@ -208,7 +210,7 @@ export const KINDS = {
     title: "HTTP with a body template",
     description: "POST text or JSON of your own for each message.",
     icon: "code",
-    fields: { uri: { example: "https://hooks.example/{token}", hint: PRIVATE } },
+    fields: { uri: { example: "https://hooks.example/{token}" } },
     defaults: { format: "template", body: ALARM_TEXT },
   },
   aws: {

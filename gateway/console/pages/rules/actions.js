@@ -7,7 +7,7 @@ import { boundFields, focusLast, onEdit } from "../../lib/form-model.js";
 import { field, input, select } from "../../lib/form.js";
 import { link } from "../../lib/links.js";
 import { DEVICES } from "../../lib/resources.js";
-import { button, card } from "../../lib/ui.js";
+import { button, card, row } from "../../lib/ui.js";
 import { CALCULATION, expressionEditor, literalText, parseLiteral } from "./expression.js";
 import { pickValue, pickerField } from "./picker.js";
 import { ACTION_TITLES, aliasesOf, describeValue, kindOfAction, parseRef, refFields, refText } from "./spec.js";
@@ -170,6 +170,19 @@ function addAction(model, branch, kind) {
 }
 
 /**
+ * Fills an empty `else` with the opposite of what `then` switches.
+ * @param {FormModel} model
+ */
+function switchBackButton(model) {
+  const { rule } = model.value;
+  const opposites = /** @type {any[]} */ (rule.then ?? [])
+    .filter(({ set, device, to }) => typeof to === "boolean" && settables.get(refText(set, device))?.kind === "boolean")
+    .map(({ set, device, to }) => ({ set, device, to: !to }));
+  const add = () => model.change(() => (rule.else = opposites));
+  return opposites.length > 0 && button("Switch back", add, { icon: "plus", small: true });
+}
+
+/**
  * @param {FormModel} model
  * @param {"then" | "else"} branch
  * @param {string} title
@@ -183,7 +196,7 @@ export function actionsCard(model, branch, title) {
       button("", () => model.change(() => actions.splice(index, 1)),
         { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` })));
   const element = card({ title, class: `rules-${branch}` }, rows,
-    h("div", { class: "row" }, Object.entries(ACTION_TITLES).map(([kind, text]) =>
+    row(rows.length === 0 && switchBackButton(model), Object.entries(ACTION_TITLES).map(([kind, text]) =>
       button(text, () => addAction(model, branch, kind), { icon: "plus", small: true }))));
   element.ariaLabel = title;
   return element;

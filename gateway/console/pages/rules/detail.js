@@ -8,9 +8,11 @@ import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { patch } from "../../lib/patch.js";
 import { pluginLink } from "../../lib/plugins.js";
-import { RULES } from "../../lib/resources.js";
+import { RULES, canChange } from "../../lib/resources.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
-import { button, card, facts, linkButton, notice, pageHeader, problemText, timeAgo } from "../../lib/ui.js";
+import {
+  button, card, code, facts, linkButton, muted, notice, pageHeader, problemText, timeAgo,
+} from "../../lib/ui.js";
 import { describeAction, describeTrigger, describeValue, loadSpec, triggerOf } from "./spec.js";
 import { firingTable, savedWarnings, stateBadge, timerText, valueList, warningNotice } from "./status.js";
 import { trialCard } from "./trial.js";
@@ -18,15 +20,13 @@ import { elseTitle, optionFacts } from "./triggers.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
-const muted = (/** @type {string} */ text) => h("p", { class: "muted" }, text);
-
 /** @param {any} rule */
 function definition(rule) {
   const lines = (/** @type {Child[]} */ items) => items.length > 0 && items.map((item) => h("div", null, item));
   const actions = (list = {}) => lines(Object.values(list).map(describeAction));
   return facts([
     ["Values", lines(Object.entries(rule.values ?? {}).map(([alias, source]) =>
-      [h("code", null, alias), " is ", isolate(describeValue(source))]))],
+      [code(alias), " is ", isolate(describeValue(source))]))],
     ["Trigger", describeTrigger(rule)],
     ["Then", actions(rule.then)],
     [elseTitle({ rule, trigger: triggerOf(rule) }) || "", actions(rule.else)],
@@ -99,7 +99,8 @@ export async function renderRule({ root, signal }, name) {
     onDeleted: () => navigate("#/rules"),
   });
   await refresh();
-  const actions = [toggle, linkButton("Edit", path`#/rules/${name}/edit`, { kind: "primary" }), remove];
+  const actions = canChange(RULES) &&
+    [toggle, linkButton("Edit", path`#/rules/${name}/edit`, { kind: "primary" }), remove];
   fill(root,
     pageHeader(name, { parent: ["Rules", "#/rules"], status: state, description: rule.description, actions }),
     problem,
@@ -107,7 +108,7 @@ export async function renderRule({ root, signal }, name) {
     card({}, summary),
     card({ title: "Now", actions: omitted }, instances.element),
     card({ title: "Last firings" }, firings.element),
-    trialCard(() => ({ name }), signal));
+    canChange(RULES) && trialCard(() => ({ name }), signal));
   savedWarnings.delete(name);
   every(REFRESH_MS, signal, refresh);
 }

@@ -3,7 +3,7 @@
 import { fill, h, uniqueId } from "../../lib/dom.js";
 import { onEdit } from "../../lib/form-model.js";
 import { input, select, textArea } from "../../lib/form.js";
-import { button } from "../../lib/ui.js";
+import { button, row } from "../../lib/ui.js";
 import { aliasesOf } from "./spec.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
@@ -147,11 +147,11 @@ export function expressionEditor(model, object, key, { label, grammar: base, opt
   /** @param {Term[]} terms */
   function showRows(terms) {
     const replace = (/** @type {Term[]} */ changed) => model.change(() => write(toSource(changed, grammar)));
-    const row = (/** @type {Term} */ term, /** @type {number} */ index) => h("div", { class: "rules-line" },
+    const termRow = (/** @type {Term} */ term, /** @type {number} */ index) => h("div", { class: "rules-line" },
       termControls(term, grammar, index > 0, () => write(toSource(terms, grammar))),
       (optional || terms.length > 1) && button("", () => replace(terms.filter((other) => other !== term)),
         { icon: "close", kind: "quiet", label: `Remove condition ${index + 1}` }));
-    fill(content, terms.map(row), h("div", { class: "row" },
+    fill(content, terms.map(termRow), row(
       terms.length === 0 && h("span", { class: "muted" }, optional),
       grammar.canJoin && button("Add a condition", () => replace([...terms, newTerm()]), { icon: "plus", small: true }),
       terms.length > 0 && button("Write an expression", showText, { icon: "code", kind: "quiet", small: true })));

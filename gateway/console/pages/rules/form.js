@@ -2,12 +2,12 @@
 
 import { path, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { boundFields, formModel } from "../../lib/form-model.js";
-import { field, form, formDialog, textArea } from "../../lib/form.js";
+import { boundFields, formModel, onEdit } from "../../lib/form-model.js";
+import { field, form, formDialog, nameField, textArea } from "../../lib/form.js";
 import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
 import { pluginLink } from "../../lib/plugins.js";
-import { RULES, checkIsNew } from "../../lib/resources.js";
+import { RULES, checkIsNew, requireChange } from "../../lib/resources.js";
 import { button, card, notice, pageHeader, toast } from "../../lib/ui.js";
 import { actionsCard, loadSettables } from "./actions.js";
 import { siteBar } from "./site.js";
@@ -44,11 +44,14 @@ function editAsJson(model) {
  */
 function cards(model, isNew, site) {
   const { rule } = model.value;
-  const name = { label: "Name", required: true, hint: "Letters, digits, - and _." };
+  const rename = onEdit((name) => {
+    model.value.name = name || undefined;
+    model.store();
+  });
   const otherwise = elseTitle(model.value);
   return [
     card({}, h("div", { class: "columns" },
-      isNew && boundFields(model, model.value, { name }),
+      isNew && nameField(model.value.name, rename),
       boundFields(model, rule, { description: { label: "Description", example: "Optional" } }))),
     valuesCard(model),
     rule.plugin
@@ -66,6 +69,7 @@ function cards(model, isNew, site) {
  * @param {string} [name] Of the rule to change.
  */
 export async function renderRuleForm({ root, signal }, name) {
+  requireChange(RULES);
   const rule = name ? await loadSpec(name, signal) : {};
   const [site] = await Promise.all([siteBar(signal), loadSettables(rule, signal)]);
   const back = name ? path`#/rules/${name}` : "#/rules";

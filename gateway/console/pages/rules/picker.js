@@ -6,7 +6,7 @@ import { checkbox, field, form, input, searchBox } from "../../lib/form.js";
 import { number, shorten } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { DEVICES } from "../../lib/resources.js";
-import { button, dialog, errorNotice } from "../../lib/ui.js";
+import { button, dialog, errorNotice, muted, row } from "../../lib/ui.js";
 import { orderedValues, valueText } from "../../lib/values.js";
 import { parseRef } from "./spec.js";
 
@@ -32,7 +32,7 @@ function deviceChoices(device, isTarget, pick) {
     return choice;
   });
   return names.length > 0 && h("fieldset", null, h("legend", null, device.name || device.id),
-    h("div", { class: "row" }, buttons, names.length > MAX_VALUES && `${number(names.length - MAX_VALUES)} more`));
+    row(buttons, names.length > MAX_VALUES && `${number(names.length - MAX_VALUES)} more`));
 }
 
 /**
@@ -61,7 +61,7 @@ export function pickValue(isTarget, allowsEach, onPick) {
     const advice = groups.length === MAX_DEVICES ? "Search to find other devices."
       : isTarget ? ["To set other values, set up commands on their ", link("#/inputs", null, "input"), "."]
       : !groups.some(Boolean) && "No device with values was found.";
-    fill(results, groups, advice && h("p", { class: "muted" }, advice));
+    fill(results, groups, advice && muted(advice));
   }
 
   const element = dialog(isTarget ? "Choose the value to set" : "Choose a value", (cancel) => [

@@ -2,8 +2,9 @@
 
 import { get, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, formDialog, input, select } from "../../lib/form.js";
-import { button, notice } from "../../lib/ui.js";
+import { field, fields, formDialog, input, select } from "../../lib/form.js";
+import { RULES, canChange } from "../../lib/resources.js";
+import { button, muted, notice, row } from "../../lib/ui.js";
 
 const SETTINGS = "/tidegate/v1/site/settings";
 const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
@@ -22,10 +23,10 @@ async function openSettings(save) {
     },
   },
   field("Time zone", select("timeZone", zones, timeZone), `For all rules. This browser is in ${BROWSER_ZONE}.`),
-  h("div", { class: "fields" },
+  fields(
     field("Latitude", input("latitude", latitude, degrees(90)), "South is negative."),
     field("Longitude", input("longitude", longitude, degrees(180)), "West is negative.")),
-  h("p", { class: "muted" }, "Only sunrise and sunset need the location."));
+  muted("Only sunrise and sunset need the location."));
 }
 
 /** @param {AbortSignal} signal */
@@ -44,7 +45,7 @@ export async function siteBar(signal) {
     const sun = latitude === undefined ? "Sunrise and sunset need a location." : `Location: ${latitude}, ${longitude}.`;
     fill(element, notice(timeZone ? "neutral" : "info",
       h("p", null, timeZone ? `Rules use the time zone ${timeZone}. ${sun}` : "Without a time zone, rules use UTC."),
-      h("div", { class: "row" },
+      canChange(RULES) && row(
         !timeZone && button(`Use ${BROWSER_ZONE}`, () => save({ timeZone: BROWSER_ZONE }), { small: true }),
         button("Time zone and location", () => openSettings(save), { small: true }))));
   }

@@ -15,17 +15,13 @@ export const ACTION_TITLES = {
   event: "Record an event",
 };
 
-/** @param {any} rule As the gateway returns it. */
-export function specOf(rule) {
-  return { ...rule, name: undefined, self: undefined, status: undefined };
-}
-
 /**
  * @param {string} name
  * @param {AbortSignal} signal
  */
 export async function loadSpec(name, signal) {
-  return specOf(await requestExactly("GET", RULES + path`/${name}`, { signal }));
+  const rule = await requestExactly("GET", RULES + path`/${name}`, { signal });
+  return { ...rule, name: undefined, self: undefined, status: undefined };
 }
 
 /** @param {any} rule */

@@ -5,7 +5,7 @@ import { chart } from "../../lib/chart.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, input, select } from "../../lib/form.js";
 import { count, dateTime, number } from "../../lib/format.js";
-import { badge, button, card, errorNotice } from "../../lib/ui.js";
+import { badge, button, card, errorNotice, muted } from "../../lib/ui.js";
 import { parseRef } from "./spec.js";
 import { firingTable, warningNotice } from "./status.js";
 
@@ -77,7 +77,7 @@ async function report(result) {
         h("small", { class: "detail" }, `${count(valueCount, "value")} from ${dateTime(from)} to ${dateTime(to)}`)),
       firingCount > 0 && h("div", { class: "row" }, badge("│ Then", "warning"), badge("┆ Otherwise"))),
     ...charts(result),
-    firings.length < firingCount && h("p", { class: "muted" }, `The list has the first ${number(firings.length)}.`),
+    firings.length < firingCount && muted(`The list has the first ${number(firings.length)}.`),
     list.element,
   ];
 }
@@ -94,7 +94,7 @@ export function trialCard(subject, signal, editor) {
   /** @type {HTMLSelectElement} */
   const source = select("", SOURCES, "7",
     { "aria-label": "Try it on", oninput: () => (fileField.hidden = source.value !== "csv") });
-  const intro = h("p", { class: "muted" }, "See when the rule would have fired. Nothing is sent or stored.");
+  const intro = muted("See when the rule would have fired. Nothing is sent or stored.");
   const output = h("div", { class: "stack" }, intro);
   editor?.addEventListener("input", () => fill(output, intro));
 

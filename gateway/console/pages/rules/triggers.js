@@ -5,7 +5,7 @@
 import { h } from "../../lib/dom.js";
 import { boundFields, onEdit } from "../../lib/form-model.js";
 import { checkbox, field, folded, select } from "../../lib/form.js";
-import { card } from "../../lib/ui.js";
+import { card, muted } from "../../lib/ui.js";
 import { CONDITION, expressionEditor } from "./expression.js";
 import { aliasesOf, kindOfAction } from "./spec.js";
 
@@ -116,7 +116,7 @@ export function triggerCard(model, site) {
   const lacksValue = aliasesOf(rule).length === 0 && !rule.when && !["at", "every"].includes(trigger);
   return card({ title: "When" },
     h("div", { class: "fields" }, field("Trigger", choice), boundFields(model, rule, fieldsFor(MAIN_FIELDS, trigger))),
-    lacksValue ? h("p", { class: "muted" }, "This trigger needs a value. Add one above.") : [
+    lacksValue ? muted("This trigger needs a value. Add one above.") : [
       trigger === "at" && site,
       trigger === "on" && arrivalChoices(model),
       trigger === "when" && [condition("when", "Condition"), condition("until", "Until", "It no longer holds.")],

@@ -3,7 +3,7 @@
 import { h } from "../../lib/dom.js";
 import { boundFields, onEdit } from "../../lib/form-model.js";
 import { field, select } from "../../lib/form.js";
-import { button, card } from "../../lib/ui.js";
+import { button, card, muted } from "../../lib/ui.js";
 import { pickValue, pickerField } from "./picker.js";
 import { aliasesOf, refFields, refText } from "./spec.js";
 
@@ -67,5 +67,5 @@ export function valuesCard(model) {
   const add = () => pickValue(false, true, (ref) => model.change(() => addValue(rule, ref)));
   const rows = aliasesOf(rule).map((alias) => valueRow(model, alias));
   return card({ title: "Values", actions: button("Add a value", add, { icon: "plus", small: true }) },
-    rows.length > 0 ? rows : h("p", { class: "muted" }, "The readings that the rule uses. A schedule needs none."));
+    rows.length > 0 ? rows : muted("The readings that the rule uses. A schedule needs none."));
 }

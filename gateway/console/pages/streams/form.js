@@ -2,12 +2,12 @@
 
 import { get, path, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { checkbox, field, form, input, select } from "../../lib/form.js";
+import { checkbox, field, fields, form, input, select } from "../../lib/form.js";
 import { MIB } from "../../lib/format.js";
 import { navigate } from "../../lib/page.js";
 import { checkIsNew } from "../../lib/resources.js";
 import { currentLogin } from "../../lib/session.js";
-import { card, notice, pageHeader, toast } from "../../lib/ui.js";
+import { card, muted, notice, pageHeader, toast } from "../../lib/ui.js";
 
 export const STREAMS = "/tidegate/v1/streams";
 
@@ -20,8 +20,8 @@ const DEFAULTS = { retention: { seconds: 86_400, bytes: 100 * MIB } };
 function layoutCard() {
   const wholeNumber = { type: "number", min: 1, max: 128 };
   return card({ title: "Fixed settings" },
-    h("p", { class: "muted" }, "These cannot change while the stream exists."),
-    h("div", { class: "fields" },
+    muted("These cannot change while the stream exists."),
+    fields(
       field("Partitions", input("partitions", 4, { ...wholeNumber, required: true }),
         "Order holds within a partition."),
       field("Topic levels that select the partition", input("levels", 1, { ...wholeNumber, placeholder: "All" }),
@@ -76,8 +76,8 @@ export async function renderStreamForm({ root, signal }, name) {
           field("Tenants", input("tenants", tenants?.join(", ") ?? currentLogin()?.tenant),
             "The tenants whose services may read and write, separated by commas. It does not apply to DSH clients.")),
         card({ title: "Retention" },
-          h("p", { class: "muted" }, "Records are deleted at either limit. Latest values stay."),
-          h("div", { class: "fields" },
+          muted("Records are deleted at either limit. Latest values stay."),
+          fields(
             field("Maximum age", input("age", retention.seconds / Number(unit), { ...amount, min: 1, max: 1e9 })),
             field("Unit of the age", select("unit", UNITS, unit)),
             field("Maximum size in MiB",

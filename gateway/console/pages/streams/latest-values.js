@@ -8,7 +8,7 @@ import { keepLoaded } from "../../lib/live.js";
 import { replaceQuery } from "../../lib/page.js";
 import { payloadButton, payloadPreview } from "../../lib/payload.js";
 import { PAGE_SIZE, pagedTable } from "../../lib/table.js";
-import { card, emptyState, timeAgo } from "../../lib/ui.js";
+import { card, code, emptyState, timeAgo } from "../../lib/ui.js";
 
 /**
  * The API calls all valid UTF-8 text, but control characters are only readable as bytes.
@@ -48,7 +48,7 @@ export async function latestValuesCard({ query, signal }, target) {
 
   const list = pagedTable({
     columns: [
-      { title: "Topic", cell: ({ key }) => h("code", null, key) },
+      { title: "Topic", cell: ({ key }) => code(key) },
       { title: "Value", cell: (value) => payloadPreview(payloadOf(value)) },
       { title: "Origin", cell: ({ origin }) => h("span", { class: "nowrap" }, origin) },
       { title: "Written", cell: ({ time }) => timeAgo(time) },

@@ -5,7 +5,7 @@ import { ON_FULL, consumerState, stateBadge, withOutputs } from "../../lib/consu
 import { deleteButton } from "../../lib/delete-button.js";
 import { devicesOf } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, formDialog, input, select } from "../../lib/form.js";
+import { field, fields, formDialog, input, select } from "../../lib/form.js";
 import { HOUR_SECONDS, MIB, bytes, count, duration, number, rate } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { keepLoaded } from "../../lib/live.js";
@@ -18,7 +18,7 @@ import {
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import {
-  badge, button, card, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo, toast,
+  badge, button, card, emptyState, facts, linkButton, muted, notice, pageHeader, stat, timeAgo, toast,
 } from "../../lib/ui.js";
 
 /** @import { Page } from "../../lib/page.js" */
@@ -119,7 +119,7 @@ async function editSettings(topic, page) {
       await page.reload();
     },
   },
-  h("div", { class: "fields" },
+  fields(
     field("Quota in MiB", amount("quotaBytes", MIB), "Size it for the longest outage."),
     field("Time to live in hours", amount("ttlSeconds", HOUR_SECONDS),
       "Older messages are deleted, even if they still wait.")),
@@ -231,7 +231,7 @@ export async function renderDetail(page, key, chosen) {
       if (topic) fill(summary, ...problems(topic, subscription?.id), statistics(topic));
       return pageOf(withOutputs(topic, outputs), pageNumber);
     },
-    empty: () => (topic ? noConsumers(key) : h("p", { class: "muted" }, "No outputs.")),
+    empty: () => (topic ? noConsumers(key) : muted("No outputs.")),
   });
   await keepLoaded(consumers, signal);
   const plugins = subscription && await pluginCards(subscription, signal);

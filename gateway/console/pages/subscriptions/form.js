@@ -4,13 +4,13 @@ import { path, requestExactly } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
 import { DATA_KINDS, deviceSearch } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
-import { checkbox, field, form, input, select } from "../../lib/form.js";
+import { checkbox, field, fields, form, input, select } from "../../lib/form.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
 import { ON_FAULT } from "../../lib/plugins.js";
 import { PLUGINS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { card, pageHeader, toast } from "../../lib/ui.js";
+import { card, muted, pageHeader, toast } from "../../lib/ui.js";
 import { createSubscription } from "./save.js";
 
 /** @import { Page } from "../../lib/page.js" */
@@ -116,23 +116,23 @@ export async function renderForm({ root, signal }, id) {
   },
   card({ title: "Selection" },
     !id && [
-      h("div", { class: "fields" },
+      fields(
         field("Name", name, "Only letters and digits, such as perMinute. Subscriptions with one name feed one queue."),
         field("Devices", select("context", [["tenant", "All devices"], ["mo", "One device"]]))),
       device,
     ],
     h("fieldset", null, h("legend", null, "Data"), apiBoxes.map(({ box }) => box), h("div", null, inventoryUpdates)),
-    h("div", { class: "fields" },
+    fields(
       field("Types", input("typeFilter", subscriptionFilter.typeFilter, { placeholder: "All" }),
         "One type, or several as 'one' or 'another'."),
       field("Fragments to keep", input("fragments", currentFragments, { placeholder: "All" }),
         "Separated by commas, such as c8y_Temperature."))),
   card({ title: "Filters" },
-    h("p", { class: "muted" }, "A message is forwarded only if it passes all of them."), filters.element),
+    muted("A message is forwarded only if it passes all of them."), filters.element),
   card({ title: "Transforms" },
-    h("p", { class: "muted" }, "They change or aggregate the messages, in this order."), transforms.element),
+    muted("They change or aggregate the messages, in this order."), transforms.element),
   card({ title: "Reliability" },
-    h("div", { class: "fields" },
+    fields(
       field("If a plugin fails", select("onFault", Object.entries(ON_FAULT), tidegate.onFault)), !id && onFull),
     !id && checkbox("nonPersistent", "Keep messages only in memory (non-persistent)")));
   element.classList.add("narrow");

@@ -1,0 +1,73 @@
+// Offers an input for devices that announce themselves, and the approval of announcements whose publisher is unknown.
+
+import { get, path, request } from "./api.js";
+import { h } from "./dom.js";
+import { count } from "./format.js";
+import { DISCOVERY_FORMATS } from "./inputs.js";
+import { REFRESH_MS, every } from "./live.js";
+import { patch } from "./patch.js";
+import { INPUTS, canChange, getAll, unusedName } from "./resources.js";
+import { hasRole } from "./session.js";
+import { button, linkButton, notice, row, toast } from "./ui.js";
+
+/** @param {string} format */
+async function addInput(format) {
+  const name = unusedName(format, await getAll(INPUTS));
+  await request("PUT", INPUTS + path`/${name}`, { json: { discovery: format } });
+}
+
+/**
+ * @param {string[]} formats
+ * @param {() => unknown} onChange
+ */
+function offerNotice(formats, onChange) {
+  const add = async (/** @type {string[]} */ chosen) => {
+    for (const format of chosen) await addInput(format);
+    toast(`Added ${count(chosen.length, "input")}.`);
+    await onChange();
+  };
+  return formats.length > 0 && h("div", { "data-key": `offers:${formats}` }, notice("info",
+    h("p", null, "Devices have announced themselves. Add them with their names, values and switches."),
+    row(formats.length > 1 && button("Add all", () => add(formats), { kind: "primary" }),
+      formats.map((format) => button(`Add ${DISCOVERY_FORMATS[format]} devices`, () => add([format]))))));
+}
+
+/**
+ * @param {{name: string, waiting: number}[]} inputs
+ * @param {() => unknown} onChange
+ */
+export function approvalNotice(inputs, onChange) {
+  const names = inputs.filter(({ waiting }) => waiting > 0).map(({ name }) => name);
+  const total = inputs.reduce((sum, { waiting }) => sum + waiting, 0);
+  async function approve() {
+    for (const name of names) await request("POST", INPUTS + path`/${name}/approve`);
+    toast("Approved the announcements.");
+    await onChange();
+  }
+  return total > 0 && h("div", { "data-key": `approval:${names}` }, notice("warning",
+    h("p", null, `${count(total, "announced value needs", "announced values need")} an administrator's approval, `,
+      "because the publisher is unknown. That is usual after an import. Approving lets the gateway use their topics."),
+    row(canChange(INPUTS) && hasRole("TIDEGATE_MQTT_ADMIN") && button("Approve all", approve, { kind: "primary" }),
+      names.map((name) => linkButton(`Review ${name}`, path`#/inputs/${name}?state=waiting`)))));
+}
+
+/**
+ * Keeps itself up to date, and is hidden while there is nothing to do.
+ * @param {AbortSignal} signal
+ */
+export function discoveryOffers(signal) {
+  const element = h("div", { class: "stack", hidden: true });
+  async function refresh() {
+    const { offers, inputs } = await get("/tidegate/v1/discovery", {}, signal);
+    const formats = offers.map((/** @type {any} */ { format }) => format);
+    // The notices have keys, because `patch` would otherwise keep buttons that act on an earlier list.
+    patch(element, offerNotice(formats, refresh), approvalNotice(inputs, refresh));
+    element.hidden = !element.hasChildNodes();
+  }
+  if (canChange(INPUTS)) {
+    // The rest of the page works without it, and the next refresh tries again.
+    refresh().catch(() => {});
+    every(REFRESH_MS, signal, refresh);
+  }
+  return element;
+}
