@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
+use crate::base::allowed_destinations::Destination;
 use crate::http::problem::{Problem, ProblemKind};
 
 const INFO_URL: &str = "https://cumulocity.com/api/core/";
@@ -23,12 +24,21 @@ pub struct ApiError {
     header: Option<(&'static str, &'static str)>,
     /// The index of the object that failed in a bulk request.
     failed_index: Option<usize>,
+    /// The destination that an operator can allow to resolve the error.
+    pub(crate) allowable_destination: Option<Box<Destination>>,
 }
 
 impl ApiError {
     /// Creates an error from a Cumulocity error identifier and a message.
     pub fn new(status: StatusCode, error: impl Into<Cow<'static, str>>, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, identifier: error.into(), message: message.into(), header: None, failed_index: None }
+        Self {
+            status,
+            identifier: error.into(),
+            message: message.into(),
+            header: None,
+            failed_index: None,
+            allowable_destination: None,
+        }
     }
 
     /// Whether the same request may succeed later.
@@ -61,6 +71,9 @@ impl ApiError {
         let mut body = serde_json::json!({"error": self.identifier, "message": self.message, "info": INFO_URL});
         if let Some((name, value)) = extra {
             body[name] = value;
+        }
+        if let Some(destination) = self.allowable_destination {
+            body["allowableDestination"] = destination.to_string().into();
         }
         let mut response = (self.status, [(CONTENT_TYPE, MEDIA_TYPE)], body.to_string()).into_response();
         if let Some((name, value)) = self.header {
@@ -103,7 +116,7 @@ impl IntoResponse for ApiError {
 
 impl<E: Into<Problem>> From<E> for ApiError {
     fn from(error: E) -> Self {
-        let Problem { kind, message, header } = error.into();
-        Self { status: kind.status(), identifier: kind.identifier().into(), message, header, failed_index: None }
+        let Problem { kind, message, header, allowable_destination } = error.into();
+        Self { header, allowable_destination, ..Self::new(kind.status(), kind.identifier(), message) }
     }
 }
