@@ -5,6 +5,7 @@ mod brokers;
 mod clouds;
 mod consumers;
 mod dead_letters;
+mod destinations;
 mod editing;
 mod formats;
 mod influx;

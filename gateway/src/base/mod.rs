@@ -1,6 +1,7 @@
 //! Foundations for all other modules: messages and frames, JSON, time, configuration, logs and metrics, TLS and
 //! outgoing connections.
 
+pub mod allowed_destinations;
 pub(crate) mod backoff;
 pub mod client_certificates;
 pub mod clock;

@@ -59,6 +59,8 @@ pub enum AddressPolicy {
     Public(Networks),
     /// Only these networks.
     Within(Networks),
+    /// Private addresses, and those that another policy allows.
+    PrivateOr(Box<Self>),
 }
 
 /// The error for an address that the policy forbids.
@@ -78,6 +80,7 @@ impl AddressPolicy {
             Self::Anywhere => true,
             Self::Public(networks) => is_public(address) || networks.contains(address),
             Self::Within(networks) => networks.contains(address),
+            Self::PrivateOr(other) => is_private(address) || other.check(address).is_ok(),
         };
         if allowed { Ok(()) } else { Err(ForbiddenAddress(address)) }
     }
@@ -114,6 +117,28 @@ fn is_public(address: IpAddr) -> bool {
             let [a, b, ..] = address.segments();
             let is_special = matches!((a, b), (0x2001, 0..=0x1ff | 0xdb8) | (0x2002, _) | (0x3fff, 0..=0xfff));
             a >> 13 == 1 && !is_special
+        }
+    }
+}
+
+/// Whether an address is on loopback or in a private network, including the shared range that VPNs use (RFC 6598).
+/// Clouds hand out credentials at their metadata addresses. Most are link-local, and the known others are excluded.
+pub(crate) fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => {
+            let is_shared = matches!(address.octets(), [100, 64..=127, ..]);
+            let is_metadata = address.octets() == [100, 100, 100, 200];
+            (address.is_loopback() || address.is_private() || is_shared) && !is_metadata
+        }
+        IpAddr::V6(address) => {
+            let is_metadata = matches!(
+                address.segments(),
+                [0xfd00, 0xec2 | 0xa9fe, ..]
+                    | [0xfd20, 0xce, ..]
+                    | [0xfd00, 0x42, 0, 0, 0, 0, 0, 0x42]
+                    | [.., 0xa9fe, 0xa9fe]
+            );
+            (address.is_loopback() || address.is_unique_local()) && !is_metadata
         }
     }
 }
@@ -189,7 +214,7 @@ async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Re
     }
 }
 
-async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
@@ -290,6 +315,20 @@ mod tests {
         }
         assert!(AddressPolicy::Within(Networks::default()).is_empty());
         assert!(!AddressPolicy::Within(networks).is_empty() && !AddressPolicy::Public(Networks::default()).is_empty());
+    }
+
+    #[test]
+    fn private_policy_excludes_link_local_and_metadata_addresses() {
+        let policy = AddressPolicy::PrivateOr(Box::new(AddressPolicy::Within(Networks::parse("1.0.0.1").unwrap())));
+        for address in ["127.0.0.1", "::1", "10.0.0.1", "172.31.0.1", "192.168.1.1", "100.64.0.1", "fd12::1", "1.0.0.1"]
+        {
+            assert!(is_allowed(&policy, address), "{address}");
+        }
+        let link_local = ["169.254.169.254", "::ffff:169.254.0.1", "64:ff9b::a9fe:a9fe", "fe80::1"];
+        let metadata = ["100.100.100.200", "fd00:ec2::254", "fd20:ce::254", "fd00:42::42", "fd00:c1::a9fe:a9fe"];
+        for address in link_local.into_iter().chain(metadata).chain(["0.0.0.0", "::", "224.0.0.1", "1.1.1.1"]) {
+            assert!(!is_allowed(&policy, address), "{address}");
+        }
     }
 
     // The policy checks the resolved address, regardless of how the host is written.

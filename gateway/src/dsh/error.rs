@@ -30,7 +30,7 @@ impl Error {
 
 impl<E: Into<Problem>> From<E> for Error {
     fn from(error: E) -> Self {
-        let Problem { kind, message, header } = error.into();
+        let Problem { kind, message, header, .. } = error.into();
         Self { status: kind.status(), error: kind.identifier(), message, header }
     }
 }

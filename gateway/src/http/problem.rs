@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use hyper::StatusCode;
 
 use crate::access::{AuthError, ConsumerTokenError};
+use crate::base::allowed_destinations::Destination;
 use crate::base::json::{InvalidInput, TreeError};
 use crate::engine::consumer::JoinError;
 use crate::engine::plugin_registry::RegistryError;
@@ -23,6 +24,8 @@ pub struct Problem {
     pub message: Cow<'static, str>,
     /// A header to add to the response.
     pub header: Option<(&'static str, &'static str)>,
+    /// The destination that an operator can allow to resolve the error.
+    pub allowable_destination: Option<Box<Destination>>,
 }
 
 /// The category of a [`Problem`]. Each protocol family has its own names for these.
@@ -126,7 +129,7 @@ impl ProblemKind {
 impl Problem {
     /// Creates a problem without an extra header.
     pub fn new(kind: ProblemKind, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, message: message.into(), header: None }
+        Self { kind, message: message.into(), header: None, allowable_destination: None }
     }
 
     /// Creates a [`ProblemKind::BadRequest`].
@@ -177,7 +180,8 @@ impl Problem {
 impl From<InvalidInput> for Problem {
     fn from(invalid: InvalidInput) -> Self {
         let kind = if invalid.is_unreadable { ProblemKind::Unreadable } else { ProblemKind::Invalid };
-        Self::new(kind, invalid.to_string())
+        let problem = Self::new(kind, invalid.to_string());
+        Self { allowable_destination: invalid.allowable_destination, ..problem }
     }
 }
 

@@ -117,7 +117,7 @@ impl From<InvalidInput> for Error {
 }
 
 impl From<Problem> for Error {
-    fn from(Problem { kind, message, header }: Problem) -> Self {
+    fn from(Problem { kind, message, header, .. }: Problem) -> Self {
         let (ngsi_kind, status) = match kind {
             Common::Invalid => (ErrorKind::BadRequestData, StatusCode::BAD_REQUEST),
             _ if kind.status().is_server_error() => (ErrorKind::InternalError, kind.status()),

@@ -1,8 +1,8 @@
 //! Opens plain and TLS connections to push endpoints, enforces the allowed networks, and classifies connection errors.
 
 use std::error::Error;
+use std::io;
 use std::sync::{Arc, OnceLock};
-use std::{fmt, io};
 
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
@@ -11,10 +11,13 @@ use tokio_rustls::TlsConnector;
 use super::connection_options::{ConnectionOptions, TlsOptions};
 use super::endpoint::PushEndpoint;
 use super::transport::{PushFailure, PushFailureKind};
-use crate::base::connection_errors::{Misconfiguration, find_cause, is_caused_by, root_cause};
-use crate::base::http_proxy::ProxyError;
+use crate::base::allowed_destinations::{AllowedDestinations, Destination, DestinationGrant};
+use crate::base::connection_errors::{Misconfiguration, find_cause, root_cause};
+use crate::base::http_proxy::{HttpProxy, ProxyError};
 use crate::base::json::InvalidInput;
-use crate::base::outgoing_connections::{AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost};
+use crate::base::outgoing_connections::{
+    AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost, is_private,
+};
 use crate::base::{config, tls};
 
 /// Opens connections according to the `push` settings and a target's own options. Cheap to clone.
@@ -27,6 +30,9 @@ pub(crate) struct PushConnector {
 struct ConnectorState {
     plain: AddressPolicy,
     secure: AddressPolicy,
+    destinations: AllowedDestinations,
+    /// With `push.lock_destinations`, the entries of `destinations` have no effect.
+    is_locked: bool,
     /// Created on first use, because loading the system's CA certificates takes time and memory.
     tls_connector: OnceLock<Result<TlsConnector, String>>,
 }
@@ -43,6 +49,8 @@ impl PushConnector {
                 AddressPolicy::Within(networks.clone())
             },
             secure: AddressPolicy::Public(networks),
+            destinations: AllowedDestinations::default(),
+            is_locked: settings.lock_destinations,
             tls_connector: OnceLock::new(),
         };
         if let Some(ca) = &settings.ca {
@@ -56,6 +64,10 @@ impl PushConnector {
         Self { state: self.state.clone(), options: options.clone() }
     }
 
+    pub(crate) fn destinations(&self) -> &AllowedDestinations {
+        &self.state.destinations
+    }
+
     /// Rejects an endpoint or a proxy that is certain to be forbidden. The addresses of a host name are checked when
     /// connecting.
     ///
@@ -63,24 +75,25 @@ impl PushConnector {
     /// The error names the setting that would allow the endpoint.
     pub(crate) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
         self.check_host(endpoint, "uri")?;
-        self.options.proxy.as_ref().map_or(Ok(()), |proxy| {
-            self.check_host(&PushEndpoint { scheme: "http", host: proxy.host.clone(), port: proxy.port }, "proxy.url")
-        })
+        self.options.proxy.as_ref().map_or(Ok(()), |proxy| self.check_host(&proxy_endpoint(proxy), "proxy.url"))
     }
 
     fn check_host(&self, endpoint: &PushEndpoint, field: &str) -> Result<(), InvalidInput> {
-        let policy = self.allowed_addresses(endpoint);
+        let (policy, _) = self.access_to(endpoint);
         let reason = match endpoint.host.parse() {
             Ok(address) => policy.check(address).err().map(|error| self.forbidden_reason(&error, endpoint)),
             Err(_) => policy.is_empty().then(|| {
-                let (scheme, host) = (endpoint.scheme, &endpoint.host);
+                let scheme = endpoint.scheme;
+                let remedy = how_to_allow(self.allowable(endpoint));
                 format!(
-                    "plain {scheme} is for push.allowed_networks only: add the address of {host} there, or set \
-                     push.allow_plain if that address is public"
+                    "plain {scheme} is for push.allowed_networks only, and for allowed destinations: {remedy}; if the \
+                     host is public, use TLS or set push.allow_plain"
                 )
             }),
         };
-        reason.map_or(Ok(()), |reason| Err(InvalidInput::new(field, reason)))
+        let Some(reason) = reason else { return Ok(()) };
+        let allowable_destination = self.allowable(endpoint).map(Box::new);
+        Err(InvalidInput { allowable_destination, ..InvalidInput::new(field, reason) })
     }
 
     /// Connects to an endpoint, if its current address is allowed.
@@ -92,12 +105,15 @@ impl PushConnector {
             None
         };
         let peer = RemoteHost { host: endpoint.host.clone(), port: endpoint.port, tls };
-        let policy = self.allowed_addresses(endpoint);
-        match &self.options.proxy {
-            None => peer.connect(policy).await,
-            // The proxy's login is sent without TLS, so the rules for plain connections apply to its address.
-            Some(proxy) => peer.connect_through(policy, proxy, &self.state.plain).await,
-        }
+        let (policy, grant) = self.access_to(endpoint);
+        let (stream, proxy_grant) = match &self.options.proxy {
+            None => (peer.connect(&policy).await?, None),
+            Some(proxy) => {
+                let (proxy_policy, proxy_grant) = self.access_to(&proxy_endpoint(proxy));
+                (peer.connect_through(&policy, proxy, &proxy_policy).await?, proxy_grant)
+            }
+        };
+        Ok(grant.into_iter().chain(proxy_grant).fold(stream, |stream, grant| grant.guard(stream)))
     }
 
     fn tls_connector(&self, endpoint: &PushEndpoint) -> anyhow::Result<TlsConnector> {
@@ -122,10 +138,10 @@ impl PushConnector {
         if let Some(error) = find_cause(error) {
             return proxy_failure(error);
         }
-        let cause = root_cause(error);
-        if is_caused_by::<ForbiddenAddress>(error) {
-            return PushFailure::new(PushFailureKind::Forbidden, self.forbidden_reason(&cause, endpoint));
+        if let Some(forbidden) = find_cause(error) {
+            return PushFailure::new(PushFailureKind::Forbidden, self.forbidden_reason(forbidden, endpoint));
         }
+        let cause = root_cause(error);
         match self.tls_advice(error) {
             Some(advice) => PushFailure::new(PushFailureKind::Unreachable, format!("{cause}; {advice}")),
             None => PushFailure::new(PushFailureKind::Unreachable, cause),
@@ -171,21 +187,50 @@ impl PushConnector {
         }
     }
 
-    fn allowed_addresses(&self, endpoint: &PushEndpoint) -> &AddressPolicy {
+    fn configured_policy(&self, endpoint: &PushEndpoint) -> &AddressPolicy {
         if endpoint.is_secure() { &self.state.secure } else { &self.state.plain }
     }
 
-    /// Adds the setting that would allow the address to the error text.
-    fn forbidden_reason(&self, error: &impl fmt::Display, endpoint: &PushEndpoint) -> String {
-        let plain = match self.allowed_addresses(endpoint) {
+    /// The addresses at which the endpoint may be reached, and the operator's grant if one adds to them.
+    fn access_to(&self, endpoint: &PushEndpoint) -> (AddressPolicy, Option<DestinationGrant>) {
+        let configured = self.configured_policy(endpoint).clone();
+        match self.allowable(endpoint).and_then(|destination| self.state.destinations.get(&destination)) {
+            Some(grant) => (AddressPolicy::PrivateOr(Box::new(configured)), Some(grant)),
+            None => (configured, None),
+        }
+    }
+
+    /// The endpoint's destination, if an operator can allow it.
+    fn allowable(&self, endpoint: &PushEndpoint) -> Option<Destination> {
+        let destination = Destination::new(&endpoint.host, endpoint.port);
+        (!self.state.is_locked && destination.may_be_private()).then_some(destination)
+    }
+
+    /// Adds the way to allow the address to the error text.
+    fn forbidden_reason(&self, error: &ForbiddenAddress, endpoint: &PushEndpoint) -> String {
+        let plain = match self.configured_policy(endpoint) {
             AddressPolicy::Within(_) => format!(" over plain {}", endpoint.scheme),
             _ => String::new(),
         };
-        format!(
-            "{error}{plain}; it is not in push.allowed_networks: add it to that setting in the configuration file or \
-             in TIDEGATE_PUSH__ALLOWED_NETWORKS, and restart the gateway"
-        )
+        let remedy = how_to_allow(self.allowable(endpoint).filter(|_| is_private(error.0)));
+        format!("{error}{plain}; it is not in push.allowed_networks: {remedy}")
     }
+}
+
+fn how_to_allow(allowable: Option<Destination>) -> String {
+    match allowable {
+        Some(destination) => {
+            format!("an operator can allow it in the console, or with 'tidegate destination allow {destination}'")
+        }
+        None => "add the address to that setting in the configuration file or in TIDEGATE_PUSH__ALLOWED_NETWORKS, and \
+                 restart the gateway"
+            .to_owned(),
+    }
+}
+
+/// The proxy's login is sent without TLS, so the rules for plain connections apply to its address.
+fn proxy_endpoint(proxy: &HttpProxy) -> PushEndpoint {
+    PushEndpoint { scheme: "http", host: proxy.host.clone(), port: proxy.port }
 }
 
 fn proxy_failure(error: &ProxyError) -> PushFailure {
@@ -253,6 +298,16 @@ mod tests {
             (networks("10.0.0.0/8"), "https://192.168.0.1", "push.allowed_networks"),
         ] {
             assert!(check(settings, uri).unwrap().contains(key), "{uri}");
+        }
+    }
+
+    #[test]
+    fn special_addresses_are_neither_offered_nor_opened_by_an_entry() {
+        let connector = PushConnector::new(&config::PushConfig::default()).unwrap();
+        for host in ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1", "fd00:ec2::254", "0.0.0.0", "1.1.1.1"] {
+            connector.destinations().insert(Destination::new(host, 80));
+            let error = connector.check(&PushEndpoint { scheme: "http", host: host.into(), port: 80 }).unwrap_err();
+            assert_eq!(error.allowable_destination, None, "{host}");
         }
     }
 }

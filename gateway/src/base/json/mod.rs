@@ -30,6 +30,7 @@ pub(crate) use self::syntax_errors::explain_syntax_error;
 pub use self::trees::{TreeBudget, TreeError};
 pub(crate) use self::trees::{count_plain_fields, parse, parse_pruned, parse_tree};
 pub use self::write::{write_escaped, write_field, write_one_line, write_string, write_string_field};
+use super::allowed_destinations::Destination;
 
 /// What is wrong with a client's input, and where. Safe to show to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +44,8 @@ pub struct InvalidInput {
     /// Whether the text could not be parsed at all, as JSON or in the expected format. Some APIs distinguish this from
     /// an invalid value.
     pub is_unreadable: bool,
+    /// The destination that an operator can allow to resolve the error.
+    pub allowable_destination: Option<Box<Destination>>,
 }
 
 impl InvalidInput {
@@ -52,7 +55,12 @@ impl InvalidInput {
     /// Creates an error for `field`, truncating a long field name.
     #[must_use]
     pub fn new(field: &str, reason: impl Into<String>) -> Self {
-        Self { field: truncate_name(field).into_owned(), reason: reason.into(), is_unreadable: false }
+        Self {
+            field: truncate_name(field).into_owned(),
+            reason: reason.into(),
+            is_unreadable: false,
+            allowable_destination: None,
+        }
     }
 
     /// Like [`InvalidInput::new`], for text that cannot be parsed.

@@ -1,0 +1,77 @@
+//! `tidegate destination`: manage the private destinations that outputs, inputs and bridges may connect to.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::client::ClientArgs;
+use super::output::{cell, print, table};
+use crate::admin::destinations::DESTINATIONS_PATH;
+use crate::base::allowed_destinations::Destination;
+use crate::http::request::encode_path_segment;
+
+/// `tidegate destination`
+#[derive(Args, Debug)]
+pub(crate) struct DestinationArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    #[command(subcommand)]
+    command: DestinationCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum DestinationCommand {
+    /// Allow connections to a port on this machine or in a private network, with or without TLS
+    Allow {
+        /// The host as the URI names it, and the port, as in 192.168.1.20:8086
+        #[arg(value_name = "HOST:PORT")]
+        destination: Destination,
+    },
+    /// List the allowed destinations and networks
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Stop allowing a destination, and end its connections
+    Remove {
+        /// The destination, as the list shows it
+        #[arg(value_name = "HOST:PORT")]
+        destination: Destination,
+    },
+}
+
+/// Runs `tidegate destination`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request.
+pub(crate) async fn run(args: DestinationArgs) -> anyhow::Result<()> {
+    let client = args.gateway.client()?;
+    match args.command {
+        DestinationCommand::Allow { destination } => {
+            client.put(&destination_path(&destination), &json!({})).await?;
+            print(&[format!("allowed {destination}")])
+        }
+        DestinationCommand::List { json } => {
+            let list = client.get_unlimited(DESTINATIONS_PATH).await?;
+            if json { print(&[list]) } else { print_table(&list) }
+        }
+        DestinationCommand::Remove { destination } => {
+            client.delete(&destination_path(&destination)).await?;
+            print(&[format!("removed {destination}")])
+        }
+    }
+}
+
+fn print_table(list: &Value) -> anyhow::Result<()> {
+    let operator = if list["locked"] == true { "an operator (ignored: push.lock_destinations)" } else { "an operator" };
+    let mut rows = Vec::new();
+    for (field, source) in [("destinations", operator), ("configuredNetworks", "push.allowed_networks")] {
+        let entries = list[field].as_array().into_iter().flatten();
+        rows.extend(entries.map(|entry| vec![cell(entry), source.to_owned()]));
+    }
+    print(&table(&["DESTINATION", "ALLOWED BY"], 2, rows.into_iter()))
+}
+
+fn destination_path(destination: &Destination) -> String {
+    format!("{DESTINATIONS_PATH}/{}", encode_path_segment(&destination.to_string()))
+}
