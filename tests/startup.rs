@@ -1,5 +1,6 @@
 //! Startup and shutdown, and their errors.
 
+mod all_errors;
 mod kafka_settings;
 mod list_settings;
 

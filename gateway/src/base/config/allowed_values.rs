@@ -59,6 +59,7 @@ const YEAR_SECONDS: u64 = 365 * 86_400;
 /// All keys. The upper bound of a byte range is the point where the value stops limiting anything on a gateway with a
 /// few gigabytes of memory.
 pub(super) const KEYS: &[(&str, ValueRule)] = &[
+    ("network.lan", ValueRule::Flag),
     ("http.addr", ValueRule::Address),
     ("http.https_addr", ValueRule::Address),
     ("http.tls_cert", ValueRule::Path),
@@ -127,6 +128,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("commands.per_second", ValueRule::Number(1..=1_000_000)),
     ("commands.timeout_seconds", ValueRule::Number(1..=86_400)),
     ("push.allowed_networks", ValueRule::Networks),
+    ("push.lock_destinations", ValueRule::Flag),
     ("push.allow_plain", ValueRule::Flag),
     ("push.ca", ValueRule::Path),
     ("push.connections_per_endpoint", ValueRule::Number(1..=1_000)),

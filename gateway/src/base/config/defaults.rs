@@ -119,6 +119,7 @@ impl Default for PushConfig {
     fn default() -> Self {
         Self {
             allowed_networks: None,
+            lock_destinations: false,
             allow_plain: false,
             ca: None,
             connections_per_endpoint: 4,

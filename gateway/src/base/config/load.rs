@@ -11,6 +11,8 @@ use crate::base::text_encoding::read_small_text;
 
 const PREFIX: &str = "TIDEGATE_";
 const SEPARATOR: &str = "__";
+/// Finding the nearest key is slow, and a wrong file can have thousands of keys.
+const MAX_ERRORS_PER_SOURCE: usize = 200;
 
 /// Why a configuration was rejected. The text is meant for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -76,41 +78,65 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] names the first invalid value. The file is checked before the environment, each in key order.
     pub fn load(file: Option<&Path>, env: impl Iterator<Item = (String, String)>) -> Result<Self, ConfigError> {
+        let (config, errors) = Self::load_valid_keys(file, env)?;
+        errors.into_iter().next().map_or(Ok(config), Err)
+    }
+
+    /// Like [`Config::load`], but skips invalid keys and returns their errors, so that the caller can look for more.
+    pub(crate) fn load_valid_keys(
+        file: Option<&Path>,
+        env: impl Iterator<Item = (String, String)>,
+    ) -> Result<(Self, Vec<ConfigError>), ConfigError> {
+        let mut errors = Vec::new();
+        let mut values = match file {
+            Some(path) => read_file(path, &mut errors)?,
+            None => Vec::new(),
+        };
+        values.extend(read_environment(env, &mut errors)?);
         let mut builder = Merged::builder();
-        if let Some(path) = file {
-            let origin = path.display().to_string();
-            let text = read_small_text(path).map_err(|reason| ConfigError::Read { origin: origin.clone(), reason })?;
-            let source = FileSource::from_str(&text, FileFormat::Toml);
-            let syntax_error = |error: ::config::ConfigError| ConfigError::Syntax {
-                origin: origin.clone(),
-                reason: without_source_excerpt(&error.to_string()),
-            };
-            let mut values = Vec::new();
-            flatten("", source.collect().map_err(syntax_error)?, &mut values);
-            let resolved = resolve_relative_paths(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
-            let overrides: Vec<_> = resolved.chain(values.iter().filter_map(join_list)).collect();
-            validate(values, ConfigSource::File, |_| origin.clone())?;
-            builder = builder.add_source(source);
-            for (key, value) in overrides {
-                let value = Merged::builder().set_override(key, value).map_err(merge_error)?;
-                builder = builder.add_source(value.build().map_err(merge_error)?);
-            }
+        for (key, value) in values {
+            builder = builder.set_override(key, value).map_err(merge_error)?;
         }
-        let source = Environment::with_prefix("TIDEGATE")
-            .prefix_separator("_")
-            .separator(SEPARATOR)
-            .source(Some(config_variables(env)?));
-        validate(
-            source.collect().map_err(merge_error)?.into_iter().collect(),
-            ConfigSource::Environment,
-            variable_origin,
-        )?;
-        let explicit = builder.add_source(source).build().map_err(merge_error)?;
-        let defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
+        let explicit = builder.build().map_err(merge_error)?;
+        let mut defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
+        if explicit.get_bool("network.lan").unwrap_or_default() {
+            defaults.open_to_lan();
+        }
         let defaults = Merged::try_from(&defaults).map_err(merge_error)?;
         let merged = Merged::builder().add_source(defaults).add_source(explicit).build().map_err(merge_error)?;
-        merged.try_deserialize().map_err(merge_error)
+        Ok((merged.try_deserialize().map_err(merge_error)?, errors))
     }
+}
+
+/// Returns the valid values of a file. A later value replaces an earlier one with the same key.
+fn read_file(path: &Path, errors: &mut Vec<ConfigError>) -> Result<Vec<(String, Value)>, ConfigError> {
+    let origin = path.display().to_string();
+    let text = read_small_text(path).map_err(|reason| ConfigError::Read { origin: origin.clone(), reason })?;
+    let table = FileSource::from_str(&text, FileFormat::Toml).collect().map_err(|error| ConfigError::Syntax {
+        origin: origin.clone(),
+        reason: without_source_excerpt(&error.to_string()),
+    })?;
+    let mut values = Vec::new();
+    flatten("", table, &mut values);
+    errors.extend(remove_invalid(&mut values, ConfigSource::File, |_| origin.clone()));
+    let resolved = resolve_relative_paths(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
+    let replacements: Vec<_> = resolved.chain(values.iter().filter_map(join_list)).collect();
+    values.extend(replacements.into_iter().map(|(key, text)| (key, Value::from(text))));
+    Ok(values)
+}
+
+/// Returns the valid values of the environment.
+fn read_environment(
+    env: impl Iterator<Item = (String, String)>,
+    errors: &mut Vec<ConfigError>,
+) -> Result<Vec<(String, Value)>, ConfigError> {
+    let source = Environment::with_prefix("TIDEGATE")
+        .prefix_separator("_")
+        .separator(SEPARATOR)
+        .source(Some(config_variables(env, errors)));
+    let mut values: Vec<_> = source.collect().map_err(merge_error)?.into_iter().collect();
+    errors.extend(remove_invalid(&mut values, ConfigSource::Environment, variable_origin));
+    Ok(values)
 }
 
 /// Removes the quoted line from a TOML error, and keeps its position and cause. In a file that does not parse, any line
@@ -148,7 +174,7 @@ fn merge_error(error: ::config::ConfigError) -> ConfigError {
 }
 
 /// Selects the environment variables that are configuration keys.
-fn config_variables(env: impl Iterator<Item = (String, String)>) -> Result<Map<String, String>, ConfigError> {
+fn config_variables(env: impl Iterator<Item = (String, String)>, errors: &mut Vec<ConfigError>) -> Map<String, String> {
     let mut variables = Map::new();
     for (name, value) in env {
         let Some(rest) = name.strip_prefix(PREFIX) else {
@@ -157,14 +183,14 @@ fn config_variables(env: impl Iterator<Item = (String, String)>) -> Result<Map<S
         if rest.contains(SEPARATOR) {
             variables.insert(name, value);
         } else if let Some((key, _)) = KEYS.iter().find(|(key, _)| rest.eq_ignore_ascii_case(&key.replace('.', "_"))) {
-            return Err(ConfigError::UnknownKey {
+            errors.push(ConfigError::UnknownKey {
                 origin: "the environment".into(),
                 key: name,
                 nearest: variable_name(key),
             });
         }
     }
-    Ok(variables)
+    variables
 }
 
 fn variable_name(key: &str) -> String {
@@ -192,43 +218,46 @@ fn is_section(name: &str) -> bool {
     KEYS.iter().any(|(key, _)| key.split_once('.').is_some_and(|(section, _)| section == name))
 }
 
-/// Fails on the first invalid value. `origin` describes where a key was set.
-fn validate(
-    mut values: Vec<(String, Value)>,
+/// Removes the invalid values, and returns their errors in key order. `origin` describes where a key was set.
+fn remove_invalid(
+    values: &mut Vec<(String, Value)>,
     source: ConfigSource,
     origin: impl Fn(&str) -> String,
-) -> Result<(), ConfigError> {
+) -> Vec<ConfigError> {
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
-    for (key, value) in values {
-        let expected = match rule_for(&key) {
-            Some(rule) if rule.accepts(&value, source) => continue,
-            Some(rule) => rule.to_string(),
-            None if is_section(&key) => "a section".to_owned(),
-            None => {
-                let origin = origin(&key);
-                if let Some(elsewhere) = misplaced_key_hint(&key) {
-                    return Err(ConfigError::MisplacedKey { origin, key, elsewhere });
-                }
-                let nearest = nearest_key(&key).to_owned();
-                return Err(ConfigError::UnknownKey { origin, key, nearest });
+    let mut errors = Vec::new();
+    values.retain(|(key, value)| {
+        let is_valid = rule_for(key).is_some_and(|rule| rule.accepts(value, source));
+        if !is_valid && errors.len() < MAX_ERRORS_PER_SOURCE {
+            errors.push(explain_invalid(origin(key), key.clone(), value, source));
+        }
+        is_valid
+    });
+    errors
+}
+
+fn explain_invalid(origin: String, key: String, value: &Value, source: ConfigSource) -> ConfigError {
+    let Some(rule) = rule_for(&key) else {
+        if is_section(&key) {
+            return ConfigError::Value { origin, key, expected: "a section".to_owned(), found: describe_value(value) };
+        }
+        if let Some(elsewhere) = misplaced_key_hint(&key) {
+            return ConfigError::MisplacedKey { origin, key, elsewhere };
+        }
+        let nearest = nearest_key(&key).to_owned();
+        return ConfigError::UnknownKey { origin, key, nearest };
+    };
+    let found = match &value.kind {
+        ValueKind::Array(items) if rule.is_list() => {
+            let is_invalid = |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !rule.accepts(item, source);
+            match items.iter().find(is_invalid) {
+                Some(item) => format!("a list with {}", describe_rejected(rule, item)),
+                None => "an empty list".to_owned(),
             }
-        };
-        let found = match (rule_for(&key), &value.kind) {
-            (Some(rule), ValueKind::Array(items)) if rule.is_list() => {
-                let is_invalid =
-                    |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !rule.accepts(item, source);
-                let invalid_item = items.iter().find(is_invalid);
-                invalid_item.map_or_else(
-                    || "an empty list".to_owned(),
-                    |item| format!("a list with {}", describe_rejected(rule, item)),
-                )
-            }
-            (Some(rule), _) => describe_rejected(rule, &value),
-            (None, _) => describe_value(&value),
-        };
-        return Err(ConfigError::Value { origin: origin(&key), key, expected, found });
-    }
-    Ok(())
+        }
+        _ => describe_rejected(rule, value),
+    };
+    ConfigError::Value { origin, key, expected: rule.to_string(), found }
 }
 
 /// A hint for an unknown key that users are likely to try, saying where the setting really is.
@@ -360,6 +389,25 @@ mod tests {
         assert_eq!(standard.unwrap(), Config::default());
         let error = env_error("TIDEGATE_LIMITS__PROFILE", "tiny");
         assert!(error.ends_with("limits.profile must be standard or small, not \"tiny\""), "{error}");
+    }
+
+    #[test]
+    fn lan_changes_only_defaults() {
+        let config = from_env(&[("TIDEGATE_NETWORK__LAN", "true")]).unwrap();
+        assert_eq!(config.http.addr, "0.0.0.0:8080".parse().unwrap());
+        assert_eq!(config.mqtt.addr, "0.0.0.0:1883".parse().ok());
+        assert!(config.http.allow_plain && config.mqtt.allow_plain && !config.push.allow_plain);
+        let config = from_file("network.lan = true\nhttp.addr = 'off'\nmqtt.allow_plain = false").unwrap();
+        assert_eq!(config.http.addr.socket_addr(), None);
+        assert!(config.mqtt.addr.is_some() && !config.mqtt.allow_plain);
+    }
+
+    #[test]
+    fn number_of_errors_is_limited() {
+        let env = (0..=MAX_ERRORS_PER_SOURCE).map(|number| (format!("TIDEGATE_A{number}__DATA"), String::new()));
+        let (config, errors) = Config::load_valid_keys(None, env).unwrap();
+        assert_eq!(config, Config::default());
+        assert_eq!(errors.len(), MAX_ERRORS_PER_SOURCE);
     }
 
     #[test]

@@ -1,9 +1,11 @@
-//! Sets of defaults for devices of different sizes.
+//! Sets of defaults for devices of different sizes, and for a local network.
+
+use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Config;
 use super::defaults::{KIB, MIB};
+use super::{Config, ListenAddr};
 
 /// The class of device that the defaults are chosen for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,15 @@ impl Config {
             Profile::Standard => Self::default(),
             Profile::Small => Self::small(),
         }
+    }
+
+    /// Applies the defaults of `network.lan`. IPv6 stays closed, because its addresses are often public.
+    pub(super) fn open_to_lan(&mut self) {
+        let on_all_interfaces = |port: u16| ListenAddr::At((Ipv4Addr::UNSPECIFIED, port).into());
+        self.http.addr = on_all_interfaces(8080);
+        self.http.allow_plain = true;
+        self.mqtt.addr = Some(on_all_interfaces(1883));
+        self.mqtt.allow_plain = true;
     }
 
     /// Lowers every limit that bounds memory use.

@@ -15,6 +15,8 @@ use super::{CommandsConfig, KafkaConfig, Profile, RulesConfig};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// See [Open the gateway to the network](../guide/operation.md#open-the-gateway-to-the-network).
+    pub network: NetworkConfig,
     /// The HTTP listeners. See also [TLS](access.md#tls) and [Reverse proxies](#reverse-proxies).
     pub http: HttpConfig,
     /// These keys configure the [MQTT listeners](mqtt-clients.md) and the [broker](broker.md). MQTT over WebSocket uses
@@ -32,8 +34,8 @@ pub struct Config {
     pub rules: RulesConfig,
     /// These keys apply to the commands that [set values](setting-values.md).
     pub commands: CommandsConfig,
-    /// These keys apply to [outputs](outputs.md). The networks, CAs, timeout and retry interval also apply to inputs
-    /// that read [another broker](inputs.md#other-brokers).
+    /// These keys apply to [outputs](outputs.md). The networks, CAs, timeout and retry interval also apply to bridges,
+    /// and to inputs that read [another broker](inputs.md#other-brokers).
     pub push: PushConfig,
     /// A *component* is a plugin's WebAssembly file, and an *instance* is a running copy of a plugin with its settings.
     /// A *call* passes a batch of messages to an instance. A call that exceeds a limit is a
@@ -57,6 +59,17 @@ pub struct Config {
     pub metrics: MetricsConfig,
     /// Logging.
     pub log: LogConfig,
+}
+
+/// The `network` section.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct NetworkConfig {
+    /// Opens MQTT, the console and the API to the network without encryption, like `serve --lan`. The default of
+    /// `http.addr` becomes `0.0.0.0:8080`, that of `mqtt.addr` becomes `0.0.0.0:1883`, and `allow_plain` defaults to
+    /// `true` in both sections.
+    pub lan: bool,
 }
 
 /// The `http` section.
@@ -345,8 +358,12 @@ pub struct ConsumerConfig {
 #[serde(deny_unknown_fields)]
 pub struct PushConfig {
     /// Networks in which endpoints are allowed, even over plain HTTP or plain MQTT, such as
-    /// `10.1.0.0/16,fd00::/8,127.0.0.1`. All other endpoints must be on the public internet.
+    /// `10.1.0.0/16,fd00::/8,127.0.0.1`. All other endpoints must be on the public internet, or be
+    /// [allowed by an operator](outputs.md#allowed-addresses).
     pub allowed_networks: Option<String>,
+    /// Forbids operators to allow private destinations, and ignores those that they have allowed. Only
+    /// `push.allowed_networks` then applies.
+    pub lock_destinations: bool,
     /// Allows plain HTTP and plain MQTT to the public internet. This exposes messages and credentials to the network.
     pub allow_plain: bool,
     /// PEM file with CA certificates to trust instead of the system's.

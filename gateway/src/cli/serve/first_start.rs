@@ -61,8 +61,7 @@ pub(super) fn write_login_file(file: &Path, url: &str, password: &str) -> anyhow
 /// years, so the password is omitted if it was written to a login file.
 pub(super) fn print_banner(
     url: &str,
-    mqtt_line: &str,
-    has_console: bool,
+    listener_lines: &[String],
     data_dir: &Path,
     first_password: Option<&str>,
     login_file: Option<&Path>,
@@ -70,10 +69,7 @@ pub(super) fn print_banner(
     let mut out = io::stdout().lock();
     let version = env!("CARGO_PKG_VERSION");
     writeln!(out, "Tidegate {version} serves {url} with its data in {}", data_dir.display())?;
-    writeln!(out, "{mqtt_line}")?;
-    if has_console {
-        writeln!(out, "The console is at {url}/console/")?;
-    }
+    writeln!(out, "{}", listener_lines.join("\n"))?;
     if let (Some(_), Some(file)) = (first_password, login_file) {
         let file = file.display();
         writeln!(out, "This is the first start. {file} has the password of {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}:")?;

@@ -9,7 +9,8 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::systemd;
+use super::errors::StartErrors;
+use super::{network_banner, systemd};
 use crate::base::client_certificates::ClientCaVerifier;
 use crate::base::config::{self, ListenAddr};
 use crate::base::supervisor::supervised;
@@ -31,49 +32,75 @@ pub(super) struct Listeners {
     https: Option<HttpListener>,
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
-    certificate: Option<Arc<ServerCertificate>>,
-    client_cas: Option<Arc<ClientCaVerifier>>,
+    tls: ListenerTls,
     /// Registered at startup, because an unhandled SIGHUP would terminate the process.
     hangup: Signal,
 }
 
-impl Listeners {
-    pub(super) async fn bind(http: &config::HttpConfig, mqtt: &config::MqttConfig) -> anyhow::Result<Self> {
-        let hangup = signal(SignalKind::hangup())?;
-        let (https_addr, mqtts_addr) =
-            (http.https_addr.socket_addr(), mqtt.mqtts_addr.and_then(ListenAddr::socket_addr));
-        let certificate = match (https_addr, mqtts_addr) {
-            (Some(addr), _) => Some(load_certificate(http, &format!("http.https_addr is {addr}"))?),
-            (None, Some(addr)) => Some(load_certificate(http, &format!("mqtt.mqtts_addr is {addr}"))?),
-            (None, None) => None,
+/// The certificates of the TLS listeners.
+#[derive(Default)]
+pub(super) struct ListenerTls {
+    certificate: Option<Arc<ServerCertificate>>,
+    client_cas: Option<Arc<ClientCaVerifier>>,
+}
+
+impl ListenerTls {
+    /// The result is incomplete if an error was added.
+    pub(super) fn load(http: &config::HttpConfig, mqtt: &config::MqttConfig, errors: &mut StartErrors) -> Self {
+        let mqtts_addr = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr);
+        let reason = match (http.https_addr.socket_addr(), mqtts_addr) {
+            (Some(addr), _) => format!("http.https_addr is {addr}"),
+            (None, Some(addr)) => format!("mqtt.mqtts_addr is {addr}"),
+            (None, None) => return Self::default(),
         };
+        let certificate = load_certificate(http, &reason, errors);
         // Only the MQTT TLS listener uses client certificates.
         let client_ca = mqtt.client_ca.as_deref().filter(|_| mqtts_addr.is_some());
-        let client_cas = client_ca.map(ClientCaVerifier::load).transpose()?.map(Arc::new);
-        let mut listeners = Self { http: None, https: None, mqtt: None, mqtts: None, certificate, client_cas, hangup };
+        let client_cas = client_ca.and_then(|file| errors.check(ClientCaVerifier::load(file)));
+        Self { certificate: certificate.map(Arc::new), client_cas: client_cas.map(Arc::new) }
+    }
+}
+
+impl Listeners {
+    /// Binds addresses that [`check_addresses`] has accepted. The error lists all that cannot be bound.
+    pub(super) async fn bind(
+        http: &config::HttpConfig,
+        mqtt: &config::MqttConfig,
+        tls: ListenerTls,
+    ) -> anyhow::Result<Self> {
+        let hangup = signal(SignalKind::hangup())?;
+        let mut listeners = Self { http: None, https: None, mqtt: None, mqtts: None, tls, hangup };
+        let mut errors = StartErrors::default();
         if let Some(addr) = http.addr.socket_addr() {
-            let alternative = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
-            check_plaintext_allowed("http", addr, http.allow_plain, alternative)?;
+            warn_if_exposed("HTTP", addr);
             let bound = HttpListener::bind(addr, None).await;
-            listeners.http = Some(bound.map_err(|error| listen_error(addr, "http.addr or serve --http", &error))?);
+            listeners.http =
+                errors.check(bound.map_err(|error| listen_error(addr, "http.addr or serve --http", &error)));
         }
-        if let Some(addr) = https_addr {
-            let bound = HttpListener::bind(addr, listeners.certificate.clone().map(tls::acceptor)).await;
-            listeners.https = Some(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error))?);
+        if let Some(addr) = http.https_addr.socket_addr() {
+            let bound = HttpListener::bind(addr, listeners.tls.certificate.clone().map(tls::acceptor)).await;
+            listeners.https =
+                errors.check(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error)));
         }
-        if let Some(addr) = mqtts_addr {
-            let verifier = listeners.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
-            let certificate = listeners.certificate.clone();
-            let tls = certificate.map(|certificate| tls::mqtt_acceptor(certificate, verifier));
-            let bound = MqttListener::bind(addr, tls).await;
-            listeners.mqtts = Some(bound.map_err(|error| listen_error(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
-        }
-        if mqtt.client_ca.is_some() && mqtts_addr.is_none() {
+        if let Some(addr) = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr) {
+            let verifier = listeners.tls.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
+            let certificate = listeners.tls.certificate.clone();
+            let acceptor = certificate.map(|certificate| tls::mqtt_acceptor(certificate, verifier));
+            let bound = MqttListener::bind(addr, acceptor).await;
+            listeners.mqtts =
+                errors.check(bound.map_err(|error| listen_error(addr, "mqtt.mqtts_addr or --mqtts", &error)));
+        } else if mqtt.client_ca.is_some() {
             tracing::warn!("mqtt.client_ca has no effect without mqtt.mqtts_addr: client certificates need TLS");
         }
-        listeners.mqtt = bind_plain_mqtt(mqtt).await?;
-        if listeners.http.is_none() && listeners.https.is_none() {
-            bail!("http.addr and http.https_addr are both off: there is nothing to serve");
+        if let Some(addr) = mqtt.addr.and_then(ListenAddr::socket_addr) {
+            warn_if_exposed("MQTT", addr);
+            let bound = MqttListener::bind(addr, None).await;
+            listeners.mqtt =
+                errors.check(bound.map_err(|error| listen_error(addr, "mqtt.addr or serve --mqtt", &error)));
+        }
+        errors.into_result()?;
+        if mqtt.addr.is_none() {
+            listeners.mqtt = bind_default_mqtt().await;
         }
         Ok(listeners)
     }
@@ -89,13 +116,25 @@ impl Listeners {
         }
     }
 
+    /// The lines of the banner that say where clients connect.
+    pub(super) fn banner_lines(&self, config: &config::Config) -> Vec<String> {
+        let mut lines = vec![self.mqtt_banner_line(config.mqtt.addr)];
+        if config.console.enabled {
+            lines.push(format!("The console is at {}/console/", self.url(config.http.public_url.as_deref())));
+        }
+        let http = self.http.as_ref().map(|listener| listener.addr);
+        let mqtt = self.mqtt.as_ref().map(|listener| listener.addr);
+        lines.extend(network_banner::lines(http, mqtt));
+        lines
+    }
+
     /// The banner line that says where MQTT clients connect. `configured` is the `mqtt.addr` setting.
-    pub(super) fn mqtt_banner_line(&self, configured: Option<ListenAddr>) -> String {
+    fn mqtt_banner_line(&self, configured: Option<ListenAddr>) -> String {
         match (&self.mqtt, &self.mqtts, configured) {
             (Some(plain), Some(tls), _) => {
-                format!("MQTT clients connect to {}, or to {} with TLS", plain.addr, tls.addr)
+                format!("MQTT clients connect to {}, or to {} with TLS", to_connectable_addr(plain.addr), tls.addr)
             }
-            (Some(plain), None, _) => format!("MQTT clients connect to {}", plain.addr),
+            (Some(plain), None, _) => format!("MQTT clients connect to {}", to_connectable_addr(plain.addr)),
             (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", tls.addr),
             (None, None, Some(_)) => "MQTT is off, except over WebSocket".to_owned(),
             (None, None, None) => {
@@ -151,7 +190,7 @@ impl Listeners {
     ) {
         tokio::spawn(supervised(
             "certificate reload",
-            reload_on_hangup(self.hangup, self.certificate, self.client_cas, stop.clone()),
+            reload_on_hangup(self.hangup, self.tls.certificate, self.tls.client_cas, stop.clone()),
         ));
         let serve = async |listener: Option<HttpListener>| {
             if let Some(listener) = listener {
@@ -170,6 +209,10 @@ impl Listeners {
 /// Describes a failure to bind `addr`. `settings` names the options that set the address.
 fn listen_error(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::Error {
     let hint = match error.kind() {
+        io::ErrorKind::AddrInUse if addr.port() == DEFAULT_MQTT_ADDR.port() => {
+            "; if Mosquitto has the port, stop it with 'sudo systemctl disable --now mosquitto', or choose another \
+             port, such as 1884, to run both"
+        }
         io::ErrorKind::AddrInUse => {
             "; choose another port, or check with 'tidegate status' whether a gateway is already running"
         }
@@ -191,46 +234,57 @@ fn to_connectable_addr(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Loads the TLS certificate. `reason` says why it is needed, for the error message.
-fn load_certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Result<Arc<ServerCertificate>> {
-    let (Some(cert), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
-        let key = if settings.tls_cert.is_none() { "http.tls_cert" } else { "http.tls_key" };
-        bail!("{key} must name a PEM file, since {reason}");
-    };
-    Ok(Arc::new(ServerCertificate::load(cert, key)?))
+fn load_certificate(http: &config::HttpConfig, reason: &str, errors: &mut StartErrors) -> Option<ServerCertificate> {
+    if let (Some(cert), Some(key)) = (&http.tls_cert, &http.tls_key) {
+        return errors.check(ServerCertificate::load(cert, key));
+    }
+    for (key, file) in [("http.tls_cert", &http.tls_cert), ("http.tls_key", &http.tls_key)] {
+        if file.is_none() {
+            errors.add(anyhow!("{key} must name a PEM file, since {reason}"));
+        }
+    }
+    None
 }
 
-/// Binds the plain MQTT listener. If no address is configured, failing to bind the default port is only a warning.
-async fn bind_plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<MqttListener>> {
-    let Some(configured) = settings.addr else {
-        return Ok(match MqttListener::bind(DEFAULT_MQTT_ADDR, None).await {
-            Ok(listener) => Some(listener),
-            Err(error) => {
-                tracing::warn!(%error, "MQTT is off: cannot bind {DEFAULT_MQTT_ADDR}; set mqtt.addr or use --mqtt");
-                None
-            }
-        });
-    };
-    let Some(addr) = configured.socket_addr() else { return Ok(None) };
-    let alternative = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
-    check_plaintext_allowed("mqtt", addr, settings.allow_plain, alternative)?;
-    let bound = MqttListener::bind(addr, None).await;
-    Ok(Some(bound.map_err(|error| listen_error(addr, "mqtt.addr or serve --mqtt", &error))?))
+/// Nobody has asked for the default port, so failing to bind it is only a warning.
+async fn bind_default_mqtt() -> Option<MqttListener> {
+    let bound = MqttListener::bind(DEFAULT_MQTT_ADDR, None).await;
+    if let Err(error) = &bound {
+        tracing::warn!(%error, "MQTT is off: cannot bind {DEFAULT_MQTT_ADDR}; set mqtt.addr or use --mqtt");
+    }
+    bound.ok()
+}
+
+/// Checks that there is something to serve, and that nothing is exposed by accident.
+pub(super) fn check_addresses(http: &config::HttpConfig, mqtt: &config::MqttConfig, errors: &mut StartErrors) {
+    if let Some(addr) = http.addr.socket_addr() {
+        let alternative = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
+        errors.check(check_plaintext_allowed("http", addr, http.allow_plain, alternative));
+    } else if http.https_addr == ListenAddr::Off {
+        errors.add(anyhow!("http.addr and http.https_addr are both off: there is nothing to serve"));
+    }
+    if let Some(addr) = mqtt.addr.and_then(ListenAddr::socket_addr) {
+        let alternative = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
+        errors.check(check_plaintext_allowed("mqtt", addr, mqtt.allow_plain, alternative));
+    }
 }
 
 /// Fails if plaintext is served on a non-loopback address without an explicit opt-in, because it exposes passwords.
 fn check_plaintext_allowed(section: &str, addr: SocketAddr, allowed: bool, alternative: &str) -> anyhow::Result<()> {
-    if addr.ip().to_canonical().is_loopback() {
+    if allowed || addr.ip().to_canonical().is_loopback() {
         return Ok(());
     }
     let name = section.to_uppercase();
-    if !allowed {
-        bail!(
-            "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: \
-             {alternative}, or set {section}.allow_plain = true"
-        );
+    bail!(
+        "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: {alternative}, \
+         or set {section}.allow_plain = true, which is the default with serve --lan"
+    )
+}
+
+fn warn_if_exposed(protocol: &str, addr: SocketAddr) {
+    if !addr.ip().to_canonical().is_loopback() {
+        tracing::warn!(%addr, "plain {protocol} on a non-loopback address exposes passwords and tokens to the network");
     }
-    tracing::warn!(%addr, "plain {name} on a non-loopback address exposes passwords and tokens to the network");
-    Ok(())
 }
 
 /// Reloads the certificates on SIGHUP. Without TLS there is nothing to reload, but the signal must still be handled.
@@ -284,11 +338,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn taken_mqtt_port_says_how_to_stop_mosquitto() {
+        let error = |addr: &str| listen_error(addr.parse().unwrap(), "", &io::ErrorKind::AddrInUse.into()).to_string();
+        assert!(error("0.0.0.0:1883").contains("systemctl disable --now mosquitto"));
+        assert!(!error("0.0.0.0:8080").contains("mosquitto"));
+    }
+
     #[tokio::test]
     async fn summary_reports_missing_mqtt_unless_disabled() {
         let mut config = config::Config::default();
         (config.http.addr, config.mqtt.addr) = ("127.0.0.1:0".parse().unwrap(), Some(ListenAddr::Off));
-        let listeners = Listeners::bind(&config.http, &config.mqtt).await.unwrap();
+        let listeners = Listeners::bind(&config.http, &config.mqtt, ListenerTls::default()).await.unwrap();
         let http = format!("http {}", listeners.http.as_ref().unwrap().addr);
         assert_eq!(listeners.summary(Some(ListenAddr::Off)), http);
         assert_eq!(listeners.summary(None), format!("{http}, no mqtt: 127.0.0.1:1883 was in use"));

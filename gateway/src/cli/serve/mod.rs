@@ -1,8 +1,12 @@
 //! `tidegate serve`: starts the components, runs them, and shuts them down in order.
 
+mod args;
+mod configuration;
 mod database;
+mod errors;
 mod first_start;
 mod listeners;
+mod network_banner;
 mod site_file;
 mod startup;
 mod systemd;
@@ -16,6 +20,8 @@ use axum::response::IntoResponse as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::args::ServeArgs;
+use self::configuration::CheckedConfig;
 use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
 use self::startup::{StartedGateway, start_components};
@@ -23,9 +29,7 @@ use self::systemd::StartupGuard;
 use crate::access::limits::ConnectionMemory;
 use crate::admin::plugins::canary;
 use crate::admin::{AdminState, full_topic_alarms, output_queues, overview, restore_check, routes, store_forecast};
-use crate::base::config::{Config, ListenAddr, NgsiAuth};
-use crate::base::current_process::environment;
-use crate::base::data_dir::{self, describe_data_dir, lock};
+use crate::base::data_dir::{describe_data_dir, lock};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::core::alarms::unavailability;
@@ -46,65 +50,10 @@ const PLUGIN_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shutdown waits for consumers to close.
 const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// `tidegate serve`
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct ServeArgs {
-    /// Configuration file (TOML); docs/reference/configuration.md lists every key
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Site file (TOML) to apply at startup, as `tidegate apply` does (default: the value of TIDEGATE_SITE)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) site: Option<PathBuf>,
-    /// Directory for the database, keys and compiled plugins; created if missing
-    #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT_DATA_DIR)]
-    pub(crate) data: PathBuf,
-    /// Address of the HTTP listener, or off (default: 127.0.0.1:8080); port 0 picks a free port
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) http: Option<ListenAddr>,
-    /// Address of the HTTPS listener, or off (default); requires http.tls_cert and http.tls_key
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) https: Option<ListenAddr>,
-    /// Address of the MQTT listener, or off (default: 127.0.0.1:1883, if that port is free)
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) mqtt: Option<ListenAddr>,
-    /// Address of the MQTT over TLS listener, or off (default); requires http.tls_cert and http.tls_key
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) mqtts: Option<ListenAddr>,
-    /// Write the listening addresses to this file as JSON once the gateway is ready
-    #[arg(long, value_name = "FILE")]
-    pub(crate) ready_file: Option<PathBuf>,
-    /// On the first start, write the administrator's login to this file as shell variables instead of printing the
-    /// password
-    #[arg(long, value_name = "FILE")]
-    pub(crate) login_file: Option<PathBuf>,
-}
-
-impl Default for ServeArgs {
-    fn default() -> Self {
-        Self {
-            config: None,
-            site: None,
-            data: data_dir::DEFAULT_DATA_DIR.into(),
-            http: None,
-            https: None,
-            mqtt: None,
-            mqtts: None,
-            ready_file: None,
-            login_file: None,
-        }
-    }
-}
-
 /// Serves until SIGTERM or SIGINT.
 pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
-    let mut config = Config::load(args.config.as_deref(), environment())?;
-    config.http.addr = args.http.unwrap_or(config.http.addr);
-    config.http.https_addr = args.https.unwrap_or(config.http.https_addr);
-    config.mqtt.addr = args.mqtt.or(config.mqtt.addr);
-    config.mqtt.mqtts_addr = args.mqtts.or(config.mqtt.mqtts_addr);
-    check_unauthenticated_ngsi(&config)?;
     let site_path = site_file::path(args.site.as_deref());
-    let site = site_file::read(site_path.as_deref())?;
+    let CheckedConfig { config, tls, site } = configuration::load(&args, site_path.as_deref())?;
     let installation = restore_check::describe(&config, &args.data, args.config.as_deref(), site_path.as_deref());
     let metrics = telemetry::start(&config.log)?;
     let startup = StartupGuard::begin();
@@ -112,7 +61,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_open_file_limit();
     let mut signals = ShutdownSignals::new()?;
-    let listeners = Listeners::bind(&config.http, &config.mqtt).await?;
+    let listeners = Listeners::bind(&config.http, &config.mqtt, tls).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
         // Several subscribers must be able to receive the largest message.
@@ -128,7 +77,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         ResponseBudget::new(config.limits.unsent_bytes, |problem| ApiError::from(problem).into_response());
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
-    let (addresses, mqtt_line) = (listeners.ready_json(), listeners.mqtt_banner_line(config.mqtt.addr));
+    let addresses = listeners.ready_json();
+    let listener_lines = listeners.banner_lines(&config);
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let recover_at_start = config.store.recover_at_start;
     let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
@@ -145,7 +95,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let (Some(password), Some(file)) = (password, &args.login_file) {
         write_login_file(file, &url, password)?;
     }
-    print_banner(&url, &mqtt_line, app.config.console.enabled, &args.data, password, args.login_file.as_deref())
+    print_banner(&url, &listener_lines, &args.data, password, args.login_file.as_deref())
         .context("cannot write to standard output")?;
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
@@ -215,19 +165,6 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     };
     stopped?;
     tracing::info!("stopped");
-    Ok(())
-}
-
-/// Fails if NGSI-LD is served without authentication on a non-loopback address, unless `ngsi.allow_open` is set.
-fn check_unauthenticated_ngsi(config: &Config) -> anyhow::Result<()> {
-    let addresses = [config.http.addr.socket_addr(), config.http.https_addr.socket_addr()].into_iter().flatten();
-    let is_local = addresses.into_iter().all(|addr| addr.ip().to_canonical().is_loopback());
-    if config.ngsi.auth == NgsiAuth::None && !is_local && !config.ngsi.allow_open {
-        bail!(
-            "with ngsi.auth = \"none\", anyone on the network could read and change entities: listen on loopback, use \
-             \"basic\", or set ngsi.allow_open = true"
-        );
-    }
     Ok(())
 }
 

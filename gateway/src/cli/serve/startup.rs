@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -18,7 +18,7 @@ use crate::admin::plugins::trial;
 use crate::admin::restore_check::RestoreCheck;
 use crate::admin::retention::RetentionTask;
 use crate::admin::tenant_cleanup::TenantCleanup;
-use crate::admin::{AdminState, live, overview};
+use crate::admin::{AdminState, destinations, live, overview};
 use crate::base::clock::Clock;
 use crate::base::config::{self, Config, Durability, FullStorePolicy};
 use crate::base::current_process::executable_path;
@@ -253,6 +253,7 @@ pub(super) async fn start_components(
         config,
     };
     let shared = Arc::new(shared);
+    destinations::load(&shared).await?;
     let access = AccessControl::load(&shared.config.dsh, &shared.store, messaging_keys, ports, clock.clone()).await?;
     let dsh = dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
     let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
@@ -330,9 +331,6 @@ fn start_plugins(config: &Config, data_dir: &Path) -> tokio::task::JoinHandle<an
     let (limits, builtin_dir) = (PluginLimits::from(config), config.plugins.builtin_dir.clone());
     let cache = data_dir.join("plugin-cache");
     tokio::task::spawn_blocking(move || {
-        if let Some(dir) = builtin_dir.as_deref().filter(|dir| !dir.is_dir()) {
-            bail!("plugins.builtin_dir: {} is not a directory", dir.display());
-        }
         let compiler = Compiler::Child(executable_path().context("cannot find the tidegate binary")?);
         Ok(Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref())?)
     })
