@@ -8,10 +8,11 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 
 use super::AdminStateExtractor;
 use crate::access::Role;
+use crate::base::timestamps;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::store;
@@ -28,7 +29,14 @@ pub(crate) async fn create(State(app): AdminStateExtractor, caller: Caller) -> R
     let chunks = stream::try_unfold(copy, |copy| async {
         tokio::task::spawn_blocking(move || read_chunk(copy)).await.map_err(io::Error::other)?
     });
-    let headers = [(CONTENT_TYPE, "application/vnd.sqlite3".to_owned()), (CONTENT_LENGTH, bytes.to_string())];
+    let now = timestamps::format_ms(app.clock.now_ms());
+    let date = now.split('T').next().unwrap_or_default();
+    let headers = [
+        (CONTENT_DISPOSITION, format!("attachment; filename=\"tidegate-{date}.db\"")),
+        (CACHE_CONTROL, "no-store".to_owned()),
+        (CONTENT_TYPE, "application/vnd.sqlite3".to_owned()),
+        (CONTENT_LENGTH, bytes.to_string()),
+    ];
     Ok((headers, Body::from_stream(chunks)).into_response())
 }
 
