@@ -3,12 +3,12 @@
 #
 #   gateway/packaging/build.sh [--profile PROFILE] [--target TRIPLE] [--binary FILE] [--native FILE] [-- OPTION...]
 #
-# The binary is built first (default profile: dist), unless --binary names an existing one. If the binary cannot run on
-# this machine or has no plugin compiler, use --native to name a tidegate that runs here and was built with
-# --features all-processors. OPTIONs, such as --deb-version, are passed to cargo deb.
+# The binary is built first (default profile: dist), unless --binary names an existing one. A binary for another CPU
+# runs in qemu to write its manual pages and compile its plugins. Instead, --native can name a tidegate that runs here
+# and was built with --features all-processors. OPTIONs, such as --deb-version, are passed to cargo deb.
 #
 # For x86-64 and aarch64, the binary is built with --features kafka. That needs the Debian packages make, g++, pkg-config
-# and libssl-dev. The header of cross.sh lists the packages for cross-compiling.
+# and libssl-dev. release.sh names the packages for cross-compiling.
 set -euo pipefail
 
 profile=dist target='' binary='' native=''
@@ -23,46 +23,42 @@ while (($#)); do
   esac
 done
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# shellcheck source=gateway/packaging/common.sh
+source gateway/packaging/common.sh
 
-products=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 if [[ -z $binary ]]; then
-  (
-    # shellcheck source=gateway/packaging/kafka.sh
-    source gateway/packaging/kafka.sh
-    features=()
-    if prepare_kafka_build "$target"; then features=(--features kafka); fi
-    cargo build --locked --profile "$profile" ${target:+--target "$target"} "${features[@]}"
-  )
-  binary=$products/${target:+$target/}${profile/#dev/debug}/tidegate
+  build_gateway "$profile" "$target"
+  binary=$(binary_path "$profile" "$target")
 fi
-: "${native:=$binary}"
-if ! "$native" --version >/dev/null; then
-  echo "$native cannot run on this machine: use --native to name a tidegate binary that can" >&2
-  exit 1
+emulator=''
+[[ -n $native ]] || emulator=$(emulator_for "$target")
+tidegate() { ${emulator:+"$emulator"} "${native:-$binary}" "$@"; }
+if ! tidegate --version >/dev/null; then
+  fail "${native:-$binary} cannot run on this machine: install qemu-user-static, or use --native"
 fi
 processor=${target%%-*}
 processor=${processor/x86_64/x86-64}
 
 # The directory in which cargo deb looks for build artifacts.
-readonly stage=$products/packaging
+readonly stage=$target_dir/packaging
 readonly made=$stage/${target:+$target/}release
 rm -rf "$made"
 mkdir -p "$made/completions"
 cp "$binary" "$made/tidegate"
-"$native" man-pages "$made/man"
+tidegate man-pages "$made/man"
 gzip --best --no-name "$made"/man/*
-for shell in bash zsh fish; do "$native" completions "$shell" >"$made/completions/$shell"; done
+for shell in bash zsh fish; do tidegate completions "$shell" >"$made/completions/$shell"; done
 
 # Compiling the built-in plugins is slow, so the result is cached under a hash of its inputs.
 sources=$(find Cargo.lock gateway/components gateway/src/plugin -type f -print0 | sort --zero-terminated | xargs -0 cat | sha256sum)
 readonly compiled=$stage/compiled-$processor-${sources:0:32}
 if [[ ! -d $compiled ]]; then
   rm -rf "$stage"/compiled-"$processor"-*
-  "$native" plugin compile --built-in ${processor:+--for "$processor"} --out "$compiled.unfinished" >/dev/null
+  tidegate plugin compile --built-in ${processor:+--for "$processor"} --out "$compiled.unfinished" >/dev/null
   mv "$compiled.unfinished" "$compiled"
 fi
 cp -r "$compiled" "$made/compiled"
 
 # cargo deb leaves a copy of the binary behind.
 trap 'rm -rf "$stage/tidegate"' EXIT
-CARGO_TARGET_DIR=$stage cargo deb --no-build --locked --quiet --output "$products/debian/" ${target:+--target "$target"} "$@"
+CARGO_TARGET_DIR=$stage cargo deb --no-build --locked --quiet --output "$target_dir/debian/" ${target:+--target "$target"} "$@"

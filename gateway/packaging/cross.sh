@@ -8,18 +8,13 @@
 # time and memory use. The builds native and aarch64 include the Kafka client.
 #
 # All four builds take an hour on two cores, so .ci/run does not run this script. On Debian and its derivatives it needs
-# these packages; qemu runs the foreign binaries:
-#   dpkg --add-architecture arm64 && dpkg --add-architecture armhf && apt-get update
-#   apt-get install gcc-aarch64-linux-gnu gcc-arm-linux-gnueabihf qemu-user-static binfmt-support \
-#     libc6:arm64 libgcc-s1:arm64 libc6:armhf libgcc-s1:armhf curl mosquitto mosquitto-clients \
-#     make pkg-config g++ libssl-dev g++-aarch64-linux-gnu libssl-dev:arm64
+# the tools that release.sh asks for, and the packages binfmt-support, curl and mosquitto-clients.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-# shellcheck source=gateway/packaging/kafka.sh
-source gateway/packaging/kafka.sh
+# shellcheck source=gateway/packaging/common.sh
+source gateway/packaging/common.sh
 
-target_dir=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
-profile='' measure=false target='' builds=()
+profile=dist measure=false builds=()
 while (($#)); do
   case $1 in
     --profile) profile=${2:?} && shift ;;
@@ -31,25 +26,13 @@ done
 ((${#builds[@]})) || builds=(native without-compiler aarch64 armv7)
 readonly programs=$target_dir/programs
 
-step() { printf -- '--- %s (%d s)\n' "$*" "$SECONDS"; }
-fail() { echo "$*" >&2 && exit 1; }
 trap 'jobs -p | xargs --no-run-if-empty kill' EXIT
 
 # Builds the binary $name for $target (default: this machine). Arguments are passed to cargo.
-build() (
-  local -r chosen=${profile:-dist}
-  if [[ -n $target && ! -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
-    # Debian's rustc includes the source of the standard library.
-    [[ -x /usr/bin/rustc && -d /usr/lib/rustlib/src/rust ]] || fail "no compiler: 'rustup target add $target' gets one"
-    export RUSTC=/usr/bin/rustc RUSTC_BOOTSTRAP=1
-    set -- -Zbuild-std "$@"
-  fi
-  if [[ $name != without-compiler ]] && prepare_kafka_build "$target"; then
-    set -- "$@" --features kafka
-  fi
-  cargo build --locked --profile "$chosen" ${target:+--target "$target"} --bin tidegate "$@"
-  install -D "$target_dir/$target/${chosen/#dev/debug}/tidegate" "$programs/$name/tidegate"
-)
+build() {
+  build_gateway "$profile" "$target" "$@"
+  install -D "$(binary_path "$profile" "$target")" "$programs/$name/tidegate"
+}
 
 # $1: a directory with a binary, and with precompiled plugins if the binary needs them.
 smoke_test() {
@@ -96,7 +79,7 @@ smoke_test() {
 measured=()
 for name in "${builds[@]}"; do
   step "$name"
-  emulator=''
+  target=''
   case $name in
     native) build ;;
     without-compiler)
@@ -107,18 +90,12 @@ for name in "${builds[@]}"; do
       [[ $output == *'plugin compile --built-in'* ]] || fail "the error does not say how to precompile plugins: $output"
       "$programs/native/tidegate" plugin compile --built-in --out "$programs/$name/compiled" >/dev/null
       ;;
-    aarch64)
-      CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc target=aarch64-unknown-linux-gnu build
-      emulator=qemu-aarch64-static
-      ;;
-    armv7)
-      CARGO_TARGET_ARMV7_UNKNOWN_LINUX_GNUEABIHF_LINKER=arm-linux-gnueabihf-gcc target=armv7-unknown-linux-gnueabihf build
-      emulator=qemu-arm-static
-      ;;
+    aarch64) target=aarch64-unknown-linux-gnu && build ;;
+    armv7) target=armv7-unknown-linux-gnueabihf && build ;;
     *) fail "'$name' is not one of native, without-compiler, aarch64, armv7" ;;
   esac
   smoke_test "$programs/$name"
-  measured+=("$name=$emulator $programs/$name/tidegate")
+  measured+=("$name=$(emulator_for "$target") $programs/$name/tidegate")
 done
 
 if $measure; then

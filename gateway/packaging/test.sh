@@ -42,6 +42,8 @@ inside() {
   tar --extract --file "$packed" --directory "$root"
   mount -t proc proc "$root/proc"
   ip link set lo up
+  # Stands in for the address on a LAN.
+  ip address add 192.168.7.2/32 dev lo
   echo "127.0.0.1 localhost $(uname --nodename)" >"$root/etc/hosts"
   cp "$package" "$root/"
 
@@ -105,6 +107,14 @@ dpkg --install /newer.deb
 [[ $(systemctl show --property MainPID tidegate) != "$before" ]]
 tidegate status
 if journalctl --unit tidegate --grep 'WARN|ERROR'; then exit 1; fi
+systemd-run --unit other-broker --socket-property ListenStream=192.168.7.2:1883 true
+if tidegate-lan on; then exit 1; fi
+tidegate status
+systemctl stop other-broker.socket
+tidegate-lan on
+TIDEGATE_URL=http://192.168.7.2:8080 tidegate status
+tidegate-lan off
+if TIDEGATE_URL=http://192.168.7.2:8080 tidegate status; then exit 1; fi
 echo all checks passed
 END
   } >"$root/check"
@@ -117,6 +127,9 @@ END
   cat "$root/said"
   [[ $(tail --lines 1 "$root/said") == 'all checks passed' ]] || fail "the checks under systemd failed"
   grep --quiet 'accepting requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "tidegate status does not show the expected listeners"
+  for said in 'disable --now mosquitto' mqtt://192.168.7.2:1883 'NOT ENCRYPTED'; do
+    grep --quiet "$said" "$root/said" || fail "tidegate-lan did not print '$said'"
+  done
   step "done"
 }
 
