@@ -151,6 +151,11 @@ async fn keep_running_simulates_a_site_until_it_is_stopped() {
     let input = json!({"topic": "tele/+/SENSOR", "decoder": {"plugin": "json", "settings": {"device": "{1}"}}});
     site.call(Method::PUT, "/tidegate/v1/inputs/greenhouses", input.to_string()).await;
 
+    let compressor = "/tidegate/v1/devices/compressor";
+    site.wait_for(compressor, |device| device["settable"]["POWER"].is_object()).await;
+    site.call(Method::PUT, &format!("{compressor}/values/POWER"), json!({"value": false}).to_string()).await;
+    site.wait_for(compressor, |device| device["values"]["ENERGY.Power"]["value"] == 0).await;
+
     let alarms = site.wait_for("/alarm/alarms?status=ACTIVE", |page| page["alarms"] != json!([])).await;
     let restart = json!({"deviceId": alarms["alarms"][0]["source"]["id"], "c8y_Restart": {}});
     site.call(Method::POST, "/devicecontrol/operations", restart.to_string()).await;

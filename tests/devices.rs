@@ -1,6 +1,7 @@
 //! `/tidegate/v1/devices` and the commands that use it: devices and their current values.
 
 mod discrete_values;
+mod first_page;
 mod watching;
 
 use serde_json::{Value, json};

@@ -105,6 +105,8 @@ test("devices and alarms", async (t) => {
       assert.equal((await response).status(), 200, label);
     }
     await page.getByRole("img", { name: "Chart of v1.battery.cell.a in %" }).waitFor();
+    const days = await page.locator(".chart-x").first().locator("span").allTextContents();
+    assert.match(days.join(), /^\d+ [A-Z][a-z]+(,\d+ [A-Z][a-z]+){2,3}$/);
   });
 
   await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {
@@ -268,6 +270,7 @@ test("the values of an ordinary device", async (t) => {
     }
     assert.deepEqual(await page.locator(".stat > span").allTextContents(),
       ["temperature", "occupancy", "mode", "battery", "linkquality"]);
+    assert.deepEqual(await page.locator("h2 + .stats .stat > span").allTextContents(), ["battery", "linkquality"]);
     await checkPage(page, "device-values");
   });
 

@@ -67,7 +67,7 @@ test("a plug's readings are decoded, charted, filtered and delivered", async (t)
   await eventually("the endpoint has a message", () => endpoint.bodies.length > 0);
   assert.deepEqual(endpoint.bodies.map((body) => /"Power":\{"value":(\d+)/.exec(body)?.[1]), ["2100"]);
 
-  await open("Overview");
+  await open("System");
   await main.getByRole("link", { name: /cloud/ }).waitFor();
   await checkPage(page, "main-path");
 });
@@ -114,7 +114,7 @@ test("a Zigbee2MQTT temperature is shown and sent to InfluxDB, without the terms
   await open("Devices");
   await see("temperature 21.5 °C", row("inside"));
 
-  await open("Overview");
+  await open("Home");
   await follow("Add an output");
   await follow("InfluxDB");
   await label("Name").fill("influx");
@@ -129,8 +129,10 @@ test("a Zigbee2MQTT temperature is shown and sent to InfluxDB, without the terms
   await open("Outputs");
   await see("Active", row("influx"));
 
-  await open("Overview");
-  await see("temperature 22.5 °C");
+  await open("Home");
+  await see(/Temperature\s*22.5 °C/);
+  await open("System");
+  await seePage("System");
   assert.equal(await main.locator(".overview-node", { hasText: "influx" }).count(), 1);
   await main.getByText("Checks that pass").click();
   const seen = await page.evaluate(() => [...window.visibleText]);

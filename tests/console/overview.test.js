@@ -1,11 +1,12 @@
-// The overview: the guide, the diagram, problems, charts and roles. The page updates every two seconds, so each test
-// makes as many changes as it can before it waits.
+// The guide, and the system's page: the diagram, problems, charts and roles. The page updates every two seconds, so
+// each test makes as many changes as it can before it waits.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import {
   ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
+  visit,
 } from "./harness.js";
 
 const READING = JSON.stringify({ temperature: 21.5 });
@@ -13,7 +14,7 @@ const READING = JSON.stringify({ temperature: 21.5 });
 test("the overview shows refused logins until the device logs in", async (t) => {
   const gateway = await startGateway(t);
   await gateway.addUser("greenhouse", []);
-  const page = await openConsole(t, gateway);
+  const page = await openConsole(t, gateway, { address: "#/system" });
   const { see } = actionsOn(page);
   await see("Healthy");
   const login = { username: "greenhouse", clientId: AWKWARD_TEXT };
@@ -50,12 +51,12 @@ test("the overview", async (t) => {
     gateway.api("POST", "/tidegate/v1/consumers", { subscription, subscriber, push: { uri: url } });
 
   await t.test("guides from an empty gateway to the first output", async () => {
-    await see("Healthy");
+    await see("No devices yet");
     const port = gateway.addresses.mqtt.split(":")[1];
     const command = await guide.locator("pre").textContent();
     assert.ok(command.startsWith(`mosquitto_pub -h 127.0.0.1 -p ${port} -u admin -P "$TIDEGATE_PASSWORD" `), command);
     assert.ok(!(await page.content()).includes(PASSWORD));
-    await checkPage(page, "overview-empty");
+    await checkPage(page, "home-empty");
 
     const [, topic, payload] = /-t (\S+) -m '(.*)'$/.exec(command);
     await publish(topic, payload);
@@ -67,10 +68,12 @@ test("the overview", async (t) => {
     const { id } = await addOutput("Climate", "cloud", cloud);
     await publish(topic, payload);
     await guide.getByText("Your site is set up").waitFor();
-    assert.equal(await node(/^Output cloud/).getAttribute("href"), `#/outputs/${id}`);
-    await node("Subscription Climate measurements").waitFor();
     await guide.getByRole("button", { name: "Hide the guide" }).click();
     assert.equal(await guide.count(), 0);
+    await visit(page, "#/system");
+    await see("Healthy");
+    assert.equal(await node(/^Output cloud/).getAttribute("href"), `#/outputs/${id}`);
+    await node("Subscription Climate measurements").waitFor();
   });
 
   await t.test("shows problems as they arise, and keeps the focus", async () => {
@@ -126,6 +129,7 @@ test("the overview", async (t) => {
   await t.test("shows a reader the history, and no links to forbidden pages", async (t) => {
     await gateway.addUser("reader", ["TENANT_STATISTICS_READ"]);
     const reader = await openConsole(t, gateway, { user: "reader" });
+    await reader.getByRole("link", { name: "Show the system" }).click();
     // One point is the current rate, and the others are samples that the gateway recorded.
     await reader.locator(".chart-plot[aria-label='Messages per second'] .series-0 .chart-line[d*=L]")
       .waitFor({ state: "attached" });

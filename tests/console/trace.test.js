@@ -122,4 +122,21 @@ test("a trace shows where a message stops", async (t) => {
     await visit(page, `#/trace?topic=${encodeURIComponent(MQTT_TOPIC)}`);
     await result.getByText("This trace is incomplete: 5 more checks did not run.").waitFor();
   });
+
+  await t.test("and gives a decoder a copy of its state", async () => {
+    const script = `export function onMessage(msg, context) {
+      context.state.count = (context.state.count ?? 0) + 1;
+      if (context.state.count > 1) throw new Error("message number " + context.state.count);
+    }`;
+    await gateway.api("POST", "/tidegate/v1/plugins?name=counter&world=decoder", script,
+      { "Content-Type": "text/javascript" });
+    const input = "/tidegate/v1/inputs/counter";
+    await gateway.api("PUT", input, { topic: "counter", decoder: { plugin: "counter" } });
+    await client.publishAsync("counter", "1", { qos: 1, retain: true });
+    await eventually("it is decoded", async () => (await gateway.api("GET", input)).status.decoded === 1);
+    await visit(page, "#/trace?topic=counter");
+    await result.getByText("message number 2").first().waitFor();
+    assert.match((await gateway.api("POST", `${input}/explain?withState=true`, {})).reason, /number 2/);
+    assert.equal((await gateway.api("POST", `${input}/explain`, {})).outcome, "decoded");
+  });
 });

@@ -9,9 +9,11 @@ import { dateTime, number } from "./format.js";
 
 const COLOURS = 5;
 const SIZE = 1000;
+const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
-/** A shorter chart has seconds in its labels. */
-const SHORT_MS = 300_000;
+/** The distances between labels of the time axis, below whole days. */
+const TIME_STEPS = [0.25, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720].map((minutes) => minutes * MINUTE_MS);
+const MAX_TIME_LABELS = 4;
 /** A smaller range cannot be divided into steps. */
 const MIN_RANGE = 1e-305;
 
@@ -34,6 +36,29 @@ function axisValues(low, high) {
   const first = Math.floor(low / step);
   const length = Math.ceil(high / step) - first + 1;
   return Array.from({ length }, (_, index) => finite(Number(((first + index) * step).toPrecision(12))));
+}
+
+/**
+ * Labels for round local times, each at its position.
+ * @param {number} start
+ * @param {number} end
+ */
+function timeLabels(start, end) {
+  const roughStep = (end - start) / MAX_TIME_LABELS;
+  const step = TIME_STEPS.find((ms) => ms >= roughStep) ?? Math.ceil(roughStep / DAY_MS) * DAY_MS;
+  const offset = new Date(end).getTimezoneOffset() * MINUTE_MS;
+  const labels = [];
+  for (let time = Math.ceil((start - offset) / step) * step + offset; time <= end; time += step) {
+    // Noon has the right date on both sides of a change to summer time.
+    const label = h("span", null, (time - offset) % DAY_MS === 0
+      ? new Date(time + DAY_MS / 2).toLocaleString(undefined, { month: "short", day: "numeric" })
+      : new Date(time).toLocaleString(undefined, { timeStyle: step < MINUTE_MS ? "medium" : "short" }));
+    const percent = (100 * (time - start)) / (end - start);
+    // The shift keeps a label at the edge inside the chart.
+    Object.assign(label.style, { left: `${percent}%`, translate: `-${percent}%` });
+    labels.push(label);
+  }
+  return labels;
 }
 
 /**
@@ -132,12 +157,7 @@ export function chart(label, { format = number, fromZero = false, fixedTicks } =
     // Close values, such as 1013.2 and 1013.4, would be rounded to the same label.
     const labels = fixedTicks || new Set(ticks.map((tick) => format(tick))).size === ticks.length ? format : String;
     fill(yAxis, ticks.map((tick) => h("span", null, labels(tick))).reverse());
-    /** @type {Intl.DateTimeFormatOptions} */
-    const style = end - start > 8 * DAY_MS ? { month: "short", day: "numeric" }
-      : end - start > 2 * DAY_MS ? { weekday: "short", hour: "numeric", minute: "numeric" }
-      : { timeStyle: end - start < SHORT_MS ? "medium" : "short" };
-    fill(xAxis, [0, 1, 2, 3].map((third) =>
-      h("span", null, new Date(start + (third * (end - start)) / 3).toLocaleString(undefined, style))));
+    fill(xAxis, timeLabels(start, end));
     drawLegend();
   }
 

@@ -5,6 +5,7 @@ import { fill, h } from "./dom.js";
 import { searchBox } from "./form.js";
 import { link } from "./links.js";
 import { button } from "./ui.js";
+import { breakable } from "./values.js";
 
 const MAX_RESULTS = 6;
 
@@ -41,9 +42,11 @@ export function deviceName(device) {
   return device.name?.trim() || `Device ${device.id}`;
 }
 
-/** @param {any} device */
+/** @param {any} device A device of the devices API, or a managed object. */
 export function deviceLink(device) {
-  return link(path`#/devices/${device.id}`, null, deviceName(device));
+  // A managed object can have any field, but only it has `self`.
+  const id = device.self ? device.id : device.objectId ?? device.id;
+  return link(path`#/devices/${id}`, null, breakable(deviceName(device)));
 }
 
 /**

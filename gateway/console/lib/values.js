@@ -4,16 +4,24 @@ import { h } from "./dom.js";
 import { dateTime, number, shorten, withExponent } from "./format.js";
 import { follow } from "./live.js";
 import { hasRole } from "./session.js";
+import { timeAgo } from "./ui.js";
 
-/** @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string}} Value */
+/**
+ * @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string,
+ *   decimals?: number, isDiagnostic: boolean, retained?: boolean}} Value
+ */
 
 const MAX_SUMMARY_VALUES = 4;
 const MAX_SUMMARY_CHARS = 30;
+/** The limit of `Intl.NumberFormat`. */
+const MAX_DECIMALS = 20;
 const REDRAW_MS = 250;
 /** What devices are usually installed for, in the order in which they are shown. */
-const MAIN = [/temperature/i, /humidity|moisture/i, /(^|\.)(state|action|contact|occupancy|a?power\d*)$/i];
-/** Values about the device itself, which come last. Battery devices report the battery's `voltage`. */
-const DIAGNOSTIC = /battery|link_?quality|rssi|snr$|signal|wifi|uptime|heap|^update|^voltage$|device_temp/i;
+const MAIN = [/temperature/i, /humidity|moisture/i, /(^|[._])(state|action|contact|occupancy|a?power\d*)$/i,
+  /(^|[._])(co2|pressure|illuminance|brightness|energy|today|total)$/i];
+/** Values about the device itself, unless it says otherwise. Battery devices report the battery's `voltage`. */
+const DIAGNOSTIC =
+  /battery|link_?quality|rssi|snr$|signal|wifi|uptime|heap|^update|^voltage$|device_temp|^sys\.|calibration|outage/i;
 const { compare } = new Intl.Collator("en", { numeric: true });
 
 /**
@@ -43,9 +51,43 @@ export function valueName(fragment, series) {
   return fragment === series ? series : `${fragment}.${series}`;
 }
 
+/**
+ * Rounds as the device has announced, or else with `format`.
+ * @param {Value} reading
+ */
+export function readingText({ value, decimals }, format = formatNumber) {
+  if (typeof value !== "number") return value === undefined ? "–" : valueText(value);
+  if (decimals === undefined || decimals > MAX_DECIMALS || withExponent(value, 1)) return format(value);
+  return value.toLocaleString("en", { minimumFractionDigits: decimals, maximumFractionDigits: decimals });
+}
+
+/** @param {Value} reading */
+export function ageOf({ time, retained }) {
+  return retained ? "Last known" : timeAgo(time);
+}
+
+/**
+ * Lets a long name wrap between its parts, instead of inside a word.
+ * @param {string} name
+ */
+export function breakable(name) {
+  return name.split(/(?<=[._/])/).flatMap((part, index) => (index > 0 ? [h("wbr"), part] : part));
+}
+
+/**
+ * A value with its description. If it has not been reported, it lacks `value` and `time`.
+ * @param {any} device
+ * @param {string} name
+ * @returns {Value}
+ */
+export function describedValue(device, name, reported = device.values?.[name]) {
+  const { diagnostic = DIAGNOSTIC.test(name), ...description } = device.descriptions?.[name] ?? {};
+  return { name, label: name.replace(/^c8y_/, ""), isDiagnostic: diagnostic, ...description, ...reported };
+}
+
 /** @param {Value} value */
-function rankOf({ name }) {
-  if (DIAGNOSTIC.test(name)) return MAIN.length + 1;
+function rankOf({ name, isDiagnostic }) {
+  if (isDiagnostic) return MAIN.length + 1;
   const index = MAIN.findIndex((pattern) => pattern.test(name));
   return index < 0 ? MAIN.length : index;
 }
@@ -55,11 +97,12 @@ function rankOf({ name }) {
  * @param {any} device
  * @returns {Value[]}
  */
-export function orderedValues({ values = {}, ambiguousValues = [] }) {
+export function orderedValues(device) {
+  const { values = {}, ambiguousValues = [] } = device;
   const ambiguous = ambiguousValues.map((/** @type {any} */ one) => [valueName(one.fragment, one.series), one]);
   return [...Object.entries(values), ...ambiguous]
     .filter(([name, { value }]) => name !== "online" || typeof value !== "boolean")
-    .map(([name, value]) => ({ ...value, name, label: name.replace(/^c8y_/, "") }))
+    .map(([name, value]) => describedValue(device, name, value))
     .sort((a, b) => rankOf(a) - rankOf(b) || compare(a.label, b.label));
 }
 
@@ -71,9 +114,9 @@ export function valueSummary(device) {
   const values = orderedValues(device);
   const rest = values.length - MAX_SUMMARY_VALUES;
   return h("div", { class: "values" },
-    values.slice(0, MAX_SUMMARY_VALUES).map(({ label, value, unit = "", time }) => h("span", { title: dateTime(time) },
-      h("span", { class: "muted" }, shorten(label, MAX_SUMMARY_CHARS)), " ",
-      h("strong", null, shorten(`${valueText(value)} ${unit}`.trim(), MAX_SUMMARY_CHARS)))),
+    values.slice(0, MAX_SUMMARY_VALUES).map((value) => h("span", { title: dateTime(value.time) },
+      h("span", { class: "muted" }, shorten(value.label, MAX_SUMMARY_CHARS)), " ",
+      h("strong", null, shorten(`${readingText(value)} ${value.unit ?? ""}`.trim(), MAX_SUMMARY_CHARS)))),
     rest > 0 && h("span", { class: "muted" }, `+${number(rest)} more`));
 }
 
@@ -84,7 +127,8 @@ export function valueSummary(device) {
  */
 function merge(device, values) {
   for (const [name, reported] of Object.entries(values)) {
-    if (reported.time < device.values?.[name]?.time) continue;
+    const current = device.values?.[name];
+    if (reported.time < current?.time && !current.retained) continue;
     device.values = { ...device.values, [name]: reported };
     if (reported.time > (device.lastSeen ?? "")) device.lastSeen = reported.time;
   }

@@ -67,8 +67,9 @@ function resultOf({ branches, omitted }) {
     others.length > 0 && card({}, h("details", null,
       h("summary", null, `Others that do not select it (${others.length})`),
       pathElement(others.map(({ steps }) => ({ ...steps[0], stops: false, tone: "neutral" }))))),
-    h("small", { class: "muted" }, "The trace uses the current settings. Plugins start without state, so a filter " +
-      "such as deadband may drop the real message. The sender's login and permissions are not checked."),
+    h("small", { class: "muted" }, "The trace uses the current settings, and the state that decoders and " +
+      "processors have now. Filters start afresh, so one such as deadband may drop the real message. " +
+      "The sender's login and permissions are not checked."),
   ];
 }
 
@@ -76,7 +77,7 @@ function resultOf({ branches, omitted }) {
 export async function render({ root, query, signal }) {
   const canTraceRaw = hasRole("TIDEGATE_INPUT_ADMIN");
   const inputs = await getAll(INPUTS, signal);
-  const otherInputs = inputs.filter((item) => !readsOwnBroker(item)).map(({ name }) => name);
+  const otherInputs = inputs.filter((item) => !item.discovery && !readsOwnBroker(item)).map(({ name }) => name);
   const selector = selectorIn(query);
   const placeholder = () => card({}, emptyState("trace", "Pick or paste a message",
     "You will see each step of its way, and where it stops. Nothing is stored or sent."));

@@ -28,6 +28,11 @@ function alarmBadges(device) {
   });
 }
 
+/** @param {any} device */
+export function modelOf({ manufacturer = "", model = "" }) {
+  return model.startsWith(manufacturer) ? model : `${manufacturer} ${model}`;
+}
+
 /** @param {string} currentHref */
 export function sectionTabs(currentHref) {
   return hasRole("DEVICE_CONTROL_READ") &&

@@ -13,7 +13,7 @@ import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, showError, timeAgo, whileBusy } from "../../lib/ui.js";
-import { valueText } from "../../lib/values.js";
+import { breakable, describedValue, valueText } from "../../lib/values.js";
 
 /** @import { Settable } from "../../lib/commands.js" */
 /** @typedef {(value: unknown) => Promise<void>} SetValue */
@@ -26,7 +26,7 @@ const MAX_VALUE_CHARS = 40;
  * @param {string} name
  * @param {SetValue} set
  */
-function switchControl(name, set) {
+export function switchControl(name, set) {
   /** @type {HTMLElement} */
   const toggle = button("", () => set(toggle.ariaChecked !== "true"), { label: name });
   Object.assign(toggle, { role: "switch", className: "devices-switch" });
@@ -102,8 +102,9 @@ function commandStatus({ id, name, value, state, reason, created, deadline, by }
  */
 export function controlCard(id, signal) {
   const target = DEVICES + path`/id:${id}`;
-  const list = h("ul", { class: "plain devices-controls" });
-  const element = Object.assign(card({ title: "Controls" }, list), { hidden: true });
+  const [list, settings] = [1, 2].map(() => h("ul", { class: "plain devices-controls" }));
+  const folded = h("details", null, h("summary", null, "Device settings"), settings);
+  const element = Object.assign(card({ title: "Controls" }, list, folded), { hidden: true });
   /** @type {any} */
   let device = {};
   /** @type {any[]} */
@@ -114,11 +115,13 @@ export function controlCard(id, signal) {
 
   /** @param {[string, Settable]} entry */
   function createRow([name, settable]) {
-    const control = createControl(name, settable, (value) =>
+    const { label, isDiagnostic } = describedValue(device, name);
+    const control = createControl(label, settable, (value) =>
       request("PUT", target + path`/values/${name}`, { json: { value } }).then(refresh));
     const status = h("div");
     return {
-      element: h("li", null, h("strong", null, name), control.element, status),
+      isDiagnostic,
+      element: h("li", null, h("strong", { title: name }, breakable(label)), control.element, status),
       show() {
         const command = commands.find((command) => command.name === name);
         const cancel = () => request("DELETE", target + path`/commands/${command.id}`).finally(refresh);
@@ -141,11 +144,14 @@ export function controlCard(id, signal) {
 
   /** @param {any} current */
   function update(current) {
-    if (!isSameJson(current.settable, device.settable)) {
-      rows = Object.entries(current.settable ?? {}).map(createRow);
-      fill(list, rows.map((row) => row.element));
-    }
+    const hasChanged = !isSameJson(current.settable, device.settable);
     device = current;
+    if (hasChanged) {
+      rows = Object.entries(current.settable ?? {}).map(createRow);
+      fill(list, rows.map((row) => !row.isDiagnostic && row.element));
+      fill(settings, rows.map((row) => row.isDiagnostic && row.element));
+      folded.hidden = !settings.firstChild;
+    }
     element.hidden = rows.length === 0 || !hasRole("TIDEGATE_VALUE_SET");
     for (const row of rows) row.show();
   }

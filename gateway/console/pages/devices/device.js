@@ -14,7 +14,7 @@ import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { button, card, codeBlock, disclosure, emptyState, facts, pageHeader, tabs, timeAgo } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
 import { alarmCard } from "./alarms.js";
-import { jsonButton, statusBadges } from "./common.js";
+import { jsonButton, modelOf, statusBadges } from "./common.js";
 import { controlCard } from "./controls.js";
 import { deviceTable, rowsOfObjects } from "./list.js";
 import { operationCard } from "./operations.js";
@@ -102,7 +102,7 @@ function detailCards(device, externalIds) {
       ["Type", ownType(device.type)],
       ["Owner", device.owner],
       ["Part of", lines(ancestors.map(({ managedObject }) => deviceLink(managedObject)))],
-      ["Hardware", text(hardware?.model, hardware?.revision)],
+      ["Hardware", text(hardware?.manufacturer, hardware?.model, hardware?.revision)],
       ["Serial number", text(hardware?.serialNumber)],
       ["Firmware", text(firmware?.name, firmware?.version)],
       ["Position", text(position?.lat, position?.lng)],
@@ -187,7 +187,7 @@ export async function renderDevice(page, id) {
     return current;
   }
   const current = await refreshStatus();
-  const type = ownType(device.type);
+  const type = modelOf(current) || ownType(device.type);
   fill(root,
     pageHeader(deviceName(device), {
       parent: ["Devices", "#/devices"],

@@ -30,6 +30,22 @@ const IDLE_FACTOR = 20;
 const formatAverage = valueFormat(3, 2);
 
 /**
+ * @param {string} source The ID of the device.
+ * @param {string[]} names
+ * @param {number} end
+ * @param {{ms: number, interval: string}} range
+ * @param {AbortSignal} signal
+ */
+export function loadAverages(source, names, end, { ms, interval }, signal) {
+  // The API wants both parts of a name. A name with a dot may still be one part that stands for two equal ones.
+  const keys = names.flatMap((name) => [`${name}.${name}`, name]).filter((key) => key.includes("."));
+  const seriesQuery = keys.map((key) => path`series=${key}`).join("&");
+  const [dateFrom, dateTo] = [end - ms, end].map((time) => new Date(time).toISOString());
+  const parameters = { source, dateFrom, dateTo, aggregationInterval: interval, aggregationFunction: "avg" };
+  return get(`/measurement/measurements/series?${seriesQuery}`, parameters, signal);
+}
+
+/**
  * Interrupts the line where the device was silent for much longer than usual.
  * @param {Point[]} points
  * @returns {Point[]}
@@ -48,7 +64,7 @@ function withGaps(points) {
  */
 function toGroups(response, wanted) {
   const rows = Object.entries(response.values).map(([time, cells]) => ({ time: Date.parse(time), cells }));
-  /** @type {{unit: string, lines: {name: string, points: Point[]}[]}[]} */
+  /** @type {{unit: string, isDiagnostic: boolean, lines: {name: string, points: Point[]}[]}[]} */
   const groups = [];
   const columns = /** @type {any[]} */ (response.series).map(({ type, name, unit }, column) =>
     ({ unit, column, position: wanted.findIndex((value) => value.name === valueName(type, name)) }));
@@ -56,10 +72,12 @@ function toGroups(response, wanted) {
   for (const { unit, column, position } of known) {
     /** @type {Point[]} */
     const points = rows.flatMap(({ time, cells }) => (cells[column] ? [[time, cells[column].avg]] : []));
-    const line = { name: wanted[position].label, points: withGaps(points) };
-    const group = unit && groups.find((other) => other.unit === unit && other.lines.length < LINES_PER_CHART);
+    const { label, isDiagnostic } = wanted[position];
+    const line = { name: label, points: withGaps(points) };
+    const group = unit && groups.find((other) =>
+      other.unit === unit && other.isDiagnostic === isDiagnostic && other.lines.length < LINES_PER_CHART);
     if (group) group.lines.push(line);
-    else groups.push({ unit, lines: [line] });
+    else groups.push({ unit, isDiagnostic, lines: [line] });
   }
   return groups;
 }
@@ -120,19 +138,14 @@ export function historyCard({ query, signal }, source) {
     if (!isRangeChosen) choice.value = (RANGES.slice(1).find(({ ms }) => now - ms < newest) ?? RANGES[1]).key;
     isRangeChosen = true;
     const range = RANGES[choice.selectedIndex];
-    // The API wants both parts of a name. A name with a dot may still be one part that stands for two equal ones.
-    const keys = wanted.flatMap(({ name }) => [`${name}.${name}`, name]).filter((key) => key.includes("."));
-    const seriesQuery = keys.map((key) => path`series=${key}`).join("&");
-    if (selection === range.key + seriesQuery && now < nextRefresh) return;
-    [selection, nextRefresh] = [range.key + seriesQuery, Infinity];
+    const names = wanted.map(({ name }) => name);
+    if (selection === range.key + names && now < nextRefresh) return;
+    [selection, nextRefresh] = [range.key + names, Infinity];
     const request = ++lastRequest;
     caption.textContent = `Averages over ${range.interval.replace(/\D/, " $&").replace("m", "min")}`;
     // The clock or the time zone of a device can be ahead of the browser's.
     const end = 1 + (newest < now + 24 * HOUR_MS ? Math.max(now, newest) : now);
-    const [dateFrom, dateTo] = [end - range.ms, end].map((time) => new Date(time).toISOString());
-    const parameters = { source, dateFrom, dateTo, aggregationInterval: range.interval, aggregationFunction: "avg" };
-    const result = await get(`/measurement/measurements/series?${seriesQuery}`, parameters, signal)
-      .catch((error) => error);
+    const result = await loadAverages(source, names, end, range, signal).catch((error) => error);
     if (request !== lastRequest || signal.aborted) return;
     const isUnreachable = result.status === 0;
     nextRefresh = isUnreachable ? 0 : now + Math.max(range.ms / 1000, IDLE_FACTOR * (Date.now() - now));

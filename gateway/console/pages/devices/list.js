@@ -23,6 +23,7 @@ const HAS_ALARMS = Object.keys(SEVERITIES).map((name) => `c8y_ActiveAlarmsStatus
 /** @type {[key: string, label: string, condition: string][]} */
 const VIEWS = [
   ["", "All devices", ""],
+  ["offline", "Offline", ""],
   ["alarms", "With open alarms", `(${HAS_ALARMS.join(" or ")})`],
   ["unavailable", "Overdue", "c8y_Availability.status eq 'UNAVAILABLE'"],
   ["objects", "With groups and parts", ""],
@@ -97,8 +98,9 @@ export async function renderDeviceList({ root, query, signal }) {
 
   /** @param {number} page */
   async function readPage(page) {
-    if (view.value === "") {
-      const found = pageFrom(await get(DEVICES, { search, ...pageQuery(page) }, signal), "devices");
+    const offline = view.value === "offline";
+    if (view.value === "" || offline) {
+      const found = pageFrom(await get(DEVICES, { search, offline, ...pageQuery(page) }, signal), "devices");
       return { ...found, rows: await rowsOfDevices(found.rows, signal) };
     }
     const filter = [VIEWS[view.selectedIndex][2], search && searchCondition(search)].filter(Boolean).join(" and ");

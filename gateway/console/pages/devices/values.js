@@ -7,8 +7,8 @@ import { count, dateTime, number, shorten } from "../../lib/format.js";
 import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { button, card, emptyState, infoDialog, showError, stat, timeAgo } from "../../lib/ui.js";
-import { orderedValues, valueText } from "../../lib/values.js";
+import { button, card, emptyState, infoDialog, showError, stat } from "../../lib/ui.js";
+import { ageOf, breakable, orderedValues, readingText, valueText } from "../../lib/values.js";
 import { historyCard } from "./history.js";
 
 const VALUES_PER_PAGE = 12;
@@ -35,14 +35,16 @@ async function showChanges(id, name) {
 
 /**
  * @param {string} id
- * @param {import("../../lib/values.js").Value} value
+ * @param {import("../../lib/values.js").Value} reading
  */
-function tile(id, { name, label, value, unit, time }) {
+function tile(id, reading) {
+  const { name, label, value, unit } = reading;
   const changes = typeof value !== "number" &&
     button("History", () => showChanges(id, name), { small: true, kind: "quiet", label: `History of ${name}` });
-  const element = stat(label, [shorten(valueText(value), MAX_TEXT_CHARS), " ", h("small", null, unit)],
-    { detail: [timeAgo(time), changes] });
+  const element = stat(breakable(label), [shorten(readingText(reading), MAX_TEXT_CHARS), " ", h("small", null, unit)],
+    { detail: [ageOf(reading), changes] });
   element.dataset.key = name;
+  element.title = name;
   return element;
 }
 
@@ -55,7 +57,7 @@ export function valueCards(page, id) {
   /** @type {import("../../lib/values.js").Value[]} */
   let all = [];
   let [filter, offset] = ["", 0];
-  const tiles = h("div");
+  const tiles = h("div", { class: "stack" });
   const pager = h("div", { class: "row devices-total" });
   const search = searchBox("Filter values", (text) => {
     [filter, offset] = [text.toLowerCase(), 0];
@@ -64,7 +66,7 @@ export function valueCards(page, id) {
   const toolbar = h("div", { class: "row" }, search, pager);
 
   function show() {
-    const matching = all.filter(({ name }) => name.toLowerCase().includes(filter));
+    const matching = all.filter(({ name, label }) => `${name} ${label}`.toLowerCase().includes(filter));
     const shown = matching.slice(offset, offset + VALUES_PER_PAGE);
     const numbers = shown.filter(({ value }) => typeof value === "number");
     const step = (/** @type {string} */ text, /** @type {number} */ by) => {
@@ -81,8 +83,11 @@ export function valueCards(page, id) {
       h("span", { class: "muted" }, `${number(offset + 1)}–${number(offset + shown.length)} of ${total}`),
       step("Previous", -VALUES_PER_PAGE), step("Next", VALUES_PER_PAGE),
     ]);
-    const elements = shown.map((value) => tile(id, value));
-    patch(tiles, shown.length > 0 ? h("div", { class: "stats devices-tiles" }, elements) : card({}, filter
+    const [main, diagnostic] = [false, true].map((kind) => {
+      const elements = shown.filter(({ isDiagnostic }) => isDiagnostic === kind).map((value) => tile(id, value));
+      return elements.length > 0 && h("div", { class: "stats devices-tiles" }, elements);
+    });
+    patch(tiles, shown.length > 0 ? [main, diagnostic && h("h2", null, "Diagnostics"), diagnostic] : card({}, filter
       ? emptyState("search", "No value matches")
       : emptyState("overview", "No values yet", "Values and charts appear as soon as the device sends some.")));
     history.update(numbers).catch(showError);

@@ -13,11 +13,12 @@ import { badge, card, linkButton } from "../../lib/ui.js";
 /** @type {Record<string, [title: string, action?: string, address?: string]>} */
 const PARTS = {
   gateway: ["Gateway"],
-  logins: ["Logins"],
+  logins: ["Logins", "Open the users", "#/users"],
   connections: ["Connections", "Open the clients", "#/explorer/clients"],
   publications: ["MQTT publications", "Open the clients", "#/explorer/clients"],
   mqtt: ["MQTT broker", "Open the clients", "#/explorer/clients"],
   inputs: ["Inputs", "Open the inputs", "#/inputs"],
+  bridges: ["Bridges", "Open the bridges", "#/bridges"],
   rules: ["Rules", "Open the rules", "#/rules"],
   topics: ["Queues", "Open the queues", "#/topics"],
   queues: ["Queues", "Open the outputs", "#/outputs"],
@@ -116,29 +117,35 @@ function problemItem(problem, overview) {
   // The advice for a consumer's client does not suit an output.
   const part = problem.part === "consumers" && /^output \w+:/.test(about) ? "endpoints" : problem.part;
   const [title, ...list] = PARTS[part] ?? [part];
-  const [action = "", address = ""] = subjectOf(problem, overview) ?? list;
+  const action = subjectOf(problem, overview) ?? list;
   const advice = !/^and \d+ more$/.test(about) && ADVICE[`${part} ${state}`];
-  return h("li", { class: toneOf(state), "data-key": part },
-    icon("warning"),
-    h("div", null,
-      h("div", { class: "row" }, h("h3", null, title), badge(capitalize(state), toneOf(state))),
-      h("p", null, withCode(about)),
-      advice && h("p", { class: "muted" }, advice)),
-    mayOpen(address) && linkButton(action, address, { small: true }));
+  return attentionItem({ key: part, symbol: "warning", tone: toneOf(state), title, state: capitalize(state), action },
+    h("p", null, withCode(about)), advice && h("p", { class: "muted" }, advice));
 }
 
 /**
- * @param {Health} health
- * @param {Overview} overview
+ * @param {{key: string, symbol: import("../../lib/icons.js").IconName, tone: import("../../lib/ui.js").Tone,
+ *   title: string, state: string, action: (string | undefined)[]}} item `action` has a text and an address.
+ * @param {import("../../lib/dom.js").Leaf[]} details
  */
-export function problemsCard(health, overview) {
-  const problems = problemsOf(health);
-  const list = (/** @type {Check[]} */ some) =>
-    h("ul", { class: "plain overview-problems" }, some.map((problem) => problemItem(problem, overview)));
+export function attentionItem({ key, symbol, tone, title, state, action: [text = "", address = ""] }, ...details) {
+  return h("li", { class: tone, "data-key": key },
+    icon(symbol),
+    h("div", null, h("div", { class: "row" }, h("h3", null, title), badge(state, tone)), details),
+    mayOpen(address) && linkButton(text, address, { small: true }));
+}
+
+/**
+ * @param {Overview} overview
+ * @param {HTMLElement[]} leading They come first, and are never folded away.
+ */
+export function problemsCard(overview, leading = []) {
+  const problems = overview.health ? problemsOf(overview.health).map((problem) => problemItem(problem, overview)) : [];
+  const list = (/** @type {HTMLElement[]} */ items) => h("ul", { class: "plain overview-problems" }, items);
+  const open = [...leading, ...problems.slice(0, MAX_OPEN_PROBLEMS)];
   const rest = problems.slice(MAX_OPEN_PROBLEMS);
-  return problems.length > 0 && card({ title: "What needs attention" },
-    list(problems.slice(0, MAX_OPEN_PROBLEMS)),
-    rest.length > 0 && h("details", null, h("summary", null, `Show ${rest.length} more`), list(rest)));
+  return open.length > 0 && card({ title: "What needs attention" },
+    list(open), rest.length > 0 && h("details", null, h("summary", null, `Show ${rest.length} more`), list(rest)));
 }
 
 /** @param {Health} health */

@@ -1,24 +1,15 @@
-// The cards for current values, open alarms and the disk.
+// The cards for open alarms and the disk.
 
-import { SEVERITIES, deviceLink } from "../../lib/devices.js";
+import { SEVERITIES } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { bytes, duration, number, sentenceCase } from "../../lib/format.js";
 import { NEARLY_FULL } from "../../lib/resources.js";
 import { card, facts, linkButton, meter } from "../../lib/ui.js";
-import { orderedValues, valueSummary } from "../../lib/values.js";
 
 /** @import { Alarms, Disk } from "./types.js" */
 
 /** `tidegate status` warns if the disk will be full within this time. */
 const WARNING_SECONDS = 7 * 86_400;
-
-/** @param {any[]} devices */
-export function valuesCard(devices) {
-  const shown = devices.filter((device) => orderedValues(device).length > 0);
-  const actions = linkButton("All devices", "#/devices", { small: true, kind: "quiet" });
-  return shown.length > 0 && card({ title: "Current values", actions }, h("div", { class: "columns" },
-    shown.map((device) => h("div", null, deviceLink({ ...device, id: device.objectId }), valueSummary(device)))));
-}
 
 /** @param {Alarms} alarms */
 export function alarmsCard(alarms) {

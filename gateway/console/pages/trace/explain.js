@@ -49,7 +49,8 @@ export class Trace {
    * @param {unknown} json
    */
   async #explain(target, json) {
-    if (this.#requests++ < MAX_EXPLANATIONS) return request("POST", `${target}/explain`, { json, signal: this.signal });
+    const options = { json, query: { withState: true }, signal: this.signal };
+    if (this.#requests++ < MAX_EXPLANATIONS) return request("POST", `${target}/explain`, options);
     this.omitted++;
     return null;
   }
@@ -74,18 +75,22 @@ export class Trace {
     }
     const inputs = inputName ? [{ name: inputName }]
       : (await getAll(INPUTS, this.signal))
-        .filter((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
-    if (inputs.length === 0) {
-      const text = "The broker passes the message on to MQTT subscribers, but only an input turns it into device data.";
-      const create = path`#/workbench?topic=${topic}`;
-      this.#add("Inputs", stop("No input matches the topic", text, ["Create an input for this topic", create]));
-    }
+        .filter((input) => input.discovery || (readsOwnBroker(input) && matchesFilter(input.topic, topic)));
+    let isRead = false;
     for (const { name } of inputs) {
       const explanation = await this.#explain(INPUTS + path`/${name}`, message);
+      // Only the gateway knows the topics of a discovery input.
+      if (!inputName && explanation?.outcome === "not-selected") continue;
+      isRead = true;
       if (!explanation) continue;
       const steps = inputSteps(name, explanation);
       this.#add(`Input ${name}`, ...steps);
       if (!steps.some(({ stops }) => stops)) await this.#followDecoded(explanation);
+    }
+    if (!isRead) {
+      const text = "The broker passes the message on to MQTT subscribers, but only an input turns it into device data.";
+      const create = path`#/workbench?topic=${topic}`;
+      this.#add("Inputs", stop("No input matches the topic", text, ["Create an input for this topic", create]));
     }
   }
 

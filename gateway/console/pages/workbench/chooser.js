@@ -18,7 +18,7 @@ import { badge, card, emptyState, linkButton, pageHeader } from "../../lib/ui.js
 /** @param {AbortSignal} signal */
 export async function chooser(signal) {
   const [inputs, selectors] = await Promise.all([getAll(INPUTS, signal), getSelectors(signal)]);
-  const inputList = await listOf(inputs, [
+  const inputList = await listOf(inputs.filter(({ discovery }) => !discovery), [
     { title: "Input", cell: ({ name, status }) => h("div", { class: "row" },
       h("a", { href: path`#/workbench?input=${name}` }, name),
       status.heldMessages > 0 && badge(`${count(status.heldMessages, "message")} held`, "warning")) },

@@ -6,7 +6,7 @@ import { STANDARD_FIELDS, isSameJson } from "../../lib/json.js";
 import { payloadExcerpt } from "../../lib/payload.js";
 import { findNumbers } from "../../lib/plugins.js";
 import { badge, codeBlock, disclosure, notice } from "../../lib/ui.js";
-import { valueName, valueText } from "../../lib/values.js";
+import { breakable, valueName, valueText } from "../../lib/values.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -41,7 +41,7 @@ function valueList(entries) {
   const more = entries.length - MAX_VALUES;
   return [
     entries.length > 0 && h("dl", { class: "workbench-values" }, entries.slice(0, MAX_VALUES).map(([name, value]) =>
-      h("div", null, h("dt", null, name.split(/(?<=[._])/).map((part) => [part, h("wbr")])),
+      h("div", null, h("dt", null, breakable(name)),
         h("dd", null, typeof value === "string" ? value.slice(0, MAX_CHARS) : value)))),
     more > 0 && h("small", { class: "muted" }, `and ${more} more`),
   ];

@@ -21,7 +21,11 @@ pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/tidegate/v1/live", "GET", get(stream::open)),
         route("/tidegate/v1/devices/{id}/changes", "GET", get(value_changes::list)),
         route("/tidegate/v1/mqtt/topics", "GET", get(mqtt_topics::list_topics)),
-        route("/tidegate/v1/mqtt/messages", "GET", get(mqtt_topics::list_messages)),
+        route(
+            "/tidegate/v1/mqtt/messages",
+            "GET, POST",
+            get(mqtt_topics::list_messages).post(super::mqtt_publish::publish),
+        ),
         route("/tidegate/v1/topics/{persistence}/{topic}/messages", "GET", get(topic_messages::list)),
     ]
     .into_iter()

@@ -178,6 +178,9 @@ pub(crate) struct ExplainTarget {
     input: Option<String>,
     #[command(flatten)]
     payload: PayloadArgs,
+    /// Start decoders and processors with a copy of their stored state
+    #[arg(long)]
+    with_state: bool,
     /// With --input: read raw messages from standard input
     #[arg(long, requires = "input", conflicts_with = "topic")]
     stdin: bool,
@@ -237,9 +240,10 @@ impl ExplainTarget {
 /// # Errors
 /// Fails if the gateway refuses the request, or if a sample is invalid.
 pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json: bool) -> anyhow::Result<()> {
+    let route = if target.with_state { "explain?withState=true" } else { "explain" };
     if let Some(name) = &target.input {
         for (index, message) in target.raw_messages()?.iter().enumerate() {
-            let response = post_for_text(client, &format!("{}/explain", input_path(name)), message).await?;
+            let response = post_for_text(client, &format!("{}/{route}", input_path(name)), message).await?;
             let separator = (index > 0 && !json).then(String::new);
             let lines = if json { vec![response] } else { explain_input::lines(name, &response)? };
             print(&separator.into_iter().chain(lines).collect::<Vec<_>>())?;
@@ -253,7 +257,7 @@ pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json
     let mut is_first = true;
     for message in &messages {
         for (id, heading) in &subscriptions {
-            let response = post_for_text(client, &format!("/tidegate/v1/subscriptions/{id}/explain"), message).await?;
+            let response = post_for_text(client, &format!("/tidegate/v1/subscriptions/{id}/{route}"), message).await?;
             if json {
                 print(&[response])?;
                 continue;

@@ -70,3 +70,43 @@ pub(super) async fn load(store: &SqlitePool, devices: &[u64]) -> Result<BTreeMap
     }
     Ok(by_device)
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::super::descriptions::{self, ValueDescription, describe_statement, forget_statement};
+    use super::*;
+    use crate::base::config::StoreConfig;
+    use crate::base::reading::DiscreteValue;
+    use crate::store::{Store, Transaction};
+
+    async fn commit(store: &mut Store, statements: Vec<Statement>) {
+        store.writer.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();
+    }
+
+    fn retain(name: &str, is_on: bool, time_ms: i64) -> Statement {
+        statement(1, CurrentValue::from_discrete(name.to_owned(), DiscreteValue::OnOff(is_on), time_ms))
+    }
+
+    #[tokio::test]
+    async fn rows_are_limited_rewritten_only_for_a_change_and_deleted_with_their_device() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &StoreConfig::default()).await.unwrap();
+        let plain = |sql| Statement { sql, values: Vec::new() };
+        let describe = |name: &str| describe_statement(1, name, &ValueDescription::default());
+        let mut statements = vec![plain("INSERT INTO managed_object VALUES (1, 'edge', NULL, 0, 0, x'')")];
+        for index in 0..=MAX_DESCRIBED_VALUES {
+            let name = format!("{index:04}");
+            statements.extend([describe(&name), retain(&name, true, 10)]);
+        }
+        statements.extend([retain("0000", true, 20), retain("0001", false, 20), forget_statement(1, "0002")]);
+        commit(&mut store, statements).await;
+        let values = &load(&store.readers, &[1]).await.unwrap()[&1];
+        assert_eq!((values.len(), values[0].time_ms, values[1].time_ms), (MAX_DESCRIBED_VALUES - 1, 10, 20));
+        assert_eq!(descriptions::load(&store.readers, &[1]).await.unwrap()[&1].values.len(), values.len());
+
+        commit(&mut store, vec![plain("DELETE FROM managed_object"), describe("late"), retain("late", true, 30)]).await;
+        assert!(load(&store.readers, &[1]).await.unwrap().is_empty());
+        assert!(descriptions::load(&store.readers, &[1]).await.unwrap().is_empty());
+    }
+}

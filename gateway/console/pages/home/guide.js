@@ -9,7 +9,7 @@ import { button, card, copyable, linkButton } from "../../lib/ui.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Listener } from "../../lib/mqtt.js" */
-/** @import { Overview } from "./types.js" */
+/** @import { Overview } from "../overview/types.js" */
 
 /**
  * Something that the user did in this browser.
@@ -88,7 +88,7 @@ export function createGuide({ topics, devices }) {
   const roles = ["TIDEGATE_MQTT_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"];
   const mayFollow = roles.every((role) => hasRole(role));
   if (!mayFollow || hidden.isSet() || topics?.outputs || (devices && topics?.consumers)) return undefined;
-  const body = h("div", { class: "overview-guide" });
+  const body = h("div", { class: "home-guide" });
   const hide = () => {
     hidden.set();
     element.closest(".page")?.querySelector("h1")?.focus();
@@ -111,7 +111,7 @@ export function createGuide({ topics, devices }) {
             step.isDone && h("span", { class: "visually-hidden" }, " (done)")))),
         h("div", { "data-key": current?.title },
           h("h3", null, current?.title ?? "Your site is set up"),
-          current?.content ?? h("p", null, "Watch your messages flow in the diagram below.")));
+          current?.content ?? linkButton("Watch your messages flow", "#/system")));
     },
   };
 }
