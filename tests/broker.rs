@@ -7,6 +7,7 @@ mod live_delivery;
 mod malformed_packets;
 mod memory;
 mod mqtt5;
+mod mqtt_users;
 mod permissions;
 pub(crate) mod qos2_clients;
 mod replays;

@@ -378,7 +378,12 @@ async fn upgrade_gives_only_administrators_the_new_roles() {
         let response = gateway.get("/user/currentUser").user(user, PASSWORD).await.expect(200);
         column(&response.json()["effectiveRoles"], "id")
     };
-    let new_roles = ["ROLE_TIDEGATE_MQTT_ADMIN", "ROLE_TIDEGATE_NOTIFICATION_READ", "ROLE_TIDEGATE_INPUT_ADMIN"];
+    let new_roles = [
+        "ROLE_TIDEGATE_MQTT_ADMIN",
+        "ROLE_TIDEGATE_NOTIFICATION_READ",
+        "ROLE_TIDEGATE_INPUT_ADMIN",
+        "ROLE_TIDEGATE_CONFIG_READ",
+    ];
     assert_contains(&roles(ADMIN).await.to_string(), &new_roles);
     assert_eq!(roles("reader").await, json!(["ROLE_ALARM_READ"]));
     assert_eq!(connect(&gateway, "panel", ADMIN).await.subscribe("#", 1).await, 1);

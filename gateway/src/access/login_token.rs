@@ -6,7 +6,6 @@
 //! Every request checks the token against its user, so changes to roles and passwords take effect at once, and revoking
 //! a device's token needs no stored state.
 
-use argon2::password_hash::phc::PasswordHash;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -16,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::jwt::{JwtCodec, is_unexpired};
 use super::login_table::{LoginId, LoginTable, UserKey};
 use super::signing_keys::SigningKey;
+use super::stored_hash::StoredHash;
 use super::{AuthError, Authenticator, Principal, SessionLogin};
 use crate::base::clock::Clock;
 
@@ -148,6 +148,7 @@ impl LoginTokens {
     ///
     /// # Errors
     /// [`AuthError::ForeignToken`], [`AuthError::ExpiredToken`] and [`AuthError::RevokedToken`].
+    /// [`AuthError::BadCredentials`] for an MQTT-only user.
     pub fn verify(&self, token: &[u8], auth: &Authenticator, now_ms: i64) -> Result<Principal, AuthError> {
         let LoginClaims { sub, ten, pwd, iat, exp, sid, .. } = self.claims(token)?;
         let key: UserKey = (ten.as_str().into(), sub.into());
@@ -159,6 +160,7 @@ impl LoginTokens {
         }
         let (tenant, name) = key;
         match auth.user(&tenant, &name) {
+            Some(user) if user.is_mqtt_only => Err(AuthError::BadCredentials),
             Some(user) if self.password_tag(&user.hash) == pwd => {
                 Ok(Principal { tenant, user: name, roles: user.roles, password_version: user.password_version })
             }
@@ -171,8 +173,8 @@ impl LoginTokens {
         self.codec.verify(token).map_err(|_| AuthError::ForeignToken)
     }
 
-    fn password_tag(&self, hash: &PasswordHash) -> String {
-        URL_SAFE_NO_PAD.encode(hmac::sign(&self.password_key, hash.to_string().as_bytes()))
+    fn password_tag(&self, hash: &StoredHash) -> String {
+        URL_SAFE_NO_PAD.encode(hmac::sign(&self.password_key, hash.text.as_bytes()))
     }
 }
 
@@ -186,7 +188,7 @@ mod tests {
     const NOW_MS: i64 = 1_796_000_000_123;
 
     fn row(tenant: &str, name: &str, hash: &str, roles: Roles) -> UserRow {
-        UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles }
+        UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles, is_mqtt_only: false }
     }
 
     fn login(auth: &Authenticator, tenant: &str, user: &str) -> SessionLogin {

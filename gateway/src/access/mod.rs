@@ -7,6 +7,7 @@ pub mod accounts;
 mod basic_auth;
 mod client_connection;
 mod consumer_token;
+mod credentials;
 mod jwt;
 pub mod limits;
 mod login_table;
@@ -17,25 +18,34 @@ pub(crate) mod refusal_history;
 mod roles;
 mod session_login;
 mod signing_keys;
+mod stored_hash;
 mod user_map;
 
 use std::sync::Arc;
 
-pub use basic_auth::{Authenticator, DEFAULT_TENANT};
-pub(crate) use basic_auth::{decode_basic, split_login};
+pub use basic_auth::Authenticator;
 pub use client_connection::ClientConnection;
 pub use consumer_token::{ConsumerClaims, ConsumerTokenError, ConsumerTokens, MAX_TOKEN_MINUTES};
+pub(crate) use credentials::{decode_basic, split_login};
 pub use jwt::MAX_TOKEN_BYTES;
 pub(crate) use jwt::{JwtCodec, is_unexpired};
 pub(crate) use login_throttle::LoginThrottle;
 pub use login_token::{IssuedToken, LoginTokens, PasswordLogin};
+pub(crate) use passwords::hash_user_password;
 pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, unusable_password_hash};
 pub use roles::{Role, Roles, UnknownRole};
 pub use session_login::SessionLogin;
 pub use signing_keys::{KeyError, KeyKind, SigningKey};
-pub use user_map::{MAX_USER_CHARS, PasswordVersion, UserError, UserMap, UserRow, check_name as check_user_name};
+pub use stored_hash::check_password_hash;
+pub use user_map::{
+    ANONYMOUS_USER, MAX_USER_CHARS, PasswordVersion, UNKNOWN_USER, UserError, UserMap, UserRow,
+    check_name as check_user_name, is_guest,
+};
 
 use crate::base::message::Tenant;
+
+/// The tenant that is assumed for a user name without a tenant prefix.
+pub const DEFAULT_TENANT: &str = "edge";
 
 /// A user whose credentials were verified.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Passwords: argon2id hashes and generated passwords.
 
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
-use argon2::{Algorithm, Argon2, Params, Version};
+use argon2::Params;
+use argon2::password_hash::PasswordHasher;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::AuthError;
+use super::stored_hash::{HashAlgorithm, StoredHash, argon2id};
 use crate::base::memory;
 use crate::base::random::random;
 
@@ -34,10 +34,17 @@ const GENERATED_CHARS: usize = 24;
 /// [`AuthError::InvalidPasswordLength`] when the password is shorter than [`MIN_PASSWORD_CHARS`] or longer than
 /// [`MAX_PASSWORD_BYTES`].
 pub fn hash_password(password: &str) -> Result<String, AuthError> {
-    if password.chars().count() < MIN_PASSWORD_CHARS || password.len() > MAX_PASSWORD_BYTES {
+    hash_user_password(password, false)
+}
+
+/// Like [`hash_password`]. The password of an MQTT-only user has no minimum length, because its device may be hard to
+/// reconfigure.
+pub(crate) fn hash_user_password(password: &str, is_mqtt_only: bool) -> Result<String, AuthError> {
+    let is_too_short = !is_mqtt_only && password.chars().count() < MIN_PASSWORD_CHARS;
+    if is_too_short || password.len() > MAX_PASSWORD_BYTES {
         return Err(AuthError::InvalidPasswordLength);
     }
-    let hash = hasher(PARAMS)
+    let hash = argon2id(PARAMS)
         .hash_password_with_salt(password.as_bytes(), &random::<16>())
         .expect("invariant: the parameters and the salt's length are valid");
     // Release the 7 MiB now. Otherwise later allocations during the first start would be scattered over that memory and
@@ -47,14 +54,19 @@ pub fn hash_password(password: &str) -> Result<String, AuthError> {
 }
 
 /// Checks a password against a hash, with the cost parameters of that hash.
-pub(super) fn verify(password: &[u8], hash: &PasswordHash) -> bool {
-    hasher(PARAMS).verify_password(password, hash).is_ok()
+pub(super) fn verify(password: &[u8], hash: &StoredHash) -> bool {
+    let is_match = hash.matches(password);
+    if !is_match && !matches!(hash.algorithm, HashAlgorithm::Argon2id(_)) {
+        // A fast refusal would reveal that the user exists, and make guessing cheaper.
+        std::hint::black_box(dummy_hash().matches(password));
+    }
+    is_match
 }
 
 /// The hash to verify against for an unknown user, so that the check takes as long as for a wrong password.
-pub(super) fn dummy_hash() -> PasswordHash {
+pub(super) fn dummy_hash() -> StoredHash {
     let hash = "$argon2id$v=19$m=7168,t=5,p=1$bm9ib2R5IGlzIGhlcmUh$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-    PasswordHash::new(hash).expect("invariant: a valid PHC string")
+    StoredHash::parse(hash).expect("invariant: a valid PHC string")
 }
 
 /// Returns a random hash that matches no known password, for a user without a password.
@@ -62,20 +74,6 @@ pub(super) fn dummy_hash() -> PasswordHash {
 pub fn unusable_password_hash() -> String {
     let (salt, hash) = (STANDARD_NO_PAD.encode(random::<16>()), STANDARD_NO_PAD.encode(random::<32>()));
     format!("$argon2id$v=19$m=7168,t=5,p=1${salt}${hash}")
-}
-
-/// Parses a stored hash. It must be argon2id, have a salt and an output, and use at most 64 MiB, 10 passes and 4 lanes,
-/// so that a corrupt row cannot make a login arbitrarily expensive.
-pub(super) fn parse_hash(text: &str) -> Option<PasswordHash> {
-    let hash = PasswordHash::new(text).ok()?;
-    let params = Params::try_from(&hash).ok()?;
-    let is_valid = hash.algorithm.as_str() == Algorithm::Argon2id.as_str()
-        && hash.salt.is_some()
-        && hash.hash.is_some()
-        && params.m_cost() <= 64 * 1024
-        && params.t_cost() <= 10
-        && params.p_cost() <= 4;
-    is_valid.then_some(hash)
 }
 
 /// Generates a password of 24 letters and digits (138 bits). No two characters look alike, so it is safe to copy by
@@ -92,15 +90,11 @@ pub fn generate_password() -> String {
         .collect()
 }
 
-fn hasher(params: Params) -> Argon2<'static> {
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-}
-
 /// A hash that is cheap to verify, for tests of the code that uses hashes.
 #[cfg(test)]
 pub(super) fn cheap_hash(password: &str) -> String {
     let params = Params::new(8, 1, 1, None).expect("valid parameters");
-    let hash = hasher(params).hash_password_with_salt(password.as_bytes(), &random::<16>());
+    let hash = argon2id(params).hash_password_with_salt(password.as_bytes(), &random::<16>());
     hash.expect("valid parameters").to_string()
 }
 
@@ -115,7 +109,7 @@ mod tests {
     fn hash_uses_owasp_parameters_and_matches_only_its_password() {
         let text = hash_password("correct horse").unwrap();
         assert!(text.starts_with("$argon2id$v=19$m=7168,t=5,p=1$"), "{text}");
-        let hash = parse_hash(&text).unwrap();
+        let hash = StoredHash::parse(&text).unwrap();
         assert!(verify(b"correct horse", &hash));
         assert!(!verify(b"correct horsf", &hash));
         assert!(!verify(b"", &hash));
@@ -124,7 +118,7 @@ mod tests {
     #[test]
     fn unusable_hashes_are_valid_and_unique() {
         let [first, second] = [(); 2].map(|()| unusable_password_hash());
-        assert!(parse_hash(&first).is_some() && first != second, "{first}");
+        assert!(StoredHash::parse(&first).is_ok() && first != second, "{first}");
     }
 
     #[test]
@@ -145,7 +139,7 @@ mod tests {
     #[test]
     fn unsupported_or_costly_hashes_are_rejected() {
         let good = cheap_hash("x");
-        assert!(parse_hash(&good).is_some());
+        assert!(StoredHash::parse(&good).is_ok());
         for bad in [
             String::new(),
             "secret".into(),
@@ -154,16 +148,15 @@ mod tests {
             good.replace("t=1", "t=99"),
             good.rsplit_once('$').unwrap().0.to_owned(),
         ] {
-            assert!(parse_hash(&bad).is_none(), "{bad}");
+            assert!(StoredHash::parse(&bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn dummy_hash_costs_as_much_as_a_real_one() {
-        let real_hash = parse_hash(&hash_password("12345678").unwrap()).unwrap();
-        assert_eq!(dummy_hash().params, real_hash.params);
-        assert_eq!(dummy_hash().version, real_hash.version);
-        assert_eq!(dummy_hash().hash.unwrap().len(), real_hash.hash.unwrap().len());
+        let real_hash = StoredHash::parse(&hash_password("12345678").unwrap()).unwrap();
+        assert_eq!(dummy_hash().algorithm, real_hash.algorithm);
+        assert_eq!(dummy_hash().output.len(), real_hash.output.len());
     }
 
     #[test]

@@ -26,6 +26,14 @@ macro_rules! roles {
                     $(Self::$role => $name,)+
                 }
             }
+
+            /// What the role allows, for someone who chooses a user's roles.
+            #[must_use]
+            pub fn description(self) -> &'static str {
+                match self {
+                    $(Self::$role => $doc,)+
+                }
+            }
         }
     };
 }
@@ -50,39 +58,40 @@ impl Role {
 }
 
 roles! {
-    InventoryRead = "ROLE_INVENTORY_READ", "read managed objects.";
-    InventoryAdmin = "ROLE_INVENTORY_ADMIN", "change and delete managed objects.";
-    InventoryCreate = "ROLE_INVENTORY_CREATE", "create managed objects.";
-    IdentityRead = "ROLE_IDENTITY_READ", "read external ids.";
-    IdentityAdmin = "ROLE_IDENTITY_ADMIN", "bind and unbind external ids.";
-    MeasurementRead = "ROLE_MEASUREMENT_READ", "read measurements.";
-    MeasurementAdmin = "ROLE_MEASUREMENT_ADMIN", "create and delete measurements.";
-    EventRead = "ROLE_EVENT_READ", "read events.";
-    EventAdmin = "ROLE_EVENT_ADMIN", "create, change and delete events.";
-    AlarmRead = "ROLE_ALARM_READ", "read alarms.";
-    AlarmAdmin = "ROLE_ALARM_ADMIN", "create, change and delete alarms.";
-    DeviceControlRead = "ROLE_DEVICE_CONTROL_READ", "read operations.";
-    DeviceControlAdmin = "ROLE_DEVICE_CONTROL_ADMIN", "create, change and delete operations.";
-    DeviceBootstrap = "ROLE_DEVICE_BOOTSTRAP", "request credentials for new devices.";
-    Notification2Admin = "ROLE_NOTIFICATION_2_ADMIN", "manage subscriptions, tokens and consumers.";
-    TenantStatisticsRead = "ROLE_TENANT_STATISTICS_READ", "read the statistics of the tenant's topics.";
-    TenantManagementAdmin = "ROLE_TENANT_MANAGEMENT_ADMIN", "create and delete tenants; exists in tenant `edge`.";
-    UserManagementAdmin = "ROLE_USER_MANAGEMENT_ADMIN", "manage the users of the tenant.";
-    TidegatePluginAdmin = "ROLE_TIDEGATE_PLUGIN_ADMIN", "install and remove plugins.";
-    TidegateStreamAdmin = "ROLE_TIDEGATE_STREAM_ADMIN", "manage streams; exists in tenant `edge`.";
-    TidegateStreamData = "ROLE_TIDEGATE_STREAM_DATA", "write and read the records of streams.";
+    InventoryRead = "ROLE_INVENTORY_READ", "See devices.";
+    InventoryAdmin = "ROLE_INVENTORY_ADMIN", "Create, change and delete devices.";
+    InventoryCreate = "ROLE_INVENTORY_CREATE", "Create devices.";
+    IdentityRead = "ROLE_IDENTITY_READ", "See the external ids of devices.";
+    IdentityAdmin = "ROLE_IDENTITY_ADMIN", "Add and remove the external ids of devices.";
+    MeasurementRead = "ROLE_MEASUREMENT_READ", "See values and their history.";
+    MeasurementAdmin = "ROLE_MEASUREMENT_ADMIN", "Create and delete measurements.";
+    EventRead = "ROLE_EVENT_READ", "Read events.";
+    EventAdmin = "ROLE_EVENT_ADMIN", "Create, change and delete events.";
+    AlarmRead = "ROLE_ALARM_READ", "Read alarms.";
+    AlarmAdmin = "ROLE_ALARM_ADMIN", "Create, change and delete alarms.";
+    DeviceControlRead = "ROLE_DEVICE_CONTROL_READ", "Read operations.";
+    DeviceControlAdmin = "ROLE_DEVICE_CONTROL_ADMIN", "Create, change and delete operations.";
+    DeviceBootstrap = "ROLE_DEVICE_BOOTSTRAP", "Request credentials for new devices.";
+    Notification2Admin = "ROLE_NOTIFICATION_2_ADMIN", "Manage outputs, subscriptions and consumers.";
+    TenantStatisticsRead = "ROLE_TENANT_STATISTICS_READ", "See the status and the queues of the tenant.";
+    TenantManagementAdmin = "ROLE_TENANT_MANAGEMENT_ADMIN", "Create and delete tenants.";
+    UserManagementAdmin = "ROLE_USER_MANAGEMENT_ADMIN", "Manage users, and grant any role.";
+    TidegatePluginAdmin = "ROLE_TIDEGATE_PLUGIN_ADMIN", "Install and remove plugins.";
+    TidegateStreamAdmin = "ROLE_TIDEGATE_STREAM_ADMIN", "Manage streams and their API clients.";
+    TidegateStreamData = "ROLE_TIDEGATE_STREAM_DATA", "Write and read the records of streams.";
     TidegateMetricsRead = "ROLE_TIDEGATE_METRICS_READ",
-        "read metrics, the status, and topic and consumer statistics; exists in tenant `edge`.";
+        "See the metrics, the status and the queues of all tenants.";
     TidegateOperator = "ROLE_TIDEGATE_OPERATOR",
-        "read metrics, create backups, and read and change the topic settings of all tenants; exists in tenant \
-         `edge`.";
+        "Download backups with all data, allow private addresses and guests, and change the queues of all tenants.";
     TidegateMqttAdmin = "ROLE_TIDEGATE_MQTT_ADMIN",
-        "use all ordinary MQTT topics, and manage the broker's clients, sessions and permissions.";
+        "Use all ordinary MQTT topics, and manage the broker's clients, sessions and permissions.";
     TidegateNotificationRead = "ROLE_TIDEGATE_NOTIFICATION_READ",
-        "read the messages of subscriptions live, without a durable consumer.";
-    TidegateInputAdmin = "ROLE_TIDEGATE_INPUT_ADMIN", "manage inputs, and read their raw messages.";
-    TidegateValueSet = "ROLE_TIDEGATE_VALUE_SET", "set the values of devices, and cancel such commands.";
-    TidegateRuleAdmin = "ROLE_TIDEGATE_RULE_ADMIN", "manage and try rules, and set the site's time zone and location.";
+        "Read the messages of subscriptions live, without a durable consumer.";
+    TidegateInputAdmin = "ROLE_TIDEGATE_INPUT_ADMIN", "Manage inputs, and read their raw messages.";
+    TidegateValueSet = "ROLE_TIDEGATE_VALUE_SET", "Set the values of devices, and cancel such commands.";
+    TidegateRuleAdmin = "ROLE_TIDEGATE_RULE_ADMIN", "Manage and try rules, and set the site's time zone and location.";
+    TidegateConfigRead = "ROLE_TIDEGATE_CONFIG_READ",
+        "See inputs, rules, outputs, bridges and plugins, without their secrets.";
 }
 
 /// The error for an unknown role name.

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use argon2::password_hash::phc::PasswordHash;
-
+use super::stored_hash::StoredHash;
 use super::{Authenticator, Principal};
 
 /// The login of a connection.
@@ -14,7 +13,7 @@ pub struct SessionLogin {
     /// The user at the time of the login.
     pub(super) principal: Principal,
     /// The user's password hash at the time of the login.
-    pub(super) password_hash: Arc<PasswordHash>,
+    pub(super) password_hash: Arc<StoredHash>,
 }
 
 impl SessionLogin {
@@ -45,7 +44,13 @@ mod tests {
 
     #[tokio::test]
     async fn login_tracks_changes_to_its_user() {
-        let row = |hash: &str, roles| UserRow { tenant: "edge".into(), name: "ann".into(), hash: hash.into(), roles };
+        let row = |hash: &str, roles| UserRow {
+            tenant: "edge".into(),
+            name: "ann".into(),
+            hash: hash.into(),
+            roles,
+            is_mqtt_only: false,
+        };
         let (first, second) = (cheap_hash("x"), cheap_hash("y"));
         let auth = Authenticator::new(UserMap::load([row(&first, Roles::NONE)]).unwrap());
         let principal = auth.principal(&"edge".into(), "ann").unwrap();

@@ -3,15 +3,25 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use argon2::password_hash::phc::PasswordHash;
 use siphasher::sip::SipHasher24;
 
-use super::passwords::parse_hash;
 use super::roles::Roles;
+use super::stored_hash::StoredHash;
 use crate::base::message::Tenant;
 
 /// Maximum length of a tenant or user name, in characters.
 pub const MAX_USER_CHARS: usize = 255;
+
+/// If the default tenant has an MQTT-only user of this name, MQTT clients without credentials connect as that user.
+pub const ANONYMOUS_USER: &str = "(anonymous)";
+/// The same for MQTT clients that name a user that does not exist.
+pub const UNKNOWN_USER: &str = "(unknown)";
+
+/// Whether an MQTT-only user of this name admits clients without checking a password.
+#[must_use]
+pub fn is_guest(name: &str) -> bool {
+    matches!(name, ANONYMOUS_USER | UNKNOWN_USER)
+}
 
 /// A user as stored.
 #[derive(Clone, PartialEq, Eq)]
@@ -20,10 +30,19 @@ pub struct UserRow {
     pub tenant: Tenant,
     /// The user name, unique within the tenant.
     pub name: String,
-    /// The argon2id hash of the password, a PHC string.
+    /// The hash of the password, in one of the formats of `stored_hash.rs`.
     pub hash: String,
     /// The user's roles.
     pub roles: Roles,
+    /// Whether the user can log in only over MQTT. It then has no roles, and its password may be weak.
+    pub is_mqtt_only: bool,
+}
+
+impl UserRow {
+    /// Other brokers allow slashes in names, so an MQTT-only user may have them.
+    pub(super) fn check_name(&self) -> Result<(), UserError> {
+        if self.is_mqtt_only { check_name(&self.name.replace('/', "_")) } else { check_name(&self.name) }
+    }
 }
 
 /// Why a user row is invalid.
@@ -32,7 +51,7 @@ pub enum UserError {
     /// The named field is empty, too long, or contains a character that Basic credentials cannot carry.
     #[error("{0} must have 1 to {MAX_USER_CHARS} characters and no slash, colon or control character")]
     InvalidName(&'static str),
-    /// The stored hash is damaged or not argon2id.
+    /// The stored hash is damaged, or of an unknown kind.
     #[error("the password hash of user {0:?} is damaged; set a new password")]
     InvalidHash(String),
 }
@@ -44,9 +63,10 @@ pub struct PasswordVersion(u64);
 /// The in-memory record of one user.
 #[derive(Clone)]
 pub(super) struct UserRecord {
-    pub(super) hash: Arc<PasswordHash>,
+    pub(super) hash: Arc<StoredHash>,
     pub(super) password_version: PasswordVersion,
     pub(super) roles: Roles,
+    pub(super) is_mqtt_only: bool,
 }
 
 /// Users by tenant and name. Callers enforce the limit on their number.
@@ -72,13 +92,14 @@ impl UserMap {
     /// [`UserError`]. The map is unchanged in that case.
     pub fn put(&mut self, row: UserRow) -> Result<(), UserError> {
         check_field("tenant", row.tenant.as_str())?;
-        check_name(&row.name)?;
-        let Some(hash) = parse_hash(&row.hash) else {
+        row.check_name()?;
+        let Ok(hash) = StoredHash::parse(&row.hash) else {
             return Err(UserError::InvalidHash(row.name));
         };
         // The stored hash contains a random salt, so each new hash gives a different version.
         let password_version = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
-        let user = UserRecord { hash: Arc::new(hash), password_version, roles: row.roles };
+        let user =
+            UserRecord { hash: Arc::new(hash), password_version, roles: row.roles, is_mqtt_only: row.is_mqtt_only };
         self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }
@@ -139,7 +160,7 @@ mod tests {
     use crate::access::roles::Role;
 
     fn row(tenant: &str, name: &str, hash: &str) -> UserRow {
-        UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles: Roles::NONE }
+        UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles: Roles::NONE, is_mqtt_only: false }
     }
 
     #[test]

@@ -116,7 +116,7 @@ pub(crate) async fn get_permissions(
     Ok(ok(&render_permissions(&user, &found.map(|(_, permissions)| permissions).unwrap_or_default())))
 }
 
-/// PUT `/permissions/{user}` `{"publish", "subscribe"}`: replaces the user's filters.
+/// PUT `/permissions/{user}` `{"publish", "subscribe", "deny", "acl"}`: replaces the user's filters.
 pub(crate) async fn update_permissions(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -161,7 +161,7 @@ pub(super) fn parse_permissions(
     limits: &JsonLimits,
 ) -> Result<TopicPermissions, InvalidInput> {
     let fields = JsonFields::parse(body, limits)?;
-    fields.reject_unknown(&["user", "publish", "subscribe"])?;
+    fields.reject_unknown(&["user", "publish", "subscribe", "deny", "acl"])?;
     if fields.get("user").map(|raw| json::string(raw, "user")).transpose()?.is_some_and(|name| name != user) {
         return Err(InvalidInput::new("user", "must be the user in the path, or be omitted"));
     }
@@ -169,7 +169,13 @@ pub(super) fn parse_permissions(
         let parsed = fields.get(name).map_or(Ok(Vec::new()), serde_json::from_str);
         parsed.map_err(|_| InvalidInput::new(name, "must be an array of topic filters, such as [\"hall/#\"]"))
     };
-    let permissions = TopicPermissions { publish: filters("publish")?, subscribe: filters("subscribe")? };
+    let acl = filters("acl").map_err(|_| InvalidInput::new("acl", "must be an array of lines"))?;
+    let permissions = TopicPermissions {
+        publish: filters("publish")?,
+        subscribe: filters("subscribe")?,
+        deny: filters("deny")?,
+        acl,
+    };
     permissions.check()?;
     Ok(permissions)
 }
@@ -258,7 +264,7 @@ fn render_common_fields(session: &SessionSummary) -> Value {
     })
 }
 
-fn render_retained(RetainedSummary { message, time_ms }: &RetainedSummary) -> Value {
+fn render_retained(RetainedSummary { message, time_ms, .. }: &RetainedSummary) -> Value {
     let mut rendered = json!({
         "topic": message.topic,
         "qos": message.qos,
@@ -269,6 +275,8 @@ fn render_retained(RetainedSummary { message, time_ms }: &RetainedSummary) -> Va
     rendered
 }
 
-fn render_permissions(user: &str, TopicPermissions { publish, subscribe }: &TopicPermissions) -> Value {
-    json!({"user": user, "publish": publish, "subscribe": subscribe})
+fn render_permissions(user: &str, permissions: &TopicPermissions) -> Value {
+    let mut rendered = json!(permissions);
+    rendered["user"] = user.into();
+    rendered
 }

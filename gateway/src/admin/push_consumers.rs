@@ -15,6 +15,7 @@ use super::output_queues::limits::queue_settings;
 use super::output_queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueSpec};
 use super::pagination::paginate;
 use super::queue_policy::protect_backlog;
+use super::read_only::visible_json;
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
@@ -192,7 +193,7 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.require_read(ROLE)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let push_consumers = app.push_manager.list(tenant);
@@ -214,7 +215,7 @@ pub(crate) async fn get(
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
+    let push_consumer = find_in_tenant(&app, &caller.require_read(ROLE)?.tenant, &id)?;
     Ok(read_response(&headers, "consumer", render(&app, &caller, &push_consumer)))
 }
 
@@ -231,7 +232,10 @@ pub(crate) async fn delete(
 }
 
 pub(super) fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    find_in_tenant(app, &caller.require(ROLE)?.tenant, id)
+}
+
+fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
     let push_consumer = parse_id(id).and_then(|id| app.push_manager.get(tenant, id));
     push_consumer.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }
@@ -313,7 +317,7 @@ fn render(app: &AdminState, caller: &Caller, push_consumer: &PushConsumer) -> Ve
         fields["ownsQueue"] = true.into();
         fields["heldMessages"] = app.topics.held_statistics(&push_consumer.topic, push_consumer.id).messages.into();
     }
-    serde_json::to_vec(&OutputJson { fields, queue }).expect("invariant: an output serializes")
+    visible_json(&caller.principal, ROLE, &OutputJson { fields, queue }).into_bytes()
 }
 
 fn render_consumer(caller: &Caller, push_consumer: &PushConsumer) -> Value {
@@ -337,7 +341,12 @@ fn render_consumer(caller: &Caller, push_consumer: &PushConsumer) -> Value {
     }
     if let Some(since_ms) = failures.since_ms {
         body["failingSince"] = timestamps::format_ms(since_ms).into();
-        body["lastError"] = failures.last_error.into();
+        // The endpoint's answer may quote a token in the URI.
+        body["lastError"] = if caller.principal.allows(ROLE) {
+            failures.last_error.into()
+        } else {
+            "only administrators of outputs can see the reason".into()
+        };
     }
     body
 }

@@ -10,10 +10,11 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
 use crate::access::accounts::{Account, AccountError, UserFields, UserTable};
-use crate::access::{AuthError, Principal, Role, Roles};
+use crate::access::{AuthError, Principal, Role, Roles, UserRow, generate_password, is_guest};
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
+use crate::broker::TopicPermissions;
 use crate::core::error::ApiError;
 use crate::core::paging::render_json_page;
 use crate::core::paging::{MAX_PAGE_SIZE, PageRequest};
@@ -33,6 +34,11 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     let tenant = require_user_admin(&caller, &tenant)?;
     let (headers, mut fields) = read_user_fields(&app, tenant, request).await?;
+    let is_mqtt_only = fields.is_mqtt_only.unwrap_or(false);
+    if is_mqtt_only && fields.name.as_deref().is_some_and(is_guest) {
+        // Nobody needs to know a guest's password.
+        fields.password.get_or_insert_with(generate_password);
+    }
     let missing: Vec<_> = [("userName", fields.name.is_none()), ("password", fields.password.is_none())]
         .into_iter()
         .filter_map(|(name, missing)| missing.then_some(name))
@@ -41,15 +47,46 @@ pub(crate) async fn create(
         let message = format!("Following mandatory fields should be included: {}", missing.join(","));
         return Err(InvalidInput::new("", message).into());
     };
-    let account =
-        Account::new(tenant, name, app.auth.hash_new_password(password).await?, Roles::NONE)?.with_fields(fields);
-    let _guard = app.account_locks.lock(tenant.clone()).await;
-    check_login(&app, &caller.principal)?;
-    let statements = user_table(&app, tenant).add(&account).await?;
-    store_and_activate(&app, account.clone(), statements).await?;
+    let hash = app.auth.hash_user_password(password, is_mqtt_only).await?;
+    let row = UserRow { tenant: tenant.clone(), name, hash, roles: Roles::NONE, is_mqtt_only };
+    let account = Account::from_row(row)?.with_fields(fields);
+    add_users(&app, &caller.principal, vec![(account.clone(), TopicPermissions::default())]).await?;
     let location = Some(self_link(&caller, &account));
     let write_response = WriteResponse { status: StatusCode::CREATED, location, media_name: "user" };
     Ok(write_response.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
+}
+
+/// Creates users of the caller's tenant with their valid permissions, all in one commit.
+pub(super) async fn add_users(
+    app: &AdminState,
+    caller: &Principal,
+    users: Vec<(Account, TopicPermissions)>,
+) -> Result<(), ApiError> {
+    if users.is_empty() {
+        return Ok(());
+    }
+    let tenant = &caller.tenant;
+    let mut accounts = Vec::new();
+    let mut permissions_by_user = Vec::new();
+    for (account, permissions) in users {
+        check_guest_right(caller, &account)?;
+        permissions_by_user.push((account.row.name.clone(), permissions));
+        accounts.push(account);
+    }
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    check_login(app, caller)?;
+    let statements = user_table(app, tenant).add_all(&accounts).await?;
+    // Permissions come first, because a device that is retrying subscribes as soon as it can log in, and only once.
+    app.broker.add_users(tenant, statements, permissions_by_user).await?;
+    for account in accounts {
+        activate(app, account);
+    }
+    Ok(())
+}
+
+/// A guest opens the listeners that all tenants share, so only an operator may set one up.
+pub(super) fn check_guest_right(caller: &Principal, account: &Account) -> Result<(), AuthError> {
+    if account.is_guest() { caller.require(Role::TidegateOperator) } else { Ok(()) }
 }
 
 /// GET `/user/{tenant}/users`: lists a page of users.
@@ -136,6 +173,9 @@ pub(crate) async fn update_current(
     if fields.roles.is_some() {
         return Err(InvalidInput::new("roles", "cannot be changed here").into());
     }
+    if fields.is_mqtt_only == Some(true) {
+        return Err(InvalidInput::new("mqttOnly", "cannot be changed here").into());
+    }
     let account = update_user(&app, principal, &principal.user, fields).await?;
     let (media_name, body) = render_current(&caller, &headers, &account);
     Ok(WriteResponse { status: StatusCode::OK, location: None, media_name }.respond(&headers, || body))
@@ -197,7 +237,7 @@ pub(crate) async fn list_roles(caller: Caller, uri: Uri, headers: HeaderMap) -> 
     let query = query(&uri);
     let page = PageRequest { size: MAX_PAGE_SIZE, ..PageRequest::parse(&query)? };
     let roles = Roles::all_for_tenant(&caller.principal.tenant);
-    let roles: Vec<_> = roles.iter().map(|role| render_role(&caller, role)).collect();
+    let roles: Vec<_> = roles.iter().map(|role| describe_role(&caller, role)).collect();
     let total = roles.len() as u64;
     let page_roles = if page.current == 1 { roles } else { Vec::new() };
     let url = format!("{}/user/roles", caller.base_url);
@@ -211,7 +251,7 @@ pub(crate) async fn get_role(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let role = name.parse().map_err(|_| ApiError::not_found("user", "There is no such role."))?;
-    Ok(read_response(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
+    Ok(read_response(&headers, "role", describe_role(&caller, role).to_string().into_bytes()))
 }
 
 /// Checks that `tenant` is the caller's and that the caller may manage its users.
@@ -255,14 +295,24 @@ async fn update_user(
     if fields.name.as_deref().is_some_and(|new_name| new_name != name) {
         return Err(InvalidInput::new("userName", "cannot be changed").into());
     }
+    let is_mqtt_only = fields.is_mqtt_only.unwrap_or_else(|| app.auth.is_mqtt_only(tenant, name));
     let hash = match fields.password.take() {
-        Some(password) => Some(app.auth.hash_new_password(password).await?),
+        Some(password) => {
+            // The password's length is checked for this kind of user, even if another request changes it meanwhile.
+            fields.is_mqtt_only = Some(is_mqtt_only);
+            Some(app.auth.hash_user_password(password, is_mqtt_only).await?)
+        }
         None => None,
     };
     let _guard = app.account_locks.lock(tenant.clone()).await;
     check_login(app, caller)?;
     let users = user_table(app, tenant);
-    let mut account = users.get(name).await?.with_fields(fields);
+    let stored = users.get(name).await?;
+    if stored.row.is_mqtt_only && fields.is_mqtt_only == Some(false) && hash.is_none() {
+        return Err(InvalidInput::new("password", "is required to turn off mqttOnly; the old one may be weak").into());
+    }
+    let mut account = stored.with_fields(fields);
+    check_guest_right(caller, &account)?;
     account.row.hash = hash.unwrap_or(account.row.hash);
     let statements = users.update(&account).await?;
     store_and_activate(app, account.clone(), statements).await?;
@@ -276,10 +326,14 @@ pub(super) async fn store_and_activate(
     statements: Vec<Statement>,
 ) -> Result<(), ApiError> {
     app.writer.commit_rows(statements).await?;
-    let (tenant, name) = (account.row.tenant.clone(), account.row.name.clone());
-    app.auth.put_user(account.row).expect("invariant: the name was checked and the hash is fresh or was loaded");
-    app.broker.refresh_user(&tenant, &name);
+    activate(app, account);
     Ok(())
+}
+
+fn activate(app: &AdminState, account: Account) {
+    let (tenant, name) = (account.row.tenant.clone(), account.row.name.clone());
+    app.auth.put_user(account.row).expect("invariant: the name and the hash were checked");
+    app.broker.refresh_user(&tenant, &name);
 }
 
 fn self_link(caller: &Caller, account: &Account) -> String {
@@ -317,6 +371,9 @@ fn render_common_fields(caller: &Caller, account: &Account) -> Value {
         "enabled": true,
         "shouldResetPassword": false,
     });
+    if account.row.is_mqtt_only {
+        user["mqttOnly"] = true.into();
+    }
     for (field, text) in &account.profile {
         user[field] = text.as_str().into();
     }
@@ -325,6 +382,12 @@ fn render_common_fields(caller: &Caller, account: &Account) -> Value {
 
 fn render_role(caller: &Caller, role: Role) -> Value {
     json!({"id": role.as_str(), "name": role.as_str(), "self": format!("{}/user/roles/{role}", caller.base_url)})
+}
+
+fn describe_role(caller: &Caller, role: Role) -> Value {
+    let mut rendered = render_role(caller, role);
+    rendered["description"] = role.description().into();
+    rendered
 }
 
 impl From<AccountError> for ApiError {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::drops::DropSummary;
 use super::limit_statistics::LimitSummary;
-use super::permissions::TopicPermissions;
+use super::permissions::{TopicAccess, TopicPermissions};
+use super::retained::{KnownPublisher, RetainedMessage};
 use super::service::Broker;
 use super::session_state::SessionState;
 use super::stored::statements;
@@ -15,6 +16,7 @@ use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::TopicFilter;
+use crate::store::Statement;
 
 const MAX_LISTED_FILTERS: usize = 20;
 /// A page of retained messages ends at this size, or after this many steps of the scan.
@@ -65,6 +67,8 @@ pub struct RetainedSummary {
     pub message: Arc<ApplicationMessage>,
     /// When it was published, in ms since the epoch.
     pub time_ms: i64,
+    /// `None` if it was imported, came over a bridge, or was stored by an older version.
+    pub publisher: Option<KnownPublisher>,
 }
 
 /// The totals of one tenant.
@@ -179,15 +183,18 @@ impl Broker {
         for _ in 0..MAX_PAGE_STEPS {
             let mut found = Vec::new();
             after = self.state.lock().tenants.get(tenant).and_then(|tenant| {
-                tenant.retained.scan_step(filter, after.as_deref(), u64::MAX, |message| found.push(message.clone()))
+                tenant.retained.scan_step(filter, after.as_deref(), u64::MAX, |message| {
+                    let publisher = tenant.retained.entry(&message.topic).and_then(RetainedMessage::publisher);
+                    found.push((message.clone(), publisher));
+                })
             });
-            for message in found.into_iter().filter(|message| !message.is_expired(now_ms)) {
+            for (message, publisher) in found.into_iter().filter(|(message, _)| !message.is_expired(now_ms)) {
                 if page.len() >= limit || bytes >= MAX_PAGE_BYTES {
                     let last_topic = page.last().map(|last| last.message.topic.clone());
                     return (page, last_topic);
                 }
                 bytes += message.bytes();
-                page.push(RetainedSummary { time_ms: message.time_ms + offset_ms, message });
+                page.push(RetainedSummary { time_ms: message.time_ms + offset_ms, message, publisher });
             }
             if after.is_none() {
                 break;
@@ -200,6 +207,28 @@ impl Broker {
     pub fn permissions(&self, tenant: &Tenant) -> Vec<(Arc<str>, TopicPermissions)> {
         let state = self.state.lock();
         state.tenants.get(tenant).map(|tenant| tenant.permissions.clone().into_iter().collect()).unwrap_or_default()
+    }
+
+    /// What a client of this user may do now. If the user does not exist, that is nothing.
+    pub fn access(&self, tenant: &Tenant, user: &str, client_id: &str) -> TopicAccess {
+        self.state.lock().access_of_client(tenant, user, client_id)
+    }
+
+    /// Commits the rows of new users together with their permissions. The caller must hold the tenant's account lock.
+    pub(crate) async fn add_users(
+        &self,
+        tenant: &Tenant,
+        mut rows: Vec<Statement>,
+        mut users: Vec<(String, TopicPermissions)>,
+    ) -> Result<(), WriteError> {
+        users.retain(|(_, permissions)| *permissions != TopicPermissions::default());
+        rows.extend(users.iter().map(|(user, permissions)| statements::put_permissions(tenant, user, permissions)));
+        self.writer.commit_rows(rows).await?;
+        let mut state = self.state.lock();
+        for (user, permissions) in users {
+            state.tenants.entry(tenant.clone()).or_default().permissions.insert(user.into(), permissions);
+        }
+        Ok(())
     }
 
     /// Stores and applies the permissions of an existing user. The caller must hold the tenant's account lock.
@@ -226,6 +255,7 @@ impl Broker {
             by_user.insert(user.into(), permissions)
         };
         state.refresh_user(tenant, user, self.now_ms());
+        state.notify_inputs(tenant);
         Ok(())
     }
 
@@ -243,7 +273,9 @@ impl Broker {
 
     /// Applies a change of a user's roles or password to its sessions.
     pub fn refresh_user(&self, tenant: &Tenant, user: &str) {
-        self.state.lock().refresh_user(tenant, user, self.now_ms());
+        let mut state = self.state.lock();
+        state.refresh_user(tenant, user, self.now_ms());
+        state.notify_inputs(tenant);
     }
 
     /// Forgets a tenant whose users have been removed.

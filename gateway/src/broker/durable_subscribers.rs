@@ -11,6 +11,9 @@ use crate::engine::writer::WriteError;
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::Statement;
 
+/// A retained message does not keep a longer client id, because ids do not count towards `mqtt.retained_bytes`.
+const MAX_RETAINED_ID_BYTES: usize = 128;
+
 /// The client that published a message.
 pub struct Publisher {
     /// The user that it logged in as.
@@ -22,6 +25,15 @@ pub struct Publisher {
     pub arrival_ms: i64,
     /// Whether it is a bridge that has just connected, and the message is a retained one of unknown age.
     pub is_replaying: bool,
+    /// Whether it passes on the messages of another broker, whose real publishers are unknown.
+    pub is_bridge: bool,
+}
+
+impl Publisher {
+    /// The client id to keep with a retained message. Without one, the message's publisher counts as unknown.
+    pub(super) fn retained_client_id(&self) -> Option<&Arc<str>> {
+        (!self.is_bridge && self.client_id.len() <= MAX_RETAINED_ID_BYTES).then_some(&self.client_id)
+    }
 }
 
 /// What a subscriber takes on with an offered message.
@@ -37,6 +49,12 @@ pub struct Handover {
 
 /// Receives the messages that match a filter, at any QoS, before they are acknowledged.
 pub trait DurableSubscriber: Send + Sync {
+    /// Whether it takes a message that matches its filter. Called under the broker's lock.
+    fn wants(&self, message: &ApplicationMessage, publisher: &Publisher) -> bool;
+
+    /// Reports that retained messages were imported, or that a user's rights changed. Called under the broker's lock.
+    fn on_broker_changed(&self);
+
     /// Returns the reason why a message must be refused, if it must. Called under the broker's lock.
     fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String>;
 

@@ -29,7 +29,9 @@
 //! `stored/mod.rs` describes the tables, and `budgets.rs` the limits on all sessions together.
 
 mod ack_waits;
+mod acl;
 mod administration;
+mod api_messages;
 mod budgets;
 mod client;
 mod commit;
@@ -59,16 +61,18 @@ mod stored;
 mod subscriptions;
 mod wakeups;
 
+pub use self::acl::check_acl_line;
 pub use self::administration::{BrokerUsage, ConnectionSummary, RetainedSummary, SessionSummary, TenantStatistics};
 pub use self::client::BrokerSession;
 pub use self::drops::{DropReason, DropSummary};
 pub use self::durable_subscribers::{DurableSubscriber, Handover, Publisher};
 pub use self::last_messages::{LastMessage, RecentCursor, TopicNode};
 pub use self::limit_statistics::{LimitSummary, SharedLimit};
-pub use self::permissions::TopicPermissions;
+pub use self::permissions::{TopicAccess, TopicPermissions};
 pub use self::recent::MAX_PREVIEW_BYTES;
 pub(crate) use self::reserved_topics::check_ordinary_topic;
 pub use self::reserved_topics::is_reserved;
+pub use self::retained::{KnownPublisher, RetainedImport};
 pub use self::service::Broker;
 pub(crate) use self::state::own_messages::OWN_CLIENT_ID;
 pub use self::subscriptions::SessionId;

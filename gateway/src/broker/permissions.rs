@@ -1,13 +1,18 @@
 //! Which ordinary topics a user may publish to and receive.
+//!
+//! A user's permissions are compiled to a list of rules for each client. The first rule that matches a topic decides.
 
 use serde::{Deserialize, Serialize};
 
+use super::acl::{AccessRule, Grant, acl_rules, check_acl_line, insert_names};
 use super::reserved_topics::is_reserved;
 use crate::base::json::InvalidInput;
 use crate::mqtt::topics::{check_filter, filter_covers, filters_overlap};
 
 const MAX_FILTERS: usize = 100;
 const MAX_FILTER_BYTES: usize = 1_024;
+const MAX_ACL_LINES: usize = 2_000;
+const MAX_ACL_BYTES: usize = 128 << 10;
 const USER: &str = "{user}";
 const CLIENT: &str = "{client}";
 
@@ -19,6 +24,12 @@ pub struct TopicPermissions {
     pub publish: Vec<String>,
     /// The topics that the user may receive.
     pub subscribe: Vec<String>,
+    /// The topics that the user may neither publish to nor receive, whatever the other lists allow.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deny: Vec<String>,
+    /// Lines of a Mosquitto ACL file, for the topics that no other list matches.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub acl: Vec<String>,
 }
 
 impl TopicPermissions {
@@ -27,7 +38,7 @@ impl TopicPermissions {
     /// # Errors
     /// Names the first invalid filter.
     pub fn check(&self) -> Result<(), InvalidInput> {
-        for (field, filters) in [("publish", &self.publish), ("subscribe", &self.subscribe)] {
+        for (field, filters) in [("publish", &self.publish), ("subscribe", &self.subscribe), ("deny", &self.deny)] {
             if filters.len() > MAX_FILTERS {
                 return Err(InvalidInput::new(field, format!("must have at most {MAX_FILTERS} filters")));
             }
@@ -35,19 +46,41 @@ impl TopicPermissions {
                 check_pattern(filter).map_err(|reason| InvalidInput::new(&format!("{field}[{index}]"), reason))?;
             }
         }
+        if self.acl.len() > MAX_ACL_LINES || self.acl.iter().map(String::len).sum::<usize>() > MAX_ACL_BYTES {
+            let reason = format!("must have at most {MAX_ACL_LINES} lines and {MAX_ACL_BYTES} bytes; use wildcards");
+            return Err(InvalidInput::new("acl", reason));
+        }
+        for (index, line) in self.acl.iter().enumerate() {
+            check_acl_line(line).map_err(|reason| InvalidInput::new(&format!("acl[{index}]"), reason))?;
+        }
         Ok(())
     }
 
     /// Whether the user may publish to all topics of a filter. Permissions with `{client}` are for clients only.
     pub(super) fn cover_publishing(&self, user: &str, filter: &str) -> bool {
-        let allowed = self.publish.iter().filter(|allowed| !allowed.contains(CLIENT));
-        allowed.filter_map(|allowed| expand(allowed, user, "")).any(|allowed| filter_covers(&allowed, filter))
+        self.compile(user, None).may_publish(filter)
     }
 
     /// Fills in the placeholders for one client.
     pub(super) fn for_client(&self, user: &str, client_id: &str) -> TopicAccess {
-        let expand = |filters: &[String]| filters.iter().filter_map(|filter| expand(filter, user, client_id)).collect();
-        TopicAccess { is_admin: false, publish: expand(&self.publish), subscribe: expand(&self.subscribe) }
+        self.compile(user, Some(client_id))
+    }
+
+    fn compile(&self, user: &str, client_id: Option<&str>) -> TopicAccess {
+        let mut rules = Vec::new();
+        let lists = [(Grant::Deny, &self.deny), (Grant::Write, &self.publish), (Grant::Read, &self.subscribe)];
+        for (grant, filters) in lists {
+            for filter in filters.iter().filter(|filter| client_id.is_some() || !filter.contains(CLIENT)) {
+                match expand(filter, user, client_id.unwrap_or_default()) {
+                    Some(filter) => rules.push(AccessRule { grant, filter, skips_dollar_topics: false }),
+                    // Ignoring the filter would widen the client's rights.
+                    None if grant == Grant::Deny => return TopicAccess::default(),
+                    None => {}
+                }
+            }
+        }
+        rules.extend(acl_rules(&self.acl, user, client_id));
+        TopicAccess { is_admin: false, has_acl: !self.acl.is_empty(), rules }
     }
 }
 
@@ -74,36 +107,53 @@ fn expand(filter: &str, user: &str, client_id: &str) -> Option<String> {
     if is_unsafe(USER, user) || is_unsafe(CLIENT, client_id) {
         return None;
     }
-    // Replacing one after the other would expand a placeholder in the first name.
-    Some(filter.split(USER).map(|part| part.replace(CLIENT, client_id)).collect::<Vec<_>>().join(user))
+    Some(insert_names(filter, (USER, user), (CLIENT, client_id)))
 }
 
-/// What one session may do. The default allows nothing.
+/// What one client may do with ordinary topics. The default allows nothing.
 #[derive(Default)]
-pub(super) struct TopicAccess {
+pub struct TopicAccess {
     is_admin: bool,
-    publish: Vec<String>,
-    subscribe: Vec<String>,
+    has_acl: bool,
+    rules: Vec<AccessRule>,
 }
 
 impl TopicAccess {
-    pub(super) const ADMIN: Self = Self { is_admin: true, publish: Vec::new(), subscribe: Vec::new() };
+    pub(super) const ADMIN: Self = Self { is_admin: true, has_acl: false, rules: Vec::new() };
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.publish.iter().chain(&self.subscribe).map(|filter| 2 * size_of::<String>() + filter.len()).sum()
+        self.rules.iter().map(|rule| 2 * size_of::<String>() + rule.filter.len()).sum()
     }
 
-    pub(super) fn may_publish(&self, topic: &str) -> bool {
-        self.is_admin || self.publish.iter().any(|allowed| filters_overlap(allowed, topic))
+    /// Whether the client may publish to this topic, or to all topics of this filter.
+    #[must_use]
+    pub fn may_publish(&self, name: &str) -> bool {
+        self.allows(Grant::Write, name)
+    }
+
+    /// Whether the client may receive this topic, or all topics of this filter.
+    #[must_use]
+    pub fn may_receive(&self, name: &str) -> bool {
+        self.allows(Grant::Read, name)
+    }
+
+    fn allows(&self, needed: Grant, name: &str) -> bool {
+        self.is_admin || self.rules.iter().find_map(|rule| rule.decide(needed, name)).unwrap_or(false)
     }
 
     pub(super) fn may_publish_anything(&self) -> bool {
-        self.is_admin || !self.publish.is_empty()
+        self.is_admin || self.rules.iter().any(|rule| rule.grant.includes(Grant::Write))
     }
 
-    /// Whether the session may receive this topic, or some topic of this filter.
-    pub(super) fn may_receive(&self, name: &str) -> bool {
-        self.is_admin || self.subscribe.iter().any(|allowed| filters_overlap(allowed, name))
+    /// Whether a subscription is granted. It still receives only the allowed topics.
+    pub(super) fn may_subscribe(&self, filter: &str) -> bool {
+        // Mosquitto grants every subscription, and a device may disconnect if one is refused.
+        if self.is_admin || self.has_acl {
+            return true;
+        }
+        let filters = |grant: Grant| self.rules.iter().filter(move |rule| rule.grant == grant).map(|rule| &rule.filter);
+        filters(Grant::Read).any(|allowed| filters_overlap(allowed, filter))
+            && !filters(Grant::Deny).any(|denied| filter_covers(denied, filter))
     }
 }
 
@@ -111,10 +161,72 @@ impl TopicAccess {
 mod tests {
     use super::*;
 
+    fn acl(lines: &[&str]) -> TopicPermissions {
+        TopicPermissions { acl: lines.iter().map(ToString::to_string).collect(), ..Default::default() }
+    }
+
+    #[test]
+    fn deny_overrides_every_grant() {
+        let deny = vec!["door/lock/#".to_owned(), "log/{client}".to_owned()];
+        let all = vec!["#".to_owned()];
+        let mut permissions = TopicPermissions { publish: all.clone(), subscribe: all, deny, acl: Vec::new() };
+        let access = permissions.for_client("ann", "pc");
+        assert!(access.may_subscribe("door/#") && !access.may_subscribe("door/lock/+"));
+        assert!(!permissions.for_client("ann", "a/b").may_publish("log/a/b"));
+        assert!(permissions.cover_publishing("ann", "door/bell/+") && !permissions.cover_publishing("ann", "door/+"));
+        permissions.acl.push("topic readwrite door/lock".to_owned());
+        let access = permissions.for_client("ann", "pc");
+        for (topic, is_allowed) in [("door/bell", true), ("$aws/x", true), ("door/lock", false), ("log/pc", false)] {
+            assert_eq!((access.may_publish(topic), access.may_receive(topic)), (is_allowed, is_allowed), "{topic}");
+        }
+    }
+
+    #[test]
+    fn acl_lines_have_the_meaning_that_mosquitto_gives_them() {
+        let permissions = acl(&[
+            "pattern read #",
+            "pattern write by-%u/%c",
+            "pattern deny hall/#",
+            "topic write hall/+",
+            "topic deny hall/lock",
+            "topic readwrite $own/%u {user}",
+        ]);
+        assert!(permissions.check().is_ok());
+        for (client_id, topic, may_publish, may_receive) in [
+            ("pc", "cellar", false, true),
+            ("pc", "hall/lamp", true, false),
+            ("pc", "hall/lock", false, false),
+            ("pc", "$aws/x", false, false),
+            ("pc", "$own/%u {user}", true, true),
+            ("pc", "by-ann/pc", true, true),
+            ("a/%u", "by-ann/a/%u", true, true),
+            ("+", "by-ann/pc", false, false),
+            ("+", "hall/lamp", true, false),
+        ] {
+            let access = permissions.for_client("ann", client_id);
+            assert_eq!((access.may_publish(topic), access.may_receive(topic)), (may_publish, may_receive), "{topic}");
+            assert!(access.may_subscribe(topic));
+        }
+        assert!(!permissions.cover_publishing("ann", "by-ann/"));
+    }
+
+    #[test]
+    fn invalid_and_excess_acl_lines_are_refused() {
+        let error = |lines: &[&str]| acl(lines).check().err().map(|error| error.to_string()).unwrap_or_default();
+        for line in ["", "user ann", "topic a", "topic deny ", "topic deny  a", "topic deny a\r", "topic Deny a"] {
+            assert!(error(&[line]).starts_with("acl[0]: must be 'topic' or"), "{line}");
+        }
+        assert!(error(&["topic deny a#"]).starts_with("acl[0]: has an invalid filter"));
+        assert_eq!(error(&["topic read a"; MAX_ACL_LINES]), "");
+        assert!(error(&["topic read a"; MAX_ACL_LINES + 1]).starts_with("acl: must have at most"));
+        let long_line = format!("topic read {}", "a".repeat(MAX_ACL_BYTES / 16));
+        assert!(error(&[long_line.as_str(); 16]).starts_with("acl: must have at most"));
+    }
+
     #[test]
     fn permission_must_cover_the_whole_filter() {
         let publish = ["cmnd/+/POWER", "home/{user}/#", "fan/set", "one/+", "own/{client}/#"].map(String::from).into();
-        let permissions = TopicPermissions { publish, subscribe: vec!["#".to_owned()] };
+        let permissions = TopicPermissions { publish, subscribe: vec!["#".to_owned()], ..Default::default() };
         for filter in ["cmnd/+/POWER", "cmnd/fan/POWER", "home/ann", "home/ann/+/#"] {
             assert!(permissions.cover_publishing("ann", filter), "{filter}");
         }

@@ -11,10 +11,33 @@ use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, v
 /// Topics examined per step of a scan, during which the broker is locked.
 const SCAN_STEP_TOPICS: usize = 256;
 
+/// The user and the client that published a retained message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownPublisher {
+    /// The user's name. The user may have been removed since.
+    pub user: Arc<str>,
+    /// The client id.
+    pub client_id: Arc<str>,
+}
+
+/// What became of an imported message.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RetainedImport {
+    /// It is now its topic's retained message.
+    Added,
+    /// The topic keeps the message that it had.
+    Kept,
+    /// It cannot be retained, for this reason.
+    Refused(String),
+}
+
 /// Where a retained message came from.
+#[derive(Default)]
 pub(super) struct RetainedOrigin {
-    /// Empty for a message from a version that did not record it.
+    /// Empty for an imported message, or one from a version that did not record it.
     pub(super) user: Arc<str>,
+    /// `None` in those cases too, and if a bridge passed the message on.
+    pub(super) client_id: Option<Arc<str>>,
     /// Whether the publisher keeps its connection between readings; see `replays.rs`.
     pub(super) stays_connected: bool,
     /// Whether inputs need the message and have not stored it yet.
@@ -25,8 +48,9 @@ pub(super) struct RetainedMessage {
     pub(super) message: Arc<ApplicationMessage>,
     /// The value of [`RetainedMessages::change_count`] after it was stored.
     pub(super) change: u64,
-    /// This and the next two fields are those of [`RetainedOrigin`]. Embedding that struct would add its padding.
+    /// This and the next three fields are those of [`RetainedOrigin`]. Embedding that struct would add its padding.
     user: Arc<str>,
+    pub(super) client_id: Option<Arc<str>>,
     pub(super) stays_connected: bool,
     awaits_inputs: AtomicBool,
     /// The size of the topic's message on disk, which may be an earlier one. 0 if there is none.
@@ -36,6 +60,10 @@ pub(super) struct RetainedMessage {
 impl RetainedMessage {
     pub(super) fn user(&self) -> &str {
         &self.user
+    }
+
+    pub(super) fn publisher(&self) -> Option<KnownPublisher> {
+        Some(KnownPublisher { client_id: self.client_id.clone()?, user: self.user.clone() })
     }
 
     pub(super) fn awaits_inputs(&self) -> bool {
@@ -79,7 +107,7 @@ impl RetainedGrowth {
         (!message.payload.is_empty() && Some(new_bytes) > old_bytes).then_some(Self { old_bytes, new_bytes })
     }
 
-    fn bytes(self) -> usize {
+    pub(super) fn bytes(self) -> usize {
         self.new_bytes - self.old_bytes.unwrap_or(0)
     }
 
@@ -197,6 +225,7 @@ impl RetainedMessages {
             message: message.clone(),
             change: self.change_count,
             user,
+            client_id: origin.client_id,
             stays_connected: origin.stays_connected,
             awaits_inputs: origin.awaits_inputs.into(),
             stored_bytes: AtomicU32::new(stored_bytes as u32),

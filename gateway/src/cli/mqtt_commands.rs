@@ -1,8 +1,9 @@
 //! `tidegate mqtt`: inspect and manage the broker's clients, sessions, retained messages and topic permissions.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use hyper::StatusCode;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
@@ -38,6 +39,8 @@ enum MqttCommand {
         #[arg(default_value = "#")]
         filter: String,
     },
+    /// Publish a message, with your own topic permissions
+    Publish(PublishArgs),
     /// Close a client's connection; its will is published, and it can connect again
     Disconnect(ClientSelection),
     /// Delete a persistent session with its queue, and close its connection
@@ -45,10 +48,25 @@ enum MqttCommand {
     /// List the topics that users may publish and subscribe to
     Permissions,
     /// Let a user publish or subscribe to more topics; this also applies to open connections
-    #[command(group(ArgGroup::new("filters").args(["publish", "subscribe"]).required(true).multiple(true)))]
+    #[command(group(ArgGroup::new("filters").args(["publish", "subscribe", "deny", "acl"]).required(true).multiple(true)))]
     Allow(PermissionArgs),
     /// Remove these filters from a user's permissions, or all of them if none is given
     Revoke(PermissionArgs),
+}
+
+#[derive(Args, Debug, Serialize)]
+struct PublishArgs {
+    /// Topic, such as cmnd/fan/POWER
+    topic: String,
+    /// Text of the message; with --retain, '' deletes the topic's retained message
+    #[arg(allow_negative_numbers = true)]
+    payload: String,
+    /// Quality of service: 0, 1 or 2
+    #[arg(long, default_value_t = 1)]
+    qos: u8,
+    /// Keep the message for later subscribers
+    #[arg(long)]
+    retain: bool,
 }
 
 #[derive(Args, Debug)]
@@ -56,14 +74,14 @@ struct ClientSelection {
     /// Client id
     client: String,
     /// The client's user, if several users have a client with this id
-    #[arg(long, value_name = "USER", value_parser = parse_user)]
+    #[arg(long, value_name = "USER")]
     client_user: Option<String>,
 }
 
 #[derive(Args, Debug)]
 struct PermissionArgs {
     /// User name, without the tenant
-    #[arg(value_name = "USER", value_parser = parse_user)]
+    #[arg(value_name = "USER")]
     name: String,
     /// Topics to publish to, such as 'sensors/{user}/#'; {user} and {client} stand for the user name and the client id;
     /// can be repeated
@@ -72,6 +90,18 @@ struct PermissionArgs {
     /// Topics to receive messages from; can be repeated
     #[arg(long, value_name = "FILTER")]
     subscribe: Vec<String>,
+    /// Topics that the user may neither publish to nor receive, whatever else is allowed; can be repeated
+    #[arg(long, value_name = "FILTER")]
+    deny: Vec<String>,
+    /// Line of a Mosquitto ACL file, such as 'pattern read cmnd/%u/#'; can be repeated
+    #[arg(long, value_name = "LINE")]
+    acl: Vec<String>,
+}
+
+impl PermissionArgs {
+    fn lists(&self) -> [&[String]; 4] {
+        [&self.publish, &self.subscribe, &self.deny, &self.acl]
+    }
 }
 
 /// Runs `tidegate mqtt`.
@@ -95,6 +125,10 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
             let table = retained_table(&messages);
             print_result(json, json!({"messages": messages}), &table, "no retained messages match")
         }
+        MqttCommand::Publish(message) => {
+            let result = client.post(&format!("{PATH}/messages"), &message).await?;
+            if json { print(&[result]) } else { print(&[format!("published; receivers: {}", result["receivers"])]) }
+        }
         MqttCommand::Disconnect(selection) => {
             selection.delete(&client, "clients").await?;
             print(&[format!("disconnected {}", selection.client)])
@@ -108,54 +142,52 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
             let notice = "no user has topic permissions; grant some with `tidegate mqtt allow`";
             print_result(json, json!({"permissions": users}), &permission_table(&users), notice)
         }
-        MqttCommand::Revoke(PermissionArgs { name, publish, subscribe })
-            if publish.is_empty() && subscribe.is_empty() =>
-        {
-            client.delete(&permissions_path(&name)).await?;
-            print(&[format!("removed the topic permissions of {name}")])
+        MqttCommand::Revoke(args) if args.lists().iter().all(|list| list.is_empty()) => {
+            client
+                .delete(&permissions_path(&args.name))
+                .await
+                .map_err(|error| explain_name(error.into(), &args.name))?;
+            print(&[format!("removed the topic permissions of {}", args.name)])
         }
-        MqttCommand::Revoke(PermissionArgs { name, publish, subscribe }) => {
-            update_permissions(&client, &name, json, |permissions| {
-                remove_filters(&mut permissions.publish, &publish)?;
-                remove_filters(&mut permissions.subscribe, &subscribe)
-            })
-            .await
-        }
-        MqttCommand::Allow(PermissionArgs { name, publish, subscribe }) => {
-            update_permissions(&client, &name, json, |permissions| {
-                add_filters(&mut permissions.publish, &publish);
-                add_filters(&mut permissions.subscribe, &subscribe);
-                Ok(())
-            })
-            .await
-        }
+        MqttCommand::Revoke(args) => update_permissions(&client, &args, json, remove_filters).await,
+        MqttCommand::Allow(args) => update_permissions(&client, &args, json, add_filters).await,
     }
 }
 
-fn parse_user(name: &str) -> Result<String, &'static str> {
-    if name.contains('/') { Err("omit the tenant; the command applies to your own") } else { Ok(name.to_owned()) }
+/// A name can contain a slash, but more often the slash follows a tenant.
+fn explain_name(error: anyhow::Error, name: &str) -> anyhow::Error {
+    if name.contains('/') {
+        anyhow!("{error:#} If you named one, omit the tenant; the command applies to your own.")
+    } else {
+        error
+    }
 }
 
-/// Changes a user's permissions with `edit`, and prints the result.
+/// Changes each list of a user's permissions with `edit`, and prints the result.
 async fn update_permissions(
     client: &GatewayClient,
-    user: &str,
+    args: &PermissionArgs,
     json: bool,
-    edit: impl FnOnce(&mut TopicPermissions) -> anyhow::Result<()>,
+    edit: fn(&mut Vec<String>, &[String]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let path = permissions_path(user);
-    let mut permissions = serde_json::from_value(client.get_unlimited(&path).await?)?;
-    edit(&mut permissions)?;
+    let path = permissions_path(&args.name);
+    let current = client.get_unlimited(&path).await.map_err(|error| explain_name(error, &args.name))?;
+    let mut permissions: TopicPermissions = serde_json::from_value(current)?;
+    let TopicPermissions { publish, subscribe, deny, acl } = &mut permissions;
+    for (list, given) in [publish, subscribe, deny, acl].into_iter().zip(args.lists()) {
+        edit(list, given)?;
+    }
     let stored = client.put(&path, &permissions).await?;
     if json { print(&[stored]) } else { print(&permission_table(&[stored])) }
 }
 
-fn add_filters(filters: &mut Vec<String>, added: &[String]) {
+fn add_filters(filters: &mut Vec<String>, added: &[String]) -> anyhow::Result<()> {
     for filter in added {
         if !filters.contains(filter) {
             filters.push(filter.clone());
         }
     }
+    Ok(())
 }
 
 fn remove_filters(filters: &mut Vec<String>, removed: &[String]) -> anyhow::Result<()> {
@@ -218,7 +250,7 @@ fn session_table(sessions: &[Value]) -> Vec<String> {
     let rows = sessions.iter().map(|session| {
         let field = |name: &str| cell(&session[name]);
         let connected = if session["connected"] == true { "yes" } else { "no" };
-        let filters = shorten(&join_filters(&session["filters"]));
+        let filters = shorten(&join_filters(&session["filters"], " "));
         let mut row = vec![field("clientId"), field("user"), connected.to_owned(), field("expiresAt"), filters];
         row.extend(["subscriptions", "queued", "queuedBytes", "dropped"].map(field));
         row
@@ -241,14 +273,23 @@ fn retained_table(messages: &[Value]) -> Vec<String> {
 }
 
 fn permission_table(users: &[Value]) -> Vec<String> {
-    let row =
-        |user: &Value| vec![cell(&user["user"]), join_filters(&user["publish"]), join_filters(&user["subscribe"])];
-    table(&["USER", "PUBLISH", "SUBSCRIBE"], 3, users.iter().map(row))
+    let mut headers = vec!["USER", "PUBLISH", "SUBSCRIBE"];
+    if users.iter().any(|user| user["deny"].is_array() || user["acl"].is_array()) {
+        headers.extend(["DENY", "ACL"]);
+    }
+    let rows = users.iter().map(|user| {
+        let mut row = vec![cell(&user["user"])];
+        row.extend(["publish", "subscribe", "deny"].map(|list| join_filters(&user[list], " ")));
+        row.push(join_filters(&user["acl"], "; "));
+        row.truncate(headers.len());
+        row
+    });
+    table(&headers, headers.len(), rows)
 }
 
-fn join_filters(filters: &Value) -> String {
+fn join_filters(filters: &Value, separator: &str) -> String {
     let filters: Vec<_> = filters.as_array().into_iter().flatten().map(text).collect();
-    if filters.is_empty() { "-".to_owned() } else { filters.join(" ") }
+    if filters.is_empty() { "-".to_owned() } else { filters.join(separator) }
 }
 
 fn shorten(text: &str) -> String {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
 use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
-use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
+use crate::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
 use crate::admin::tenants::DEFAULT_ADMIN_NAME;
 use crate::base::clock::Clock;
 use crate::base::config::{Config, LimitsConfig};
@@ -66,6 +66,10 @@ enum UserCommand {
         /// available to the tenant
         #[arg(long, value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<String>,
+        /// Let the user log in only over MQTT, with a password of any length; the name '(anonymous)' admits clients
+        /// without a login, and '(unknown)' those with an unknown user name
+        #[arg(long, conflicts_with = "roles")]
+        mqtt_only: bool,
     },
     /// Change a user's roles and print the result
     Roles {
@@ -125,6 +129,20 @@ impl RoleChange {
 /// Formats roles for an error message.
 fn format_roles(roles: &[String]) -> String {
     if roles.is_empty() { "none".to_owned() } else { roles.join(",") }
+}
+
+/// Says how to give a new user its rights.
+fn print_next_step(name: &str, roles: &[String], is_mqtt_only: bool) {
+    if is_mqtt_only {
+        eprint(&format!("{name} may use no topics yet. Allow some with 'tidegate mqtt allow'."));
+    } else {
+        warn_if_no_roles(name, roles);
+    }
+}
+
+/// A line of `tidegate user list`.
+fn user_line(name: &str, roles: &[String], is_mqtt_only: bool) -> String {
+    if is_mqtt_only { format!("{name}\t(MQTT only)") } else { format!("{name}\t{}", roles.join(",")) }
 }
 
 /// Warns that the user has no roles, which is rarely intended.
@@ -205,12 +223,15 @@ pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
 async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCommand) -> anyhow::Result<()> {
     let user_path = |name: &str| format!("{path}/{}", encode_path_segment(name));
     match command {
-        UserCommand::Add { name, roles } => {
-            let password = NewPassword::from_env_or_generate();
+        UserCommand::Add { name, roles, mqtt_only } => {
+            let password = NewPassword::for_new_user(name, *mqtt_only);
             let roles = if roles == &["all"] { fetch_all_roles(client).await? } else { roles.clone() };
-            let body = json!({"userName": name, "password": password.text, "roles": roles});
+            let mut body = json!({"userName": name, "password": password.text, "roles": roles});
+            if *mqtt_only {
+                body["mqttOnly"] = true.into();
+            }
             client.post(path, &body).await?;
-            warn_if_no_roles(name, &roles);
+            print_next_step(name, &roles, *mqtt_only);
             password.print_if_generated(name)
         }
         UserCommand::Roles { name, change } => {
@@ -231,7 +252,7 @@ async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCom
         UserCommand::List => {
             let users = client.get_all_pages(path, "users").await?;
             let format_line = |user: &Value| {
-                format!("{}\t{}", user["userName"].as_str().unwrap_or_default(), roles_of(user).join(","))
+                user_line(user["userName"].as_str().unwrap_or_default(), &roles_of(user), user["mqttOnly"] == true)
             };
             print(&users.iter().map(format_line).collect::<Vec<_>>())
         }
@@ -278,12 +299,18 @@ async fn prepare_user_change(
 ) -> anyhow::Result<PendingChange> {
     let users = directory.users(tenant);
     match command {
-        UserCommand::Add { name, roles } => {
-            let password = NewPassword::from_env_or_generate();
-            let account = Account::new(tenant, name.clone(), password.hash().await?, Roles::all_for_tenant(tenant))?;
-            let account = if roles == &["all"] { account } else { account.with_fields(role_fields(roles, tenant)?) };
+        UserCommand::Add { name, roles, mqtt_only } => {
+            let password = NewPassword::for_new_user(name, *mqtt_only);
+            let roles = if roles == &["all"] {
+                Roles::all_for_tenant(tenant)
+            } else {
+                role_fields(roles, tenant)?.roles.unwrap_or_default()
+            };
+            let hash = password.hash(*mqtt_only).await?;
+            let row = UserRow { tenant: tenant.clone(), name: name.clone(), hash, roles, is_mqtt_only: *mqtt_only };
+            let account = Account::from_row(row)?;
             let statements = users.add(&account).await?;
-            warn_if_no_roles(name, &role_names(account.row.roles));
+            print_next_step(name, &role_names(roles), *mqtt_only);
             Ok(PendingChange::with_password(statements, password, name.clone()))
         }
         UserCommand::Roles { name, change } => {
@@ -301,12 +328,14 @@ async fn prepare_user_change(
         UserCommand::Password { name } => {
             let password = NewPassword::from_env_or_generate();
             let mut account = users.get(name).await?;
-            account.row.hash = password.hash().await?;
+            account.row.hash = password.hash(account.row.is_mqtt_only).await?;
             Ok(PendingChange::with_password(users.update(&account).await?, password, name.clone()))
         }
         UserCommand::List => {
             let users = users.list("", 0, u64::MAX).await?;
-            print(&users.iter().map(|user| format!("{}\t{}", user.row.name, user.row.roles)).collect::<Vec<_>>())?;
+            let format_line =
+                |Account { row, .. }: &Account| user_line(&row.name, &role_names(row.roles), row.is_mqtt_only);
+            print(&users.iter().map(format_line).collect::<Vec<_>>())?;
             Ok(PendingChange::new(Vec::new()))
         }
     }
@@ -329,7 +358,8 @@ async fn prepare_tenant_change(directory: &OfflineStore, command: &TenantCommand
             check_tenant_name(name)?;
             let password = NewPassword::from_env_or_generate();
             let tenant = Tenant::from(name.as_str());
-            let account = Account::new(&tenant, admin.clone(), password.hash().await?, Roles::all_for_tenant(&tenant))?;
+            let account =
+                Account::new(&tenant, admin.clone(), password.hash(false).await?, Roles::all_for_tenant(&tenant))?;
             let statements = tenants.add(&tenant, &account, now_ms).await?;
             Ok(PendingChange::with_password(statements, password, format!("{name}/{admin}")))
         }
@@ -435,24 +465,31 @@ impl PendingChange {
 
 struct NewPassword {
     text: String,
-    is_generated: bool,
+    must_be_printed: bool,
 }
 
 impl NewPassword {
     fn from_env_or_generate() -> Self {
         match std::env::var("TIDEGATE_NEW_PASSWORD") {
-            Ok(text) if !text.is_empty() => Self { text, is_generated: false },
-            _ => Self { text: generate_password(), is_generated: true },
+            Ok(text) if !text.is_empty() => Self { text, must_be_printed: false },
+            _ => Self { text: generate_password(), must_be_printed: true },
         }
     }
 
-    async fn hash(&self) -> anyhow::Result<String> {
+    /// Nobody needs to know a guest's password.
+    fn for_new_user(name: &str, is_mqtt_only: bool) -> Self {
+        let mut password = Self::from_env_or_generate();
+        password.must_be_printed &= !(is_mqtt_only && is_guest(name));
+        password
+    }
+
+    async fn hash(&self, is_mqtt_only: bool) -> anyhow::Result<String> {
         let text = self.text.clone();
-        Ok(tokio::task::spawn_blocking(move || hash_password(&text)).await??)
+        Ok(tokio::task::spawn_blocking(move || hash_user_password(&text, is_mqtt_only)).await??)
     }
 
     fn print_if_generated(&self, user: &str) -> anyhow::Result<()> {
-        if self.is_generated {
+        if self.must_be_printed {
             print(&[format!("The password of {user} is {} (it is not shown again).", self.text)])
         } else {
             Ok(())

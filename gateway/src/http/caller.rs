@@ -45,6 +45,11 @@ impl Caller {
         self.principal.require(role)?;
         Ok(&self.principal)
     }
+
+    /// Returns the user, if they may read the part of the site that `admin_role` manages.
+    pub(crate) fn require_read(&self, admin_role: Role) -> Result<&Principal, AuthError> {
+        self.require(Role::TidegateConfigRead).or_else(|_| self.require(admin_role))
+    }
 }
 
 impl<S: HandlerState> FromRequestParts<S> for Caller {

@@ -103,7 +103,7 @@ impl RefusedLogins {
     /// is cut short. MQTT clients are configured, not typed, and the name is what finds the device. Their names are cut
     /// only if they contain a space, come without a password, or are evidently swapped with it.
     pub(crate) fn claimed_user(&self, peer: &ClientConnection, login: &str, password: &[u8]) -> ClaimedUser {
-        let (tenant, name) = split_login(login);
+        let (tenant, name) = self.auth.resolve_login(login);
         let tenant = Tenant::from(tenant);
         if self.auth.principal(&tenant, name).is_some() {
             return ClaimedUser { tenant: Some(tenant), name: Some(name.to_owned()), exists: true };
@@ -162,6 +162,11 @@ impl RefusedLogins {
             let login = AcceptedLogin { protocol: peer.protocol(), address: peer.address(), user, client_id };
             self.history.lock().record_login(&login);
         }
+    }
+
+    /// Like [`Self::record_login`], with the user name as the client sent it.
+    pub(crate) fn record_mqtt_login(&self, peer: &ClientConnection, login: Option<&str>, client_id: &str) {
+        self.record_login(peer, login.map(|login| self.auth.resolve_login(login)), client_id);
     }
 
     /// The latest refusals, the most recent first.

@@ -7,7 +7,7 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 
 use super::{AccountError, TenantTable};
-use crate::access::{DEFAULT_TENANT, Role, Roles, UserRow, check_user_name};
+use crate::access::{DEFAULT_TENANT, Role, Roles, UserRow, check_password_hash, is_guest};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, short_string};
 use crate::base::message::Tenant;
@@ -19,7 +19,7 @@ const PROFILE_FIELDS: [&str; 5] = ["displayName", "email", "firstName", "lastNam
 /// Fields that only the gateway sets. They are ignored in requests, because clients send back what they have read.
 const READ_ONLY_FIELDS: [&str; 5] = ["id", "self", "effectiveRoles", "groups", "lastPasswordChange"];
 
-const SELECT_USERS: &str = "SELECT tenant, name, hash, roles, profile FROM user WHERE tenant = ?";
+const SELECT_USERS: &str = "SELECT tenant, name, hash, roles, mqtt_only, profile FROM user WHERE tenant = ?";
 
 const DEVICE_USER_PREFIX: &str = "device_";
 
@@ -54,6 +54,8 @@ pub struct UserFields {
     pub password: Option<String>,
     /// `roles`.
     pub roles: Option<Roles>,
+    /// `mqttOnly`.
+    pub is_mqtt_only: Option<bool>,
     /// Profile fields. An empty string removes the field.
     profile: Vec<(String, String)>,
 }
@@ -76,6 +78,7 @@ impl UserFields {
                 // Passwords have their own length limit.
                 "password" => fields.password = Some(json::string(raw, name)?.into_owned()),
                 "roles" => fields.roles = Some(parse_roles(raw, tenant, limits)?),
+                "mqttOnly" => fields.is_mqtt_only = Some(json::boolean(raw, name)?),
                 "enabled" if !json::boolean(raw, name)? => {
                     return Err(InvalidInput::new(name, "must be true: users are removed, not disabled"));
                 }
@@ -112,18 +115,29 @@ impl UserTable<'_> {
     /// # Errors
     /// If the name is invalid or taken, the tenant has been removed, or the limit is reached.
     pub async fn add(&self, account: &Account) -> Result<Vec<Statement>, AccountError> {
+        self.add_all(std::slice::from_ref(account)).await
+    }
+
+    /// Creates users with different names.
+    ///
+    /// # Errors
+    /// As for [`UserTable::add`].
+    pub async fn add_all(&self, accounts: &[Account]) -> Result<Vec<Statement>, AccountError> {
         TenantTable { store: self.store, limit: 0 }.get(self.tenant).await?;
-        if self.find(&account.row.name).await?.is_some() {
-            return Err(AccountError::NameTaken(format!("User '{}' already exists.", account.row.name)));
+        for account in accounts {
+            account.check()?;
+            if self.find(&account.row.name).await?.is_some() {
+                return Err(AccountError::NameTaken(format!("User '{}' already exists.", account.row.name)));
+            }
         }
-        if self.count("").await? >= self.limit as u64 {
+        if self.count("").await? + accounts.len() as u64 > self.limit as u64 {
             return Err(AccountError::TooMany {
                 what: "users in a tenant",
                 key: "limits.users_per_tenant",
                 limit: self.limit,
             });
         }
-        Ok(vec![account.insert_statement()])
+        Ok(accounts.iter().map(Account::insert_statement).collect())
     }
 
     /// Replaces an existing user with `updated`.
@@ -131,6 +145,7 @@ impl UserTable<'_> {
     /// # Errors
     /// If no user would be left who can manage users.
     pub async fn update(&self, updated: &Account) -> Result<Vec<Statement>, AccountError> {
+        updated.check()?;
         let row = &updated.row;
         if !row.roles.contains(Role::UserManagementAdmin) {
             self.require_other_admin(&row.name).await?;
@@ -140,10 +155,11 @@ impl UserTable<'_> {
             text(&row.hash),
             text(&row.roles.to_string()),
             Value::Text(updated.profile_json()),
+            Value::Int(row.is_mqtt_only.into()),
             text(row.tenant.as_str()),
             text(&row.name),
         ];
-        let sql = "UPDATE user SET hash = ?, roles = ?, profile = ? WHERE tenant = ? AND name = ?";
+        let sql = "UPDATE user SET hash = ?, roles = ?, profile = ?, mqtt_only = ? WHERE tenant = ? AND name = ?";
         Ok(vec![Statement { sql, values }])
     }
 
@@ -220,18 +236,51 @@ impl Account {
     /// # Errors
     /// If the name is invalid.
     pub fn new(tenant: &Tenant, name: String, hash: String, roles: Roles) -> Result<Self, InvalidInput> {
-        check_user_name(&name).map_err(|error| InvalidInput::new("", error.to_string()))?;
-        if matches!(name.as_str(), "." | "..") {
-            return Err(InvalidInput::new("userName", "must not be '.' or '..'"));
-        }
-        let row = UserRow { tenant: tenant.clone(), name, hash, roles };
-        Ok(Self { row, profile: BTreeMap::new() })
+        Self::from_row(UserRow { tenant: tenant.clone(), name, hash, roles, is_mqtt_only: false })
     }
 
-    /// Applies the roles and profile fields of a request. The password is not applied.
+    /// Creates an account that can log in only over MQTT. The hash may be one of Mosquitto's.
+    ///
+    /// # Errors
+    /// If the name or the hash is invalid.
+    pub fn for_mqtt(tenant: &Tenant, name: String, hash: String) -> Result<Self, InvalidInput> {
+        check_password_hash(&hash).map_err(|reason| InvalidInput::new("", reason))?;
+        Self::from_row(UserRow { tenant: tenant.clone(), name, hash, roles: Roles::NONE, is_mqtt_only: true })
+    }
+
+    pub(crate) fn from_row(row: UserRow) -> Result<Self, InvalidInput> {
+        if matches!(row.name.as_str(), "." | "..") {
+            return Err(InvalidInput::new("userName", "must not be '.' or '..'"));
+        }
+        let account = Self { row, profile: BTreeMap::new() };
+        account.check()?;
+        Ok(account)
+    }
+
+    /// Whether MQTT clients connect as this user without its password.
+    #[must_use]
+    pub fn is_guest(&self) -> bool {
+        self.row.is_mqtt_only && is_guest(&self.row.name)
+    }
+
+    fn check(&self) -> Result<(), InvalidInput> {
+        let row = &self.row;
+        row.check_name().map_err(|error| InvalidInput::new("", error.to_string()))?;
+        if row.is_mqtt_only && row.roles != Roles::NONE {
+            let reason = "an MQTT-only user cannot have roles; add another user, or set mqttOnly to false";
+            return Err(InvalidInput::new("roles", reason));
+        }
+        if self.is_guest() && row.tenant.as_str() != DEFAULT_TENANT {
+            return Err(InvalidInput::new("userName", format!("guests exist only in tenant '{DEFAULT_TENANT}'")));
+        }
+        Ok(())
+    }
+
+    /// Applies the fields of a request, except for the name and the password.
     #[must_use]
     pub fn with_fields(mut self, fields: UserFields) -> Self {
         self.row.roles = fields.roles.unwrap_or(self.row.roles);
+        self.row.is_mqtt_only = fields.is_mqtt_only.unwrap_or(self.row.is_mqtt_only);
         for (name, text) in fields.profile {
             if text.is_empty() {
                 self.profile.remove(&name);
@@ -253,8 +302,10 @@ impl Account {
             text(&row.hash),
             text(&row.roles.to_string()),
             Value::Text(self.profile_json()),
+            Value::Int(row.is_mqtt_only.into()),
         ];
-        Statement { sql: "INSERT INTO user(tenant, name, hash, roles, profile) VALUES (?, ?, ?, ?, ?)", values }
+        let sql = "INSERT INTO user(tenant, name, hash, roles, profile, mqtt_only) VALUES (?, ?, ?, ?, ?, ?)";
+        Statement { sql, values }
     }
 
     fn profile_json(&self) -> String {
@@ -270,8 +321,9 @@ fn account_from_row(row: &SqliteRow) -> Result<Account, AccountError> {
             name: row.try_get(1)?,
             hash: row.try_get(2)?,
             roles: row.try_get::<&str, _>(3)?.parse().map_err(|_| decode_error("roles"))?,
+            is_mqtt_only: row.try_get(4)?,
         },
-        profile: serde_json::from_str(row.try_get(4)?).map_err(|_| decode_error("profile"))?,
+        profile: serde_json::from_str(row.try_get(5)?).map_err(|_| decode_error("profile"))?,
     })
 }
 
@@ -307,7 +359,7 @@ fn parse_roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles,
 /// # Errors
 /// If the database fails or a row is damaged.
 pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::UserMap> {
-    let rows = sqlx::query("SELECT tenant, name, hash, roles FROM user").fetch_all(store).await?;
+    let rows = sqlx::query("SELECT tenant, name, hash, roles, mqtt_only FROM user").fetch_all(store).await?;
     let mut users = Vec::with_capacity(rows.len());
     for row in rows {
         users.push(UserRow {
@@ -315,6 +367,7 @@ pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::Use
             name: row.try_get(1)?,
             hash: row.try_get(2)?,
             roles: row.try_get::<&str, _>(3)?.parse()?,
+            is_mqtt_only: row.try_get(4)?,
         });
     }
     Ok(crate::access::UserMap::load(users)?)

@@ -19,24 +19,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use argon2::password_hash::phc::PasswordHash;
 use base64::Engine as _;
-use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 use siphasher::sip128::SipHasher24;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-use crate::access::passwords::{dummy_hash, hash_password, verify};
-use crate::access::user_map::{UserError, UserMap, UserRecord, UserRow};
-use crate::access::{AuthError, ClientConnection, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal};
+use crate::access::credentials::{BASE64, Credentials, resolve_login};
+use crate::access::passwords::hash_user_password;
+use crate::access::user_map::{ANONYMOUS_USER, UNKNOWN_USER, UserError, UserMap, UserRecord, UserRow};
+use crate::access::{
+    AuthError, ClientConnection, DEFAULT_TENANT, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal, Roles,
+};
 use crate::base::message::Tenant;
 use crate::base::random::random;
-
-/// The tenant that is assumed for a user name without a tenant prefix.
-pub const DEFAULT_TENANT: &str = "edge";
 
 /// How long an outcome stays in the cache.
 const CACHE_TTL: Duration = Duration::from_secs(60);
@@ -50,11 +47,6 @@ const MAX_QUEUED_VERIFICATIONS: usize = 64;
 
 /// Maximum length of a valid header: two names of four-byte characters and a password, in base64.
 const MAX_HEADER_BYTES: usize = (2 * 4 * MAX_USER_CHARS + MAX_PASSWORD_BYTES + 2).div_ceil(3) * 4 + 16;
-
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 type AuthOutcome = Result<Principal, AuthError>;
 type Fingerprint = u128;
@@ -126,7 +118,7 @@ impl Authenticator {
 
     /// Verifies the value of an `Authorization` header: `Basic`, then the base64 (padded or not) of
     /// `tenant/user:password`, or of `user:password` for [`DEFAULT_TENANT`], in UTF-8 or Latin-1. The password may
-    /// contain colons. Must be called within a tokio runtime.
+    /// contain colons. MQTT-only users are refused. Must be called within a tokio runtime.
     ///
     /// The outcome is cached for 60 s, and each use renews a successful one. Dropping the future does not cancel a
     /// verification that other requests are waiting for.
@@ -135,7 +127,15 @@ impl Authenticator {
     /// [`AuthError::Missing`], [`AuthError::BadCredentials`], or [`AuthError::Busy`] if 64 verifications are already
     /// queued or the client disconnects while its login is throttled.
     pub async fn verify_basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
-        let header = header.ok_or(AuthError::Missing)?;
+        let principal = self.verify_header(header.ok_or(AuthError::Missing)?, peer).await?;
+        // An MQTT-only user has no roles, so most requests need no lookup.
+        if principal.roles == Roles::NONE && self.is_mqtt_only(&principal.tenant, &principal.user) {
+            return Err(AuthError::BadCredentials);
+        }
+        Ok(principal)
+    }
+
+    async fn verify_header(&self, header: &[u8], peer: &ClientConnection) -> AuthOutcome {
         if header.len() > MAX_HEADER_BYTES {
             return Err(AuthError::BadCredentials);
         }
@@ -159,7 +159,7 @@ impl Authenticator {
     }
 
     async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &ClientConnection) -> AuthOutcome {
-        let credentials = Credentials::parse(header).ok_or(AuthError::BadCredentials)?;
+        let credentials = Credentials::parse(header, &self.0.state().users).ok_or(AuthError::BadCredentials)?;
         let mut name_attempt =
             self.0.name_throttle.begin(self.0.name_key(peer, &credentials.tenant, &credentials.user));
         if !name_attempt.wait(peer).await {
@@ -193,13 +193,34 @@ impl Authenticator {
         }
     }
 
-    /// Verifies a password. `user` has the same format as in [`Authenticator::verify_basic`].
+    /// Verifies the password of any kind of user. `user` has the same format as in [`Authenticator::verify_basic`].
     ///
     /// # Errors
     /// As for [`Authenticator::verify_basic`].
     pub async fn login(&self, user: &str, password: &[u8], peer: &ClientConnection) -> Result<Principal, AuthError> {
         let credentials = [user.as_bytes(), b":", password].concat();
-        self.verify_basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes()), peer).await
+        self.verify_header(format!("Basic {}", BASE64.encode(credentials)).as_bytes(), peer).await
+    }
+
+    /// Returns the tenant and the user name that a login stands for, whether or not they exist.
+    pub(crate) fn resolve_login<'a>(&self, login: &'a str) -> (&'a str, &'a str) {
+        resolve_login(login, &self.0.state().users)
+    }
+
+    /// Whether the user exists, and can log in only over MQTT.
+    pub(crate) fn is_mqtt_only(&self, tenant: &Tenant, name: &str) -> bool {
+        self.user(tenant, name).is_some_and(|user| user.is_mqtt_only)
+    }
+
+    /// The guest user for an MQTT client with this login, if the gateway admits such clients.
+    pub(crate) fn guest(&self, login: Option<&str>) -> Option<Principal> {
+        let name = match login.map(|login| self.resolve_login(login)) {
+            None => ANONYMOUS_USER,
+            Some((tenant, user)) if self.user(&tenant.into(), user).is_none() => UNKNOWN_USER,
+            Some(_) => return None,
+        };
+        let tenant = DEFAULT_TENANT.into();
+        self.principal(&tenant, name).filter(|_| self.is_mqtt_only(&tenant, name))
     }
 
     /// The current record of a user.
@@ -266,9 +287,16 @@ impl Authenticator {
     /// # Errors
     /// [`AuthError::Password`], or [`AuthError::Busy`] if 64 jobs are already queued.
     pub async fn hash_new_password(&self, password: String) -> Result<String, AuthError> {
+        self.hash_user_password(password, false).await
+    }
+
+    /// Like [`Self::hash_new_password`], but the password of an MQTT-only user has no minimum length.
+    pub(crate) async fn hash_user_password(&self, password: String, is_mqtt_only: bool) -> Result<String, AuthError> {
         let _queue_permit = self.0.queue_permits.try_acquire().map_err(|_| AuthError::Busy)?;
         let _argon2_permit = self.0.argon2_permit.acquire().await.expect("invariant: never closed");
-        tokio::task::spawn_blocking(move || hash_password(&password)).await.unwrap_or(Err(AuthError::Busy))
+        tokio::task::spawn_blocking(move || hash_user_password(&password, is_mqtt_only))
+            .await
+            .unwrap_or(Err(AuthError::Busy))
     }
 
     /// The number of password verifications so far.
@@ -302,7 +330,7 @@ impl AuthenticatorInner {
         if let Some(pending) = state.in_flight.get(&fingerprint) {
             return Ok(CacheLookup::InFlight(pending.clone()));
         }
-        let credentials = Credentials::parse(header).ok_or(AuthError::BadCredentials)?;
+        let credentials = Credentials::parse(header, &state.users).ok_or(AuthError::BadCredentials)?;
         let permit = Arc::clone(&self.queue_permits).try_acquire_owned().map_err(|_| AuthError::Busy)?;
         let user = state.users.get(&credentials.tenant, &credentials.user).cloned();
         let (reply, pending) = watch::channel(None);
@@ -386,63 +414,5 @@ impl OutcomeCache {
 
     fn insert(&mut self, fingerprint: Fingerprint, outcome: AuthOutcome, now: Instant) {
         self.0.put(fingerprint, (outcome, now + CACHE_TTL));
-    }
-}
-
-/// The unverified credentials from a header.
-struct Credentials {
-    tenant: Tenant,
-    user: Arc<str>,
-    password: String,
-}
-
-/// Splits a login of the form `[TENANT/]USER` into the tenant and the user name.
-pub(crate) fn split_login(login: &str) -> (&str, &str) {
-    login.split_once('/').unwrap_or((DEFAULT_TENANT, login))
-}
-
-/// Returns the login and the password in the value of an `Authorization: Basic` header.
-pub(crate) fn decode_basic(header: &[u8]) -> Option<(String, String)> {
-    let space = header.iter().position(|byte| *byte == b' ')?;
-    let (scheme, encoded) = header.split_at(space);
-    if !scheme.eq_ignore_ascii_case(b"basic") {
-        return None;
-    }
-    let decoded = BASE64.decode(encoded.trim_ascii()).ok()?;
-    // Python's `requests`, and thus c8y_api, sends Latin-1, while curl sends UTF-8. RFC 7617, section 2, allows both.
-    let text =
-        String::from_utf8(decoded).unwrap_or_else(|latin_1| latin_1.into_bytes().into_iter().map(char::from).collect());
-    let (login, password) = text.split_once(':')?;
-    Some((login.to_owned(), password.to_owned()))
-}
-
-impl Credentials {
-    fn parse(header: &[u8]) -> Option<Self> {
-        let (name, password) = decode_basic(header)?;
-        let (tenant, user) = split_login(&name);
-        if tenant.is_empty() || user.is_empty() || password.is_empty() || password.len() > MAX_PASSWORD_BYTES {
-            return None;
-        }
-        Some(Self { tenant: tenant.into(), user: user.into(), password })
-    }
-
-    fn verify(self, user: Option<&UserRecord>) -> AuthOutcome {
-        let fallback_hash;
-        let hash: &PasswordHash = match user {
-            Some(user) => &user.hash,
-            None => {
-                fallback_hash = dummy_hash();
-                &fallback_hash
-            }
-        };
-        match (verify(self.password.as_bytes(), hash), user) {
-            (true, Some(user)) => Ok(Principal {
-                tenant: self.tenant,
-                user: self.user,
-                roles: user.roles,
-                password_version: user.password_version,
-            }),
-            _ => Err(AuthError::BadCredentials),
-        }
     }
 }

@@ -10,7 +10,7 @@ use crate::access::roles::{Role, Roles};
 const ROLES: Roles = Roles::NONE.with(Role::MeasurementAdmin);
 
 fn row(tenant: &str, name: &str, password: &str) -> UserRow {
-    UserRow { tenant: tenant.into(), name: name.into(), hash: cheap_hash(password), roles: ROLES }
+    UserRow { tenant: tenant.into(), name: name.into(), hash: cheap_hash(password), roles: ROLES, is_mqtt_only: false }
 }
 
 fn authenticator() -> Authenticator {

@@ -121,7 +121,7 @@ pub(crate) async fn download(
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = require_read_access(&caller)?;
+    let tenant = require_source_access(&caller)?;
     let version = find_version(&app, tenant, names).await?;
     let body = app.registry.body(tenant, &version).await?;
     Ok(([(CONTENT_TYPE, version.language.media_type())], body).into_response())
@@ -239,7 +239,7 @@ pub(crate) async fn get_subscription_usage(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin])?;
+    let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin, Role::TidegateConfigRead])?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
     let type_filter = route.filters[..route.implicit_filters].first();
     let render_instance = |instance: &PluginInstance| {
@@ -265,8 +265,13 @@ pub(crate) async fn get_subscription_usage(
     Ok(ok(&body))
 }
 
-/// Returns the caller's tenant if the caller may view plugins, as the administrators of what uses them may.
+/// Returns the caller's tenant if the caller may list plugins.
 fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
+    require_source_access(caller).or_else(|_| require_plugin_admin_or(caller, &[Role::TidegateConfigRead]))
+}
+
+/// A plugin's code can contain secrets. The administrators of what uses plugins may read it.
+fn require_source_access(caller: &Caller) -> Result<&Tenant, ApiError> {
     require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin])
 }
 

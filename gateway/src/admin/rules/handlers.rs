@@ -17,6 +17,7 @@ use super::validation::{
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, no_such_rule};
 use crate::access::{Principal, Role};
 use crate::admin::pagination::{page_response, paginate};
+use crate::admin::read_only::visible_json;
 use crate::admin::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::admin::site::handlers::parse_flag;
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -47,8 +48,8 @@ struct RuleJson<'a> {
     warnings: Option<Vec<FieldError>>,
 }
 
-fn to_text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("invariant: a rule has only string keys")
+fn to_text(caller: &Caller, value: &impl Serialize) -> String {
+    visible_json(&caller.principal, ROLE, value)
 }
 
 fn rule_url(caller: &Caller, name: &str) -> String {
@@ -57,7 +58,7 @@ fn rule_url(caller: &Caller, name: &str) -> String {
 
 /// GET: lists a page of rules, sorted by name.
 pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
+    let tenant = &caller.require_read(ROLE)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let mut rules = app.rules.list(tenant);
@@ -67,12 +68,12 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
         rules.retain(|(name, _)| names.contains(&**name));
     }
     if let Some(search) = parameter(&query, "search").filter(|search| !search.is_empty()).map(str::to_lowercase) {
-        rules.retain(|(name, spec)| format!("{name} {}", to_text(&**spec)).to_lowercase().contains(&search));
+        rules.retain(|(name, spec)| format!("{name} {}", to_text(&caller, &**spec)).to_lowercase().contains(&search));
     }
     let names: Vec<_> = paginate(&rules, page).map(|(name, _)| name.clone()).collect();
     let statuses = app.rules.summaries(tenant, &names).await;
     let rendered = paginate(&rules, page).zip(statuses).filter_map(|((name, spec), status)| {
-        Some(to_text(&RuleJson { name, url: rule_url(&caller, name), spec, status: status?, warnings: None }))
+        Some(to_text(&caller, &RuleJson { name, url: rule_url(&caller, name), spec, status: status?, warnings: None }))
     });
     let url = format!("{}{RULES_PATH}", caller.base_url);
     Ok(page_response(&url, &query, "rules", page, rules.len(), rendered))
@@ -84,7 +85,7 @@ pub(crate) async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
+    caller.require_read(ROLE)?;
     rule_response(&app, &caller, &name, None).await
 }
 
@@ -103,7 +104,8 @@ async fn rule_response(
         app.rules.summaries(tenant, &[name.into()]).await.pop().flatten()
     };
     let status = status.ok_or_else(no_such_rule)?;
-    Ok((JSON, to_text(&RuleJson { name, url: rule_url(caller, name), spec: &spec, status, warnings })).into_response())
+    Ok((JSON, to_text(caller, &RuleJson { name, url: rule_url(caller, name), spec: &spec, status, warnings }))
+        .into_response())
 }
 
 /// PUT `/{name}`: creates or replaces a rule, or with `dryRun=true` only checks it.
@@ -171,7 +173,7 @@ pub(crate) async fn delete(
 
 /// GET `/site/settings`.
 pub(crate) async fn get_settings(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let settings = app.rules.site_settings(&caller.require(ROLE)?.tenant);
+    let settings = app.rules.site_settings(&caller.require_read(ROLE)?.tenant);
     Ok(ok(&json!(settings)))
 }
 

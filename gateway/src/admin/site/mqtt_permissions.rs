@@ -8,10 +8,10 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::Planner;
 use crate::access::accounts::{Account, AccountError, device_user_name};
-use crate::access::{Role, Roles, unusable_password_hash};
+use crate::access::{Role, Roles, UserRow, is_guest, unusable_password_hash};
 use crate::admin::AdminState;
 use crate::admin::mqtt_broker::{parse_permissions, store_permissions};
-use crate::admin::users::{store_and_activate, user_table};
+use crate::admin::users::{add_users, check_guest_right, user_table};
 use crate::base::message::Tenant;
 use crate::broker::TopicPermissions;
 use crate::core::error::ApiError;
@@ -34,20 +34,23 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Vec<SiteItem>) -> Res
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
         let new_user = match user_table(app, tenant).get(&name).await {
             Ok(_) => None,
-            Err(AccountError::NotFound(_)) => plan_user(planner, &path, &name)?,
+            Err(AccountError::NotFound(_)) => plan_user(planner, &path, &name, &permissions)?,
             Err(error) => return Err(error.into()),
         };
-        if new_user.is_some() {
+        if let Some(account) = &new_user {
             planner.count_new(&path, &mut user_count, app.config.limits.users_per_tenant, "limits.users_per_tenant");
-            change.add_note("creates the user, who cannot log in until a password is set");
+            change.add_note(if account.is_guest() {
+                "creates the guest user, so MQTT clients can connect without a password"
+            } else {
+                "creates the user, who cannot log in until a password is set"
+            });
         }
+        let caller = planner.caller.principal.clone();
         planner.add_step(change, async move {
-            if let Some(account) = new_user {
-                let _guard = app.account_locks.lock(tenant.clone()).await;
-                let statements = user_table(app, tenant).add(&account).await?;
-                store_and_activate(app, account, statements).await?;
+            match new_user {
+                Some(account) => add_users(app, &caller, vec![(account, permissions)]).await,
+                None => store_permissions(app, tenant, &name, permissions).await,
             }
-            store_permissions(app, tenant, &name, permissions).await
         });
     }
     for name in undescribed.into_keys() {
@@ -59,14 +62,29 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Vec<SiteItem>) -> Res
 }
 
 /// Permissions need a user, and a new gateway has none but its administrator. The new user has no roles.
-fn plan_user(planner: &mut Planner<'_>, path: &SitePath, name: &str) -> Result<Option<Account>, ApiError> {
+fn plan_user(
+    planner: &mut Planner<'_>,
+    path: &SitePath,
+    name: &str,
+    permissions: &TopicPermissions,
+) -> Result<Option<Account>, ApiError> {
+    let is_mqtt_only = is_guest(name) || !permissions.acl.is_empty();
     // Creating this user would keep the device from registering.
-    if name.starts_with(&device_user_name("")) {
+    if !is_mqtt_only && name.starts_with(&device_user_name("")) {
         planner.errors.add(path, "there is no such user; register the device first");
         return Ok(None);
     }
     planner.caller.require(Role::UserManagementAdmin)?;
-    let account = Account::new(planner.tenant, name.to_owned(), unusable_password_hash(), Roles::NONE);
+    let account = Account::from_row(UserRow {
+        tenant: planner.tenant.clone(),
+        name: name.to_owned(),
+        hash: unusable_password_hash(),
+        roles: Roles::NONE,
+        is_mqtt_only,
+    });
+    if let Ok(account) = &account {
+        check_guest_right(&planner.caller.principal, account)?;
+    }
     Ok(account.map_err(|error| planner.errors.add(path, error.to_string())).ok())
 }
 

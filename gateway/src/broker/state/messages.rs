@@ -56,6 +56,7 @@ impl BrokerState {
                 client_id: session.client_id.clone(),
                 arrival_ms: 0,
                 is_replaying: false,
+                is_bridge: session.connection.as_ref().is_some_and(|connection| connection.replays.is_bridge),
             },
             qos_2_id: None,
             match_count: 0,
@@ -95,6 +96,7 @@ impl BrokerState {
             return Ok(());
         }
         publisher.arrival_ms = self.wall_clock.now_ms();
+        durable_subscribers.retain(|subscriber| subscriber.wants(message, publisher));
         let refusal = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message, publisher));
         let Some(text) = refusal else { return Ok(()) };
         Err(self.refuse(id, message, RefusalReason::TopicFull, Reason::new(ReasonCode::QuotaExceeded, text)))
@@ -122,7 +124,8 @@ impl BrokerState {
             awaits_inputs = !routed.durable_subscribers.is_empty();
         }
         let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
-        let origin = RetainedOrigin { user, stays_connected: class.stays_connected, awaits_inputs };
+        let client_id = routed.publisher.retained_client_id().cloned();
+        let origin = RetainedOrigin { user, client_id, stays_connected: class.stays_connected, awaits_inputs };
         let replaced = tenant.retained.put(&message, origin, stored_bytes);
         self.writes.mark_retained(&routed.tenant, message.topic.clone());
         // If queues still hold the replaced message, it now counts towards their limit.
@@ -148,8 +151,12 @@ impl BrokerState {
 
     /// Counts a publication whose payload was discarded, and returns the reason for the client.
     pub(in crate::broker) fn refuse_oversized(&self, publisher: SessionId, message: &ApplicationMessage) -> Reason {
-        let text = format!("the payload is larger than {} bytes (mqtt.payload_bytes)", self.config.payload_bytes);
-        self.refuse(publisher, message, RefusalReason::TooLarge, Reason::new(ReasonCode::QuotaExceeded, text))
+        let reason = Reason::new(ReasonCode::QuotaExceeded, self.oversized_text());
+        self.refuse(publisher, message, RefusalReason::TooLarge, reason)
+    }
+
+    pub(super) fn oversized_text(&self) -> String {
+        format!("the payload is larger than {} bytes (mqtt.payload_bytes)", self.config.payload_bytes)
     }
 
     pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {

@@ -1,5 +1,6 @@
 //! The broker's state in memory, and the rules that change it. It does no I/O, and callers pass in the time.
 
+mod api_messages;
 mod dispatch;
 mod lifecycle;
 mod limits;
@@ -161,6 +162,10 @@ impl BrokerState {
 
     /// What a session may do, according to its user's current roles and permissions.
     fn access_of(&self, SessionState { tenant, user, client_id, .. }: &SessionState) -> TopicAccess {
+        self.access_of_client(tenant, user, client_id)
+    }
+
+    pub(super) fn access_of_client(&self, tenant: &Tenant, user: &str, client_id: &str) -> TopicAccess {
         let permissions = self.tenants.get(tenant).and_then(|tenant| tenant.permissions.get(user));
         match self.auth.principal(tenant, user) {
             Some(principal) if principal.allows(Role::TidegateMqttAdmin) => TopicAccess::ADMIN,

@@ -76,6 +76,14 @@ impl BrokerState {
         }
     }
 
+    /// Reports a change of the tenant's retained messages or rights that no publication has caused.
+    pub(in crate::broker) fn notify_inputs(&self, tenant: &Tenant) {
+        if let Some(tenant) = self.tenants.get(tenant) {
+            let subscribers = &tenant.durable_subscribers;
+            subscribers.for_each(&mut |inputs| inputs.iter().for_each(|input| input.on_broker_changed()));
+        }
+    }
+
     /// Asks all inputs to commit their offered messages now.
     pub(in crate::broker) fn expedite_offers(&mut self) -> OfferBarrier {
         for tenant in self.tenants.values() {

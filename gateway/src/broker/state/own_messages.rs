@@ -16,7 +16,7 @@ use crate::mqtt::transmission::{Outbound, Ticket};
 /// The publisher that the list of recent messages shows.
 pub(crate) const OWN_CLIENT_ID: &str = "(gateway)";
 /// The ids of real sessions start at 1.
-const NO_SESSION: SessionId = SessionId(0);
+pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 impl BrokerState {
     /// Queues a message with QoS 1, and returns its ticket and its receivers.

@@ -90,6 +90,8 @@ pub(super) fn row_disk_bytes(blob_bytes: usize) -> u32 {
 /// Follows the message in `mqtt_retained.message`. Its tags differ from the message's, so each decodes from the blob.
 #[derive(prost::Message)]
 pub(super) struct RetainedOriginRecord {
+    #[prost(string, optional, tag = "12")]
+    pub(super) client_id: Option<String>,
     #[prost(string, tag = "13")]
     pub(super) user: String,
     #[prost(bool, tag = "14")]

@@ -76,10 +76,12 @@ async fn load_retained(store: &SqlitePool, state: &mut BrokerState) -> Result<()
     while let Some(row) = rows.try_next().await? {
         let blob = row.try_get(1)?;
         let Some(message) = decode::<ApplicationMessage>(blob, "mqtt_retained.message").map(Arc::new) else { continue };
-        let RetainedOriginRecord { user, stays_connected, awaits_inputs } =
+        let RetainedOriginRecord { user, client_id, stays_connected, awaits_inputs } =
             decode(blob, "mqtt_retained.message").unwrap_or_default();
         let retained = &mut state.tenants.entry(row.try_get::<&str, _>(0)?.into()).or_default().retained;
-        retained.put(&message, RetainedOrigin { user: user.into(), stays_connected, awaits_inputs }, message.bytes());
+        let origin =
+            RetainedOrigin { user: user.into(), client_id: client_id.map(Arc::from), stays_connected, awaits_inputs };
+        retained.put(&message, origin, message.bytes());
     }
     Ok(())
 }

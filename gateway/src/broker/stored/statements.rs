@@ -98,6 +98,7 @@ pub(in crate::broker) fn put_retained(
     let is_published = published.is_some_and(|published| published.payload == retained.message.payload);
     let origin = RetainedOriginRecord {
         user: retained.user().to_owned(),
+        client_id: retained.client_id.as_deref().map(str::to_owned),
         stays_connected: retained.stays_connected,
         awaits_inputs: retained.awaits_inputs() && !is_published,
     };
@@ -106,7 +107,11 @@ pub(in crate::broker) fn put_retained(
 
 /// Writes a publication as its topic's retained message, in the change that stores it for its inputs.
 pub(in crate::broker) fn put_retained_publication(routed: &RoutedMessage) -> Statement {
-    let origin = RetainedOriginRecord { user: routed.publisher.user.to_string(), ..RetainedOriginRecord::default() };
+    let origin = RetainedOriginRecord {
+        user: routed.publisher.user.to_string(),
+        client_id: routed.publisher.retained_client_id().map(ToString::to_string),
+        ..RetainedOriginRecord::default()
+    };
     put_retained_row(&routed.tenant, &routed.message, &origin)
 }
 

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 
 use super::consumer_session::ClientSession;
 use super::device_identity::serial_from_client_id;
+use super::refusing_session::RefusingSession;
 use super::rest_client::RestClient;
 use crate::access::accounts::device_user_name;
 use crate::access::limits::ConnectionOwner;
@@ -92,11 +93,8 @@ impl SessionFactory for CumulocitySessionFactory {
                     Box::new(ClientSession::for_token(self.app.clone(), login, claims).await?)
                 }
                 ClientIdentity::User(principal) => {
-                    let tenant = principal.tenant.clone();
-                    let Some(user) = SessionLogin::new(&self.app.auth, principal) else { return Ok(None) };
-                    let rest_client =
-                        RestClient::new(self.app.clone(), self.router.clone(), user.clone(), self.base_url.clone());
-                    let reserved = Box::new(ClientSession::for_user(self.app.clone(), login, tenant, rest_client));
+                    let Some(user) = SessionLogin::new(&self.app.auth, principal.clone()) else { return Ok(None) };
+                    let reserved = self.reserved_session(login, principal, &user);
                     Box::new(BrokerSession::open(self.app.broker.clone(), login, user, reserved).await?)
                 }
             };
@@ -111,6 +109,15 @@ impl CumulocitySessionFactory {
     #[must_use]
     pub fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, router: Router, base_url: String) -> Self {
         Self { app, registrar, router, base_url }
+    }
+
+    /// The session that serves a user's reserved topics.
+    fn reserved_session(&self, login: &MqttLogin, principal: Principal, user: &SessionLogin) -> Box<dyn Session> {
+        if self.app.auth.is_mqtt_only(&principal.tenant, &principal.user) {
+            return Box::new(RefusingSession::new(principal.tenant, login.client_id.clone()));
+        }
+        let rest_client = RestClient::new(self.app.clone(), self.router.clone(), user.clone(), self.base_url.clone());
+        Box::new(ClientSession::for_user(self.app.clone(), login, principal.tenant, rest_client))
     }
 
     async fn identify(&self, login: &MqttLogin) -> Result<Option<ClientIdentity>, Reason> {
@@ -133,6 +140,11 @@ impl CumulocitySessionFactory {
                 // It may be a password that only looks like a token.
                 Err(_) => {}
             }
+        }
+        // A password without a user name is meant as a token, and its client must learn that it is invalid.
+        let may_be_guest = login.user.is_some() || login.password.is_none();
+        if may_be_guest && let Some(guest) = self.app.auth.guest(login.user.as_deref()) {
+            return Ok(Some(ClientIdentity::User(guest)));
         }
         let Some(user) = &login.user else {
             match login.password {

@@ -8,8 +8,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::reader::BufferedReader;
 use super::writer::{BufferedWriter, CLOSE_TIMEOUT};
+use crate::access::ClientConnection;
 use crate::access::refusal_history::LoginFailure;
-use crate::access::{ClientConnection, split_login};
 use crate::base::random::random;
 use crate::mqtt::MqttServer;
 use crate::mqtt::client_ids::ClientIdLease;
@@ -57,8 +57,8 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite>(
             let too_slow = "the login took longer than limits.request_seconds";
             let reason = match timeout_at(deadline, opening).await {
                 Ok(Ok(accepted)) => {
-                    let user = login.user.as_deref().map(split_login);
-                    server.refused_logins().record_login(&login.peer, user, login.sent_client_id());
+                    let user = login.user.as_deref();
+                    server.refused_logins().record_mqtt_login(&login.peer, user, login.sent_client_id());
                     return Some(accepted);
                 }
                 Ok(Err(reason)) => reason,
