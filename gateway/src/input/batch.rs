@@ -89,6 +89,14 @@ pub(super) struct Batch {
     pub(super) has_stored_messages: bool,
 }
 
+impl Batch {
+    /// Leaves all but the first `count` messages to a later batch.
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.is_cut_short |= count < self.messages.len();
+        self.messages.truncate(count);
+    }
+}
+
 /// What a batch changes in the queue.
 pub(super) struct BatchProgress<'a> {
     kind: BatchKind,

@@ -2,17 +2,52 @@
 //!
 //! The gateway publishes commands without a login. So the user who decides their topics must be allowed to publish
 //! there. That also holds for another broker, because a user can change an input without knowing its password.
+//! With discovery the topics are known only later, so that user is stored, and checked for each command.
 
-use super::spec::InputSpec;
-use crate::access::Principal;
+use super::spec::{ActiveInput, InputSpec};
+use crate::access::{Principal, Role};
 use crate::base::json::InvalidInput;
+use crate::base::message::Tenant;
 use crate::broker::is_reserved;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::mqtt::topics::check_filter;
 
+impl ActiveInput {
+    /// Checks and records the rights of the user who replaces `previous` with this definition.
+    pub(super) fn authorize_commands(
+        &mut self,
+        app: &App,
+        principal: &Principal,
+        previous: Option<&InputSpec>,
+    ) -> Result<(), ApiError> {
+        let spec = &mut self.spec;
+        let unchanged = previous.filter(|previous| previous.decoder == spec.decoder && !spec.reads_elsewhere(previous));
+        if unchanged.is_none() {
+            spec.check_commands(app, principal, self.decoder.command_topics())?;
+        }
+        if spec.discovery.is_some() && !principal.allows(Role::TidegateMqttAdmin) {
+            spec.restricted_author = match unchanged {
+                Some(previous) => previous.restricted_author.clone(),
+                None => Some(principal.user.to_string()),
+            };
+        }
+        Ok(())
+    }
+}
+
 impl InputSpec {
+    /// Checks that the input's author may publish to a topic that a device has announced.
+    pub(crate) fn check_announced_topic(&self, app: &App, tenant: &Tenant, topic: &str) -> Result<(), String> {
+        let Some(author) = &self.restricted_author else { return Ok(()) };
+        let checked = match app.auth.principal(tenant, author) {
+            Some(principal) => app.broker.check_publish_right(&principal, topic),
+            None => Err("the user was deleted; save the input as an administrator".to_owned()),
+        };
+        checked.map_err(|reason| format!("the input sends commands with the rights of '{author}', and {reason}"))
+    }
+
     /// Checks that the user may run a decoder in this input that publishes to `filters`.
     pub(crate) fn check_commands(&self, app: &App, principal: &Principal, filters: &[String]) -> Result<(), ApiError> {
         self.check_command_topics(filters)?;

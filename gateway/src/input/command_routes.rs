@@ -10,9 +10,9 @@ use super::declarations::is_still_named;
 use super::handle::Input;
 use super::registry::Inputs;
 use super::served_devices::ServedDevice;
-use super::spec::ActiveInput;
 use crate::base::message::Tenant;
 use crate::broker::{Outbound, Transmission, check_ordinary_topic};
+use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::value_names;
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable};
@@ -70,7 +70,7 @@ impl Inputs {
         Ok(self.find_routes(tenant, device, Some(name)).await?.pop())
     }
 
-    /// If several inputs offer a value, the oldest one sends its commands.
+    /// If several inputs offer a value, the oldest one sends its commands. Those with discovery come last.
     async fn find_routes(&self, tenant: &Tenant, id: u64, name: Option<&str>) -> Result<Vec<CommandRoute>, StoreError> {
         let mut routes = Vec::new();
         let mut stored_names = None;
@@ -99,6 +99,13 @@ impl Inputs {
                 routes.push(CommandRoute { settable: settable.clone(), input: input.clone(), device: device.clone() });
             }
         }
+        for input in self.list(Some(tenant)) {
+            let announced = announced_routes(&input, id, name);
+            if !announced.is_empty() {
+                input.wait_until_loaded().await?;
+            }
+            routes.extend(announced);
+        }
         routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
         routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
         Ok(routes)
@@ -106,12 +113,13 @@ impl Inputs {
 
     /// Returns a result for each command, in order. The commands must belong to one input.
     pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<EncodedCommand, String>> {
-        let Some(active) = commands.first().map(|command| command.route.input.active()) else { return Vec::new() };
+        let Some(input) = commands.first().map(|command| command.route.input.clone()) else { return Vec::new() };
+        let active = input.active();
         let requests = commands.into_iter().map(EncodeRequest::from).collect();
         let encoded = self.context.app.plugins.encode(&active.decoder, requests).await;
         let checked = encoded.into_iter().map(|result| {
             let command = result.map_err(|fault| fault.to_string())?;
-            check_topic(&active, &command.topic).map(|()| command)
+            check_topic(&input, &command.topic).map(|()| command)
         });
         checked.collect()
     }
@@ -124,7 +132,7 @@ impl Inputs {
         let input = self.get(tenant, name).ok_or_else(|| format!("the input '{name}' was deleted"))?;
         let active = input.active();
         // The input may have changed since the command was encoded.
-        check_topic(&active, &message.topic)?;
+        check_topic(&input, &message.topic)?;
         let Some(broker) = active.spec.source.remote_broker() else { return app.broker.publish(tenant, &message) };
         let receives_echo = |other: &Arc<Input>| {
             let spec = &other.active().spec;
@@ -137,9 +145,35 @@ impl Inputs {
     }
 }
 
+/// What an input with discovery can set on a device.
+fn announced_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<CommandRoute> {
+    let Some(discovery) = &input.queue.discovery else { return Vec::new() };
+    let mut routes = Vec::new();
+    for entry in discovery.entries_of_device(&input.context.app, &input.queue.tenant, id) {
+        for (name, command) in entry.commands() {
+            if wanted.is_some_and(|wanted| wanted != name) || check_topic(input, &command.topic).is_err() {
+                continue;
+            }
+            let device = ServedDevice {
+                external_id: entry.external_id.clone().unwrap_or_default(),
+                external_id_type: SERIAL_TYPE.to_owned(),
+                context: Some(command.data.clone()),
+                ..ServedDevice::default()
+            };
+            let settable = Settable { name: name.to_owned(), ..command.settable.clone() };
+            routes.push(CommandRoute { settable, input: input.clone(), device: Arc::new(device) });
+        }
+    }
+    routes
+}
+
 /// Rights were checked for the declared filters, so a device's name must not take a command elsewhere.
-fn check_topic(active: &ActiveInput, topic: &str) -> Result<(), String> {
+fn check_topic(input: &Input, topic: &str) -> Result<(), String> {
     check_ordinary_topic(topic)?;
+    let active = input.active();
+    if input.queue.discovery.as_ref().is_some_and(|discovery| discovery.has_command_topic(topic)) {
+        return active.spec.check_announced_topic(&input.context.app, &input.queue.tenant, topic);
+    }
     // A wildcard does not match the topics with which a broker is controlled.
     let matches = |filter: &String| filters_overlap(filter, topic) && filter.starts_with('$') == topic.starts_with('$');
     if !active.decoder.command_topics().iter().any(matches) {

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
-use super::devices::{DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
+use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
 use super::fair_share::Origin;
 use super::late_results::LateMessage;
+use super::queue::InputQueue;
 use super::spec::{ActiveInput, InputOnFault};
 use super::state_shares::StateShares;
 use crate::base::message::SourceId;
@@ -24,7 +25,7 @@ use crate::core::mixed_batch::{ObjectLimits, ParsedObject};
 use crate::core::reported::Arrival;
 use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
 use crate::engine::stateful_calls::call_and_parse;
-use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
+use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulInput, StatefulOutcome};
 
 /// Roughly what a trap costs, including the new instance.
 const TRAP_TIME: Duration = Duration::from_millis(5);
@@ -53,19 +54,20 @@ pub(super) struct DecodedBatch<'a> {
 }
 
 /// What decoding a batch depends on.
-pub(super) struct BatchDecoder<'a> {
+pub(super) struct BatchDecoder<'a, 'b> {
     pub(super) app: &'a App,
+    pub(super) queue: &'a InputQueue,
     pub(super) active: &'a ActiveInput,
     pub(super) states: &'a StateTable,
     pub(super) state_shares: &'a StateShares,
-    pub(super) batch: &'a Batch,
+    pub(super) batch: &'b Batch,
     /// If present, the messages fail for this reason instead of being stored.
     pub(super) refusal: Option<&'a str>,
 }
 
-impl BatchDecoder<'_> {
+impl<'a> BatchDecoder<'a, '_> {
     /// Decodes for about [`MAX_DECODING_TIME`] at most.
-    pub(super) async fn decode<'p>(&self, devices: DevicePlan<'p>) -> DecodedBatch<'p> {
+    pub(super) async fn decode(&self, created: &'a CreatedDevices) -> DecodedBatch<'a> {
         let started = Instant::now();
         let size = self.batch.messages.len();
         let mut decoded = DecodedBatch {
@@ -73,7 +75,7 @@ impl BatchDecoder<'_> {
             objects: Vec::with_capacity(size),
             reports: Vec::new(),
             missing_device: None,
-            devices,
+            devices: DevicePlan::new(self.app, &self.queue.tenant, &self.active.spec, created),
             states: StateChanges::default(),
             state_shares: StateShares::default(),
             outcomes: Vec::with_capacity(size),
@@ -148,7 +150,7 @@ impl BatchDecoder<'_> {
             source: claimed.source.clone(),
             state: self.state_of(claimed, decoded),
             now_ms: message.time_ms,
-            event: StatefulEvent::Raw(message, self.active.filter.clone()),
+            event: self.queue.event_for(message, self.active),
         })
     }
 
@@ -214,7 +216,7 @@ impl DecodedBatch<'_> {
     /// Adds all results of one message, or none of them.
     fn add(
         &mut self,
-        decoder: &BatchDecoder<'_>,
+        decoder: &BatchDecoder<'_, '_>,
         claimed: &BatchMessage,
         message: &Arc<RawMessage>,
         outcome: &Arc<StatefulOutcome>,
@@ -242,6 +244,7 @@ impl DecodedBatch<'_> {
             sequence: claimed.seq,
             is_retained: message.is_replay,
             is_late: claimed.held.is_some(),
+            skips_history: message.is_replay && decoder.queue.discovery.is_some(),
         };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
         for reported in &outcome.values {
@@ -258,7 +261,7 @@ impl DecodedBatch<'_> {
     /// Stages the new state of a source, unless that exceeds a limit or the sender's share of it.
     fn stage_state(
         &mut self,
-        decoder: &BatchDecoder<'_>,
+        decoder: &BatchDecoder<'_, '_>,
         claimed: &BatchMessage,
         message: &RawMessage,
         state: &Bytes,

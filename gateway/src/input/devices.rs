@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::fair_share::Origin;
+use super::rows::InputRows;
 use super::spec::{DEFAULT_MAX_DEVICES, InputSpec};
 use crate::base::config::Config;
 use crate::base::json::InvalidInput;
@@ -25,7 +26,6 @@ use crate::core::reported::Arrival;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 use crate::plugin::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome};
-use crate::store::Statement;
 
 /// The type that Cumulocity gives to devices that it creates for decoded messages.
 const DEVICE_TYPE: &str = "c8y_GeneratedDeviceType";
@@ -63,15 +63,28 @@ pub(crate) fn parse_objects(
 
 /// The managed object for a device of which only the external id is known. `caller` becomes its owner.
 pub(crate) fn generated_device(
+    id: &ExternalId,
+    caller: &Caller,
+    config: &Config,
+) -> Result<NewManagedObject, InvalidInput> {
+    described_device(id, Map::new(), caller, config)
+}
+
+/// Like [`generated_device`], with `fields` added or replaced.
+pub(super) fn described_device(
     ExternalId { kind, value }: &ExternalId,
+    fields: Map<String, Value>,
     caller: &Caller,
     config: &Config,
 ) -> Result<NewManagedObject, InvalidInput> {
     let external_ids = [json!({"type": kind, "externalId": value})];
-    let body = json!({
+    let mut body = json!({
         "name": value, "type": DEVICE_TYPE, "c8y_IsDevice": {}, "com_cumulocity_model_Agent": {},
         "externalIds": external_ids,
     });
+    for (name, value) in fields {
+        body[name] = value;
+    }
     managed_object::parse(body.to_string().as_bytes(), &caller.principal.user, &json_limits(config))
 }
 
@@ -125,6 +138,8 @@ pub(crate) struct DevicePlan<'a> {
     new: HashMap<ExternalId, usize>,
     /// By that index.
     creators: Vec<DeviceCreator>,
+    /// The new devices of which more than the external id is known.
+    described: HashMap<ExternalId, NewManagedObject>,
     /// The existing device of the last object. The other results of its message usually have the same one.
     last_found: Option<(ExternalId, u64)>,
 }
@@ -136,7 +151,16 @@ impl<'a> DevicePlan<'a> {
         spec: &'a InputSpec,
         created_before: &'a CreatedDevices,
     ) -> Self {
-        Self { app, tenant, spec, created_before, new: HashMap::new(), creators: Vec::new(), last_found: None }
+        Self {
+            app,
+            tenant,
+            spec,
+            created_before,
+            new: HashMap::new(),
+            creators: Vec::new(),
+            described: HashMap::new(),
+            last_found: None,
+        }
     }
 
     /// Adds the devices of one message's objects, or none of them if the input may not create one.
@@ -171,6 +195,18 @@ impl<'a> DevicePlan<'a> {
             return Ok(None);
         }
         Ok(Some((self.add_one(id, message)?, report)))
+    }
+
+    /// Adds a device that `sender` has announced.
+    pub(super) fn add_described(
+        &mut self,
+        id: ExternalId,
+        device: NewManagedObject,
+        sender: &RawMessage,
+    ) -> Result<(), String> {
+        self.add_one(id.clone(), sender)?;
+        self.described.insert(id, device);
+        Ok(())
     }
 
     pub(super) fn new_count(&self) -> usize {
@@ -254,22 +290,24 @@ impl<'a> DevicePlan<'a> {
             || (by_client < MAX_DEVICES_OF_SMALL_CLIENT && limit - used > reserve_of(limit) / 2)
     }
 
-    /// Creates the new devices in one commit with `statement`. Returns the id of the first, which the others follow,
-    /// and their creators.
+    /// Creates the new devices in one commit. Returns the id of the first, which the others follow, and their creators.
     pub(super) async fn create(
-        self,
+        mut self,
         caller: &Caller,
-        statement: Statement,
+        rows: InputRows,
     ) -> Result<(u64, Vec<DeviceCreator>), ApiError> {
         let mut ids: Vec<_> = self.new.into_iter().collect();
         ids.sort_unstable_by_key(|(_, index)| *index);
-        let devices =
-            ids.iter().map(|(id, _)| generated_device(id, caller, &self.app.config)).collect::<Result<_, _>>()?;
+        let mut devices = Vec::with_capacity(ids.len());
+        for (id, _) in &ids {
+            devices.push(self.described.remove(id).map_or_else(|| generated_device(id, caller, &self.app.config), Ok)?);
+        }
         let mut by_user = HashMap::<String, usize>::new();
         for user in self.creators.iter().filter_map(|creator| creator.user.clone()) {
             *by_user.entry(user).or_default() += 1;
         }
-        let mut statements = vec![statement];
+        let sql = "UPDATE input SET created_devices = created_devices + ?2 WHERE id = ?1";
+        let mut statements = vec![rows.statement(sql, [ids.len() as u64])];
         statements.extend(by_user.iter().map(|(user, count)| ObjectShares::add_statement(self.tenant, user, *count)));
         let mode = ProcessingOptions::skipping_full_topics();
         let (created, _) = store_new_objects(self.app, caller, mode, devices, |_| statements).await?;

@@ -20,9 +20,12 @@ use super::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::spec::ActiveInput;
 use super::worker::InputWorker;
 use crate::base::backoff::ExponentialBackoff;
+use crate::base::raw_message::RawMessage;
 use crate::core::devices::deferred_data::DeferredDataSource;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use crate::mqtt::topics::filters_overlap;
+use crate::plugin::StatefulEvent;
 use crate::store::StoreError;
 
 /// The delay after the store has failed.
@@ -56,11 +59,32 @@ impl Input {
         self.active().spec.quota_bytes.unwrap_or(self.context.app.config.backlog.quota_bytes)
     }
 
+    /// Whether the input takes the messages of this topic.
+    pub(crate) fn reads(&self, topic: &str) -> bool {
+        match &self.queue.discovery {
+            Some(discovery) => discovery.reads(topic),
+            None => filters_overlap(&self.active().filter, topic),
+        }
+    }
+
+    /// What the decoder would get for this message.
+    pub(crate) fn event_for(&self, message: Arc<RawMessage>) -> StatefulEvent {
+        self.queue.event_for(message, &self.active())
+    }
+
+    /// Approves the announcements that wait, and returns the number of their entities. It must run to completion.
+    pub(crate) async fn approve_announcements(&self) -> Result<usize, ApiError> {
+        self.wait_until_loaded().await?;
+        let approved = self.lock_idle_worker().await.approve_announcements(&self.active()).await;
+        self.queue.wakeup.notify_one();
+        approved
+    }
+
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
         *self.active.write() = active;
         let active = self.active();
         let has_family = active.built_in_settings().is_some_and(|settings| settings.has_family);
-        self.queue.notices.set_allows_shared_series(has_family);
+        self.queue.notices.set_allows_shared_series(has_family || active.spec.discovery.is_some());
         self.queue.configure(&active, self.quota_bytes());
         self.queue.wakeup.notify_one();
     }

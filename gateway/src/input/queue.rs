@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::batch::{Batch, BatchKind, BatchMessage};
 use super::budget::{InputBudget, InputUsage, excess_over};
+use super::discovery::shared::Discovery;
 use super::fair_share::{Amount, MessageSummary, Origin, describe_sender, source_hash};
 use super::held::{HeldEntry, HeldIndex, failure_time};
 use super::notices::InputNotices;
@@ -31,7 +32,7 @@ use crate::engine::writer::{WriteError, Writer};
 use crate::http::shared_state::SharedState;
 use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
-use crate::plugin::SourceKey;
+use crate::plugin::{SourceKey, StatefulEvent};
 use crate::store::{Statement, StoreError};
 
 /// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones
@@ -71,6 +72,7 @@ pub(crate) struct InputQueue {
     pub(crate) tenant: Tenant,
     pub(crate) name: Arc<str>,
     pub(crate) notices: InputNotices,
+    pub(crate) discovery: Option<Arc<Discovery>>,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     /// Gives the queue to the fallback's task, which keeps it alive until all handovers have their replies.
@@ -102,6 +104,7 @@ impl InputQueue {
         budget: &Arc<InputBudget>,
         (id, tenant, name): (u64, Tenant, Arc<str>),
         position: u64,
+        discovery: Option<Arc<Discovery>>,
         fallback: mpsc::Sender<Arc<Self>>,
     ) -> Result<Arc<Self>, StoreError> {
         let mut state = QueueState::new(HeldIndex::load(&shared.store, id).await?, position);
@@ -132,6 +135,7 @@ impl InputQueue {
             tenant,
             name,
             notices: InputNotices::default(),
+            discovery,
             wakeup: Notify::new(),
             fallback,
             this: this.clone(),
@@ -150,11 +154,22 @@ impl InputQueue {
     /// Applies a definition. [`InputQueue::identify_senders`] applies its source key to the waiting messages.
     pub(super) fn configure(&self, active: &ActiveInput, quota_bytes: u64) {
         *self.source_key.write() = (active.source_key().clone(), active.filter.clone());
+        if let Some(discovery) = &self.discovery {
+            discovery.configure(active.decoder.announcement_filters());
+        }
         self.update(|state| {
             state.quota_bytes = quota_bytes;
             state.sets_aside = active.spec.on_fault == InputOnFault::SetAside;
             state.set_rejects_when_full(active.spec.rejects_when_full());
         });
+    }
+
+    /// What the decoder gets for a message.
+    pub(super) fn event_for(&self, message: Arc<RawMessage>, active: &ActiveInput) -> StatefulEvent {
+        match &self.discovery {
+            Some(discovery) => discovery.bind(message),
+            None => StatefulEvent::Raw(message, active.filter.clone()),
+        }
     }
 
     /// Reads the waiting messages to find their users, clients and sources.
@@ -478,6 +493,7 @@ impl InputQueue {
     }
 
     pub(crate) fn statistics(&self) -> InputStatistics {
+        let discovery = self.discovery.as_deref().map(Discovery::counts);
         self.inspect(|state| {
             let evicting_held = state.evicting_held.messages as usize;
             InputStatistics {
@@ -487,6 +503,7 @@ impl InputQueue {
                     + if state.sets_aside { evicting_held } else { 0 },
                 bytes: state.usage().stored.bytes + state.evicting_waiting.bytes + state.evicting_held.bytes,
                 behind_by: Some(self.longest_wait_in(state)).filter(|wait| *wait >= self.behind_after),
+                discovery,
                 ..state.statistics.clone()
             }
         })
@@ -496,7 +513,12 @@ impl InputQueue {
         update(&mut self.state.lock().statistics);
     }
 
-    fn raw_message(message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
+    /// A bridge's login says nothing about who has announced a device.
+    fn user_of<'a>(&self, publisher: &'a Publisher) -> Option<&'a str> {
+        (self.discovery.is_none() || !publisher.is_bridge).then_some(&publisher.user)
+    }
+
+    fn raw_message(&self, message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
         let properties = readable_properties(&message.properties).into_iter();
         RawMessage {
             topic: message.topic.clone(),
@@ -505,7 +527,7 @@ impl InputQueue {
             time_ms: publisher.arrival_ms,
             properties: properties.map(|(name, value)| RawProperty { name, value }).collect(),
             transport: "mqtt".to_owned(),
-            user: Some(publisher.user.to_string()),
+            user: self.user_of(publisher).map(str::to_owned),
             is_replay: publisher.is_replaying,
         }
     }
@@ -523,12 +545,24 @@ impl Drop for InputQueue {
 }
 
 impl DurableSubscriber for InputQueue {
+    fn wants(&self, message: &ApplicationMessage, publisher: &Publisher) -> bool {
+        let Some(discovery) = &self.discovery else { return true };
+        discovery.select(&message.topic, self.user_of(publisher), publisher.arrival_ms)
+    }
+
+    fn on_broker_changed(&self) {
+        if let Some(discovery) = &self.discovery {
+            discovery.request_scan();
+            self.wakeup.notify_one();
+        }
+    }
+
     fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String> {
-        self.quota_refusal(message.bytes(), || Self::raw_message(message, publisher))
+        self.quota_refusal(message.bytes(), || self.raw_message(message, publisher))
     }
 
     fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover) {
-        let entry = self.entry(Self::raw_message(message, publisher).into(), Storage::Memory);
+        let entry = self.entry(self.raw_message(message, publisher).into(), Storage::Memory);
         let is_awaited = handover.is_awaited;
         self.update(|state| {
             state.take_over([entry], handover);
@@ -546,7 +580,7 @@ impl DurableSubscriber for InputQueue {
     }
 
     fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
-        let message = Arc::new(Self::raw_message(message, publisher));
+        let message = Arc::new(self.raw_message(message, publisher));
         let entry = self.entry(message.clone(), Storage::Writing);
         let seq = self.update(|state| {
             let seq = state.last_seq + 1;

@@ -13,6 +13,8 @@ use tokio_util::sync::CancellationToken;
 use super::budget::InputBudget;
 use super::context::InputContext;
 use super::declarations::DeclarationRecorder;
+use super::discovery::budget::CatalogBudget;
+use super::discovery::shared::Discovery;
 use super::eviction::InputEvictor;
 use super::fallback;
 use super::handle::Input;
@@ -44,6 +46,7 @@ pub(crate) struct Inputs {
     pub(crate) context: Arc<InputContext>,
     pub(super) served: Arc<ServedDevices>,
     budget: Arc<InputBudget>,
+    catalog_budget: Arc<CatalogBudget>,
     evictor: Arc<InputEvictor>,
     by_tenant: RwLock<BTreeMap<Tenant, InputsByName>>,
     /// By the id of the input.
@@ -59,6 +62,7 @@ impl Inputs {
         let inputs = Self {
             evictor: Arc::new(InputEvictor::new(budget.clone())),
             budget,
+            catalog_budget: Arc::default(),
             served: Arc::new(ServedDevices::load(&context.app.store).await?),
             context: Arc::new(context),
             by_tenant: RwLock::default(),
@@ -73,7 +77,7 @@ impl Inputs {
             let spec = InputSpec::from_row(&body)
                 .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
             let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
-            let queue = inputs.load_queue((id, tenant, name.into()), position).await?;
+            let queue = inputs.load_queue((id, tenant, name.into()), &active.spec, position).await?;
             inputs.activate(inputs.build(queue, active, created_devices).await?, true);
         }
         inputs.budget.keep_stored_messages();
@@ -132,19 +136,16 @@ impl Inputs {
             Some(input) => input.queue.id,
             None => app.ids.allocate(1, &app.writer).await?,
         };
-        let active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
-        let keeps_commands = existing.as_ref().is_some_and(|input| {
-            let before = &input.active().spec;
-            before.decoder == active.spec.decoder && !active.spec.reads_elsewhere(before)
-        });
-        if !keeps_commands {
-            active.spec.check_commands(app, principal, active.decoder.command_topics())?;
-        }
+        let mut active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
+        let before = existing.as_ref().map(|input| input.active());
+        let before = before.as_ref().map(|before| &before.spec);
+        active.check_discovery(before)?;
+        active.authorize_commands(app, principal, before)?;
         if let Some(input) = existing {
             self.replace(&input, None, active, source_position).await?;
             return Ok((input, false));
         }
-        let queue = self.load_queue((id, tenant.clone(), name.into()), 0).await?;
+        let queue = self.load_queue((id, tenant.clone(), name.into()), &active.spec, 0).await?;
         let input = self.build(queue, active, 0).await?;
         let subscription_guard = app.subscription_lock.lock().await;
         self.check_can_store(tenant, &input.active()).await?;
@@ -171,6 +172,10 @@ impl Inputs {
         expected: &Arc<ActiveInput>,
         changed: ActiveInput,
     ) -> Result<Arc<ActiveInput>, ApiError> {
+        // A canary could announce commands with the rights of the input's author.
+        if changed.spec.discovery.is_some() && changed.canary.is_some() {
+            return Err(ApiError::unprocessable("An input with discovery cannot have a canary. Update its decoder."));
+        }
         let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
         self.replace(input, Some(expected), changed, None).await
     }
@@ -277,11 +282,18 @@ impl Inputs {
     async fn load_queue(
         &self,
         identity: (u64, Tenant, Arc<str>),
+        spec: &InputSpec,
         position: u64,
     ) -> Result<Arc<InputQueue>, StoreError> {
         let app = &self.context.app;
+        let mut discovery = None;
+        if let Some(format) = spec.discovery {
+            let (id, tenant, _) = &identity;
+            let loaded = Discovery::load(&app.store, self.catalog_budget.clone(), (*id, tenant), format).await?;
+            discovery = Some(Arc::new(loaded));
+        }
         let (activate_fallback, activations) = mpsc::channel(1);
-        let queue = InputQueue::load(app, &self.budget, identity, position, activate_fallback).await?;
+        let queue = InputQueue::load(app, &self.budget, identity, position, discovery, activate_fallback).await?;
         tokio::spawn(supervised("input fallback", fallback::run(activations, app.writer.clone())));
         self.evictor.register(&queue);
         Ok(queue)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::discovery::format::DiscoveryFormat;
 use super::sources::{InputSource, default_source};
 use crate::base::config::allowed_range;
 use crate::base::json::InvalidInput;
@@ -52,14 +53,18 @@ pub(super) enum InputOnFull {
 #[serde(rename_all = "camelCase")]
 #[schemars(title = "Input", deny_unknown_fields)]
 pub(crate) struct InputSpec {
+    /// Reads the devices that announce themselves in this format at the gateway's own broker. The input then needs no
+    /// `topic` or `decoder`. It cannot be changed later.
+    pub(crate) discovery: Option<DiscoveryFormat>,
     /// The MQTT filter that selects the messages, such as `tele/+/SENSOR`. Required to read the gateway's own broker or
-    /// another one; otherwise it defaults to `#`.
+    /// another one without `discovery`; otherwise it defaults to `#`.
     #[serde(default)]
     #[schemars(!default, with = "Option<String>")]
     pub(crate) topic: String,
     /// The plugin that decodes each message, such as the built-in `json`. Changing to another plugin deletes the
-    /// state that the decoder has kept.
-    #[schemars(extend("x-missing" = r#"is required, such as {"plugin":"json"}"#))]
+    /// state that the decoder has kept. Required without `discovery`.
+    #[serde(default)]
+    #[schemars(!default, with = "Option<PluginRef>")]
     pub(crate) decoder: PluginRef,
     // The schema has no default, so that an exported site always has this field.
     /// What happens to a message that cannot be decoded. If you omit it, a new input gets `set-aside`, and an existing
@@ -94,6 +99,9 @@ pub(crate) struct InputSpec {
     pub(crate) canary: Option<CanarySpec>,
     #[serde(skip)]
     pub(crate) rolled_back: Option<CanaryRollback>,
+    /// With discovery, the user whose MQTT permissions limit the commands. `None` if the author had all rights.
+    #[serde(skip)]
+    pub(super) restricted_author: Option<String>,
 }
 
 fn default_create_devices() -> bool {
@@ -115,11 +123,37 @@ impl InputSpec {
             SourceKey::parse(template).map_err(|reason| InvalidInput::new("sourceKey", reason))?;
         }
         let invalid_topic = |reason: &str| InvalidInput::new("topic", reason);
+        if self.discovery.is_some() && !self.source.reads_own_broker() {
+            let reason = "reads only the gateway's own broker; use a bridge to bring in the topics of another one";
+            return Err(InvalidInput::new("discovery", reason));
+        }
+        if self.discovery.is_some() && self.topic != "#" {
+            return Err(invalid_topic("cannot be combined with discovery, which finds the topics by itself"));
+        }
         if self.topic.is_empty() {
             return Err(invalid_topic("must be an MQTT filter, such as 'tele/+/SENSOR'"));
         }
         self.source.check_topic(&self.topic).map_err(invalid_topic)?;
         check_filter(&self.topic).map_err(|reason| invalid_topic(&format!("is not a valid MQTT filter: {reason}")))
+    }
+
+    /// Checks that the stored announcements stay meaningful if this definition replaces `previous`.
+    pub(crate) fn check_replaces(&self, previous: &Self) -> Result<(), InvalidInput> {
+        let advice = "delete the input and create it again; its devices stay";
+        if self.discovery != previous.discovery {
+            return Err(InvalidInput::new("discovery", format!("cannot be changed: {advice}")));
+        }
+        let without_version = |Self { decoder, .. }: &Self| {
+            (decoder.plugin.clone(), serde_json::from_str::<serde_json::Value>(decoder.settings.as_str()).ok())
+        };
+        if self.discovery.is_some() && without_version(self) != without_version(previous) {
+            return Err(InvalidInput::new("decoder", format!("can only change its version with discovery: {advice}")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn default_topic(&self) -> Option<&str> {
+        if self.discovery.is_some() { Some("#") } else { self.source.default_topic() }
     }
 
     pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
@@ -172,12 +206,24 @@ impl ActiveInput {
         mut spec: InputSpec,
     ) -> Result<Self, PluginLoadError> {
         let decoder = loader.load(World::Decoder, &mut spec.decoder, id, "decoder").await?;
-        let source_key = spec.source_key.as_deref().and_then(|template| SourceKey::parse(template).ok()).map(Arc::new);
+        // Sources can overtake each other, but a state must stay behind its announcement.
+        let template = spec.source_key.as_deref().or(spec.discovery.map(|_| "{clientId}"));
+        let source_key = template.and_then(|template| SourceKey::parse(template).ok()).map(Arc::new);
         let (filter, decoder_key, canary) = (spec.topic.as_str().into(), decoder.source_key(), spec.canary.take());
         let active = Self { spec, decoder, canary: None, filter, source_key, decoder_key };
         let Some(mut canary) = canary else { return Ok(active) };
         let instance = loader.load_canary(id, &mut canary).await?;
         Ok(active.with_canary(canary, instance))
+    }
+
+    /// Checks that the decoder suits the field `discovery`, and that the definition may replace `previous`.
+    pub(super) fn check_discovery(&self, previous: Option<&InputSpec>) -> Result<(), InvalidInput> {
+        let reads_announcements = !self.decoder.announcement_filters().is_empty();
+        match (self.spec.discovery, reads_announcements) {
+            (Some(_), false) => Err(InvalidInput::new("decoder", "reads no announcements; omit it with discovery")),
+            (None, true) => Err(InvalidInput::new("discovery", "is required for a decoder that reads announcements")),
+            _ => previous.map_or(Ok(()), |previous| self.spec.check_replaces(previous)),
+        }
     }
 
     /// The decoder's settings, if it is a built-in one.

@@ -41,9 +41,13 @@ impl InputSpec {
     ) -> Result<(Self, Option<GeneratedSecret>), InvalidInput> {
         let kind_fields: Vec<_> = sources::field_names().collect();
         let mut spec: Self = spec::parse(&writable_text(&fields.without(&kind_fields), &SCHEMA))?;
+        if fields.get("decoder").is_none() {
+            let missing = || InvalidInput::new("decoder", r#"is required, such as {"plugin":"json"}"#);
+            spec.decoder = spec.discovery.ok_or_else(missing)?.decoder();
+        }
         spec.source = sources::parse(fields)?;
         if fields.get("topic").is_none() {
-            spec.topic = spec.source.default_topic().unwrap_or_default().to_owned();
+            spec.topic = spec.default_topic().unwrap_or_default().to_owned();
         }
         if let (None, Some(previous)) = (fields.get("onFault"), previous) {
             spec.on_fault = previous.on_fault;
@@ -65,7 +69,7 @@ impl InputSpec {
     /// The fields that differ from their defaults, without the decoder but with secrets.
     pub(crate) fn to_site(&self) -> Value {
         let mut fields = self.fields_with_source(self.source.to_site());
-        if self.source.default_topic() == Some(self.topic.as_str()) {
+        if self.default_topic() == Some(self.topic.as_str()) {
             fields["topic"] = Value::Null;
         }
         retain_configured(&mut fields, &SCHEMA);

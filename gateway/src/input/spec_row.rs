@@ -25,6 +25,7 @@ struct StoredInput {
     source: Value,
     canary: Option<CanarySpec>,
     rolled_back: Option<CanaryRollback>,
+    restricted_author: Option<String>,
 }
 
 impl InputSpec {
@@ -35,6 +36,7 @@ impl InputSpec {
             source: self.source.to_value(),
             canary: self.canary.clone(),
             rolled_back: self.rolled_back.clone(),
+            restricted_author: self.restricted_author.clone(),
         };
         serde_json::to_string(&stored).expect("invariant: strings and numbers serialize")
     }
@@ -42,9 +44,9 @@ impl InputSpec {
     pub(super) fn from_row(body: &str) -> Result<Self> {
         let is_flat = !serde_json::from_str::<RawFields>(body)?.contains_key("common");
         let stored = if is_flat { convert_flat_row(body)? } else { serde_json::from_str(body)? };
-        let StoredInput { common, kind, source, canary, rolled_back } = stored;
+        let StoredInput { common, kind, source, canary, rolled_back, restricted_author } = stored;
         let kind = sources::find_kind(&kind).ok_or_else(|| Error::custom(format!("unknown kind '{kind}'")))?;
-        Ok(Self { source: (kind.deserialize)(&source)?, canary, rolled_back, ..common })
+        Ok(Self { source: (kind.deserialize)(&source)?, canary, rolled_back, restricted_author, ..common })
     }
 }
 
@@ -75,7 +77,7 @@ fn convert_flat_row(body: &str) -> Result<StoredInput> {
         FlatSource::Stream(name) => ("stream", json!(name)),
     };
     let common = serde_json::from_str(&rename_fields(serde_json::from_str(body)?)?)?;
-    Ok(StoredInput { common, kind: kind.to_owned(), source, canary, rolled_back })
+    Ok(StoredInput { common, kind: kind.to_owned(), source, canary, rolled_back, restricted_author: None })
 }
 
 /// Returns the text of an object of a flat row with the names of the API.

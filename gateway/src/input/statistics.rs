@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::discovery::catalog::DiscoveryCounts;
 use crate::base::raw_message::RawMessage;
 
 /// A snapshot of an input. The counters start at 0 with the gateway.
@@ -49,6 +50,7 @@ pub(crate) struct InputStatistics {
     pub(crate) sources_with_state: usize,
     /// Since the input was created.
     pub(crate) created_devices: u64,
+    pub(crate) discovery: Option<DiscoveryCounts>,
 }
 
 /// A message that could not be decoded.

@@ -19,7 +19,8 @@ use super::commit::BatchCommitter;
 use super::context::InputContext;
 use super::declarations::DeclarationRecorder;
 use super::decoding::{BatchDecoder, DecodedBatch};
-use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
+use super::devices::{CreatedDevices, PlannedDevice};
+use super::discovery::updater::CatalogUpdater;
 use super::late_results::DeviceUpdateTimes;
 use super::loop_detection;
 use super::queue::InputQueue;
@@ -59,6 +60,7 @@ pub(super) struct InputWorker {
     /// Whether the last batch of new messages has failed. The next one then runs alone, to find and report the cause.
     has_failed: bool,
     created_devices: CreatedDevices,
+    catalog: Option<CatalogUpdater>,
     /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,
     slice_messages: usize,
@@ -84,6 +86,7 @@ impl InputWorker {
         queue.update_statistics(|statistics| statistics.created_devices = created_devices);
         Ok(Self {
             uncommitted: UncommittedBatches::new(committer.clone(), states),
+            catalog: CatalogUpdater::new(&committer),
             committer,
             has_failed: false,
             created_devices: CreatedDevices::new(created_devices),
@@ -129,7 +132,7 @@ impl InputWorker {
             self.must_identify_senders = false;
         }
         self.retry_held(active).await?;
-        let next_batch_at = self.decode_waiting(active).await;
+        let next_batch_at = self.decode_next(active).await;
         if next_batch_at.is_err() {
             // The worker pauses after an error, and senders must not wait for that.
             self.flush().await;
@@ -141,6 +144,20 @@ impl InputWorker {
             None => self.queue.inspect(|state| self.retries.next_pass_at(state, Instant::now())),
         };
         Ok([next_batch_at, next_commit_at, next_retry_at].into_iter().flatten().min())
+    }
+
+    /// Alternates between waiting messages and the retained ones that discovery reads.
+    async fn decode_next(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        let next_batch_at = self.decode_waiting(active).await?;
+        let Some(catalog) = &mut self.catalog else { return Ok(next_batch_at) };
+        let has_read = Box::pin(catalog.read_retained(active, &mut self.created_devices)).await?;
+        Ok(if has_read { Some(Instant::now()) } else { next_batch_at })
+    }
+
+    /// See [`CatalogUpdater::approve`].
+    pub(super) async fn approve_announcements(&mut self, active: &ActiveInput) -> Result<usize, ApiError> {
+        let Some(catalog) = &mut self.catalog else { return Ok(0) };
+        catalog.approve(active, &mut self.created_devices).await
     }
 
     /// Decodes one batch of waiting messages. Returns the time at which to look for the next.
@@ -297,8 +314,7 @@ impl InputWorker {
                 }
                 Err(_) => {
                     self.batch_messages = batch.messages.len() / 2;
-                    batch.messages.truncate(self.batch_messages);
-                    batch.is_cut_short = true;
+                    batch.truncate(self.batch_messages);
                 }
                 Ok(dispositions) => break Ok(dispositions),
             }
@@ -320,8 +336,19 @@ impl InputWorker {
         let (app, queue) = (&self.context.app, &self.queue);
         let inventory_revision = app.inventory.revision();
         let UncommittedBatches { states, state_shares, .. } = &self.uncommitted;
-        let decoder = BatchDecoder { app, active, states, state_shares, batch: &batch, refusal };
-        let decoded = decoder.decode(DevicePlan::new(app, &queue.tenant, &active.spec, &self.created_devices)).await;
+        if let Some(catalog) = &mut self.catalog {
+            catalog.forget_deleted_devices().await?;
+        }
+        let decoder = BatchDecoder { app, queue, active, states, state_shares, batch: &batch, refusal };
+        let mut decoded = decoder.decode(&self.created_devices).await;
+        if let Some(catalog) = self.catalog.as_mut().filter(|catalog| catalog.has_changes(&decoded.outcomes)) {
+            // The states in this batch may need the bindings and devices of its announcements.
+            batch.truncate(decoded.dispositions.len());
+            let outcomes = decoded.outcomes;
+            catalog.apply(active, &mut self.created_devices, &outcomes).await?;
+            let decoder = BatchDecoder { app, queue, active, states, state_shares, batch: &batch, refusal };
+            decoded = decoder.decode(&self.created_devices).await;
+        }
         let DecodedBatch {
             dispositions,
             objects,
@@ -336,8 +363,7 @@ impl InputWorker {
             crash_time,
             ..
         } = decoded;
-        batch.is_cut_short |= dispositions.len() < batch.messages.len();
-        batch.messages.truncate(dispositions.len());
+        batch.truncate(dispositions.len());
         let last_seq = batch.messages.last().ok_or(WriteError::Stopping)?.seq;
         if batch.kind == BatchKind::New {
             self.scheduler.record_crashes(&crashes, crash_time, Instant::now());
@@ -349,15 +375,16 @@ impl InputWorker {
         let new_devices = devices.new_count() as u64;
         let mut first_device = 0;
         if new_devices > 0 {
-            let sql = "UPDATE input SET created_devices = created_devices + ?2 WHERE id = ?1";
-            let (first, creators) =
-                devices.create(&self.committer.caller, queue.rows().statement(sql, [new_devices])).await?;
+            let (first, creators) = devices.create(&self.committer.caller, queue.rows()).await?;
             first_device = first;
             self.created_devices.add(&creators);
             queue.update_statistics(|statistics| statistics.created_devices = self.created_devices.total());
             if let Some(update_times) = &mut update_times {
                 update_times.add_new_devices(first..first + new_devices);
             }
+        }
+        if let Some(catalog) = &mut self.catalog {
+            catalog.finish_batch(&outcomes).await?;
         }
         let id_of = |device| match device {
             PlannedDevice::Existing(id) => id,

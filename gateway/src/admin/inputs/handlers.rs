@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::input_json::InputJson;
 use super::raw_json::render_raw;
-use super::{INPUTS_PATH, ROLE, find_input, no_such_input};
+use super::{INPUTS_PATH, ROLE, find_input, find_readable_input, no_such_input};
 use crate::access::Role;
 use crate::admin::pagination::{page_response, paginate, parse_limit};
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -28,11 +28,12 @@ const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 
 /// GET: lists a page of inputs, sorted by name.
 pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let inputs = app.inputs.list(Some(&caller.require(ROLE)?.tenant));
+    let inputs = app.inputs.list(Some(&caller.require_read(ROLE)?.tenant));
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let url = format!("{}{INPUTS_PATH}", caller.base_url);
-    let rendered = paginate(&inputs, page).map(|input| InputJson::summary(input, &caller.base_url).to_text());
+    let rendered =
+        paginate(&inputs, page).map(|input| InputJson::summary(input, &caller.base_url).to_text_for(&caller.principal));
     Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered))
 }
 
@@ -42,8 +43,8 @@ pub(crate) async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let input = find_input(&app, &caller, &name)?;
-    Ok((JSON, InputJson::complete(&input, &caller.base_url).to_text()).into_response())
+    let input = find_readable_input(&app, &caller, &name)?;
+    Ok((JSON, InputJson::complete(&input, &caller.base_url).to_text_for(&caller.principal)).into_response())
 }
 
 /// PUT `/{name}`: creates or replaces an input. Only this response shows a generated secret.

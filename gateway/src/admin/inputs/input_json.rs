@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::INPUTS_PATH;
 use super::raw_json::render_raw;
+use super::{INPUTS_PATH, ROLE};
+use crate::access::Principal;
+use crate::admin::read_only::hide_secrets;
 use crate::base::timestamps::format_ms;
 use crate::engine::subscription_extension::PluginRef;
 use crate::input::sources::InputAddress;
@@ -47,6 +49,25 @@ impl InputJson {
         Self { fields, decoder: spec.decoder.clone() }
     }
 
+    /// A user who may only read sees nothing that can hold a secret or quote a payload.
+    pub(super) fn to_text_for(&self, viewer: &Principal) -> String {
+        if viewer.allows(ROLE) {
+            return self.to_text();
+        }
+        let mut fields = self.fields.clone();
+        fields["decoder"] = json!({"plugin": self.decoder.plugin, "settings": {}});
+        if let Some(version) = self.decoder.version {
+            fields["decoder"]["version"] = version.into();
+        }
+        fields["status"]["notices"] = json!([]);
+        if let Some(status) = fields["status"].as_object_mut() {
+            status.remove("lastFault");
+            status.remove("largestSender");
+        }
+        hide_secrets(viewer, ROLE, &mut fields);
+        fields.to_string()
+    }
+
     pub(crate) fn to_text(&self) -> String {
         serde_json::to_string(self).expect("invariant: the fields are an object")
     }
@@ -81,6 +102,9 @@ fn render_status(statistics: &InputStatistics) -> Value {
     });
     if statistics.set_aside_messages > 0 {
         status["setAsideMessages"] = statistics.set_aside_messages.into();
+    }
+    if let Some(counts) = statistics.discovery {
+        status["discovery"] = json!(counts);
     }
     if let Some(wait) = statistics.behind_by {
         status["behindSeconds"] = wait.as_secs().into();

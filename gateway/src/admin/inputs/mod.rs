@@ -1,5 +1,6 @@
 //! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `admin::plugins` has the routes for explain and canaries.
 
+pub(crate) mod discovery;
 pub(super) mod handlers;
 pub(crate) mod input_json;
 pub(super) mod metrics;
@@ -19,6 +20,11 @@ const ROLE: Role = Role::TidegateInputAdmin;
 /// Checks that the caller may manage inputs, and looks one up in the caller's tenant.
 pub(crate) fn find_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
     app.inputs.get(&caller.require(ROLE)?.tenant, name).ok_or_else(no_such_input)
+}
+
+/// Like [`find_input`], for a caller who may only read.
+pub(crate) fn find_readable_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
+    app.inputs.get(&caller.require_read(ROLE)?.tenant, name).ok_or_else(no_such_input)
 }
 
 fn no_such_input() -> ApiError {

@@ -79,7 +79,7 @@ pub(crate) fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessa
     })
 }
 
-fn parse_payload(fields: &JsonFields<'_>) -> Result<Vec<u8>, InvalidInput> {
+pub(crate) fn parse_payload(fields: &JsonFields<'_>) -> Result<Vec<u8>, InvalidInput> {
     match (fields.get("payload"), fields.get("payloadBase64")) {
         (Some(raw), None) if raw.starts_with('"') => Ok(json::string(raw, "payload")?.as_bytes().to_vec()),
         (Some(raw), None) => Ok(raw.as_bytes().to_vec()),

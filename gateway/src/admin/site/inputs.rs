@@ -15,7 +15,7 @@ use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::http::request::json_limits;
 use crate::input::sources::{GeneratedSecret, SpecOrigin};
-use crate::input::{self, Input, InputSpec, replace_secrets};
+use crate::input::{self, DiscoveryFormat, Input, InputSpec, replace_secrets};
 use crate::plugin::World;
 
 const KIND: ItemKind = ItemKind::Input;
@@ -38,6 +38,8 @@ pub(super) async fn plan(
         }
         // The decoder is parsed on its own, so that it is checked even if another field is invalid.
         let decoder = fields.get_mut("decoder").map(|decoder| std::mem::replace(decoder, json!({"plugin": "json"})));
+        let decoder = decoder.or_else(|| default_decoder(&fields));
+        let named = decoder.as_ref().and_then(|decoder| serde_json::from_str(&decoder.to_string()).ok());
         let decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join("decoder"), decoder));
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
@@ -51,6 +53,10 @@ pub(super) async fn plan(
             command_topics = active.decoder.command_topics().to_vec();
         }
         let Some(mut spec) = spec else { continue };
+        spec.decoder = named.unwrap_or(spec.decoder);
+        if let Some(Err(error)) = previous.as_ref().map(|previous| spec.check_replaces(previous)) {
+            planner.errors.add_invalid(&path, error);
+        }
         match spec.check_command_topics(&command_topics) {
             Ok(()) => spec.check_commands(app, &caller.principal, &command_topics)?,
             Err(error) => planner.errors.add_invalid(&path, error),
@@ -66,7 +72,7 @@ pub(super) async fn plan(
             streams.check_use(planner, &path.join(spec.source.kind().name), stream)?;
         }
         if let Err(error) = spec.source.check_allowed(app) {
-            planner.errors.add_invalid(&path, error);
+            planner.add_connection_error(&path, error);
         }
         let Some(decoder) = decoder else { continue };
         if let Some(input) = &existing {
@@ -80,6 +86,12 @@ pub(super) async fn plan(
         });
     }
     Ok(())
+}
+
+/// The decoder that the field `discovery` stands for.
+fn default_decoder(fields: &Fields) -> Option<Value> {
+    let format: DiscoveryFormat = serde_json::from_value(fields.get("discovery")?.clone()).ok()?;
+    Some(json!(format.decoder()))
 }
 
 fn parse(
@@ -150,7 +162,9 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
 /// The fields that differ from their defaults, including secrets.
 fn render(app: &AdminState, spec: &InputSpec, decoder: Value) -> Fields {
     let mut fields = into_fields(spec.to_site());
-    fields.insert("decoder".to_owned(), decoder);
+    if default_decoder(&fields).as_ref() != Some(&decoder) {
+        fields.insert("decoder".to_owned(), decoder);
+    }
     if spec.quota_bytes == Some(app.config.backlog.quota_bytes) {
         fields.remove("quotaBytes");
     }

@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 use serde_json::Value;
 
+use crate::admin::inputs::discovery::ENTITY_STATES;
 use crate::admin::inputs::input_json::InputJson;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::cli::output::{cell, plugin_name, table, text};
@@ -13,7 +14,8 @@ pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     let row = |input: &Value| {
         let status = &input["status"];
         let source = sources::from_response(input).map_or_else(|_| "unknown".to_owned(), |source| source.summary());
-        let mut row = vec![cell(&input["name"]), source, cell(&input["topic"]), plugin_name(&input["decoder"])];
+        let topic = input["discovery"].as_str().map_or_else(|| cell(&input["topic"]), |format| format!("({format})"));
+        let mut row = vec![cell(&input["name"]), source, topic, plugin_name(&input["decoder"])];
         row.extend(["received", "decoded", "waitingMessages", "heldMessages"].map(|name| cell(&status[name])));
         let dropped = status["dropped"].as_object().into_iter().flatten();
         row.push(dropped.filter_map(|(_, count)| count.as_u64()).sum::<u64>().to_string());
@@ -21,6 +23,19 @@ pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     };
     let headers = ["INPUT", "SOURCE", "TOPIC", "DECODER", "RECEIVED", "DECODED", "WAITING", "HELD", "DROPPED"];
     table(&headers, 4, inputs.iter().map(row))
+}
+
+pub(super) fn entity_table(entities: &[Value]) -> Vec<String> {
+    let row = |entity: &Value| {
+        let state_topics: Vec<_> = entity["stateTopics"].as_array().into_iter().flatten().map(text).collect();
+        let mut row = ["state", "device", "name"].map(|name| cell(&entity[name])).to_vec();
+        row.extend([state_topics.join(" "), cell(&entity["commandTopic"])]);
+        let reason = entity["reason"].as_str().map(|reason| format!("{}: {reason}", text(&entity["announcement"])));
+        row.push(reason.unwrap_or_default());
+        row
+    };
+    let headers = ["STATE", "DEVICE", "VALUE", "READS", "WRITES", "REASON"];
+    table(&headers, headers.len(), entities.iter().map(row))
 }
 
 /// A `name: value` line for each of the fields that `object` has.
@@ -71,6 +86,7 @@ pub(super) fn input_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
         lines_of(&status["dropped"], "dropped.", &["fault", "quota", "discarded"]),
         lines_of(status, "", &["waitingMessages", "behindSeconds", "heldMessages", "setAsideMessages", "bytes"]),
         lines_of(status, "", &["largestSender", "sourcesWithState", "createdDevices"]),
+        lines_of(&status["discovery"], "entities.", &ENTITY_STATES),
         lines_of(status, "", &["connectionError", "storeError"]),
     ]
     .concat();

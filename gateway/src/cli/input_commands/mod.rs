@@ -14,19 +14,20 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use self::display::{input_lines, input_table, message_lines};
+use self::display::{entity_table, input_lines, input_table, message_lines};
 use self::options::{DecoderChoice, InputOptions};
 use super::client::{self, ClientArgs, GatewayClient};
 use super::output::{cell, eprint, print, print_result, text};
 use super::plugin::arguments::detect_language;
 use super::plugin::upload;
 use crate::admin::inputs::INPUTS_PATH;
+use crate::admin::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
 use crate::admin::inputs::input_json::InputJson;
 use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 use crate::http::request::encode_path_segment;
-use crate::input::sources;
+use crate::input::{DiscoveryFormat, sources};
 use crate::plugin::World;
 
 /// `tidegate input`
@@ -47,7 +48,7 @@ enum InputCommand {
     List,
     /// Show an input's fields, counters and errors, and its last fault with the payload
     Show(InputName),
-    /// Create an input; --decoder is required
+    /// Create an input; --decoder or --discovery is required
     Create(Box<DefinitionArgs>),
     /// Change the given options of an input, and decode its held messages again
     Update(Box<DefinitionArgs>),
@@ -73,6 +74,16 @@ enum InputCommand {
     },
     /// Decode the held messages again now
     Release(InputName),
+    /// List what devices have announced to an input with discovery, and why an entity is not used
+    Entities {
+        #[command(flatten)]
+        input: InputName,
+        /// List only the entities in this state
+        #[arg(long, value_parser = ENTITY_STATES)]
+        state: Option<String>,
+    },
+    /// Approve all announced entities that wait for an administrator
+    Approve(InputName),
 }
 
 #[derive(Args, Debug)]
@@ -106,7 +117,21 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::List => {
             let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await?;
             let notice = "there are no inputs; add one with `tidegate input create`";
-            print_result(json, json!({"inputs": inputs}), &input_table(&inputs), notice)
+            print_result(json, json!({"inputs": inputs}), &input_table(&inputs), notice)?;
+            if !json {
+                suggest_discovery(&client).await;
+            }
+            Ok(())
+        }
+        InputCommand::Entities { input, state } => {
+            let query = state.map(|state| format!("?state={state}")).unwrap_or_default();
+            let entities = client.get_all_pages(&input.path(&format!("/entities{query}")), "entities").await?;
+            print_result(json, json!({"entities": entities}), &entity_table(&entities), "there are no such entities")
+        }
+        InputCommand::Approve(input) => {
+            let response: Value = request(&client, Method::POST, &input.path("/approve"), None).await?;
+            let line = format!("entities: {} approved", response["approved"]);
+            print(&[if json { response.to_string() } else { line }])
         }
         InputCommand::Show(input) => {
             let found: InputJson = request(&client, Method::GET, &input.path(""), None).await?;
@@ -147,6 +172,17 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
     }
 }
 
+async fn suggest_discovery(client: &GatewayClient) {
+    // An older gateway does not have this route.
+    let overview = client.get_unlimited(DISCOVERY_PATH).await.unwrap_or_default();
+    for offer in overview["offers"].as_array().into_iter().flatten() {
+        let format = text(&offer["format"]);
+        eprint(&format!(
+            "devices announce themselves; read them with `tidegate input create {format} --discovery {format}`"
+        ));
+    }
+}
+
 async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {
     let DefinitionArgs { input, options } = definition;
     match client.get_unlimited(&input.path("")).await {
@@ -166,7 +202,8 @@ pub(super) async fn warn_of_shared_filters(client: &GatewayClient) {
     let reads_own_broker = |input: &&Value| sources::from_response(input).is_ok_and(|source| source.reads_own_broker());
     let mut names_by_filter = BTreeMap::<_, Vec<_>>::new();
     for input in inputs.iter().filter(reads_own_broker) {
-        names_by_filter.entry(text(&input["topic"])).or_default().push(text(&input["name"]));
+        let filter = input.get("discovery").unwrap_or(&input["topic"]);
+        names_by_filter.entry(text(filter)).or_default().push(text(&input["name"]));
     }
     for (filter, names) in names_by_filter.iter().filter(|(_, names)| names.len() > 1) {
         let names = names.join(", ");
@@ -218,6 +255,8 @@ async fn store(
     decoder: Option<PluginRef>,
 ) -> anyhow::Result<InputJson> {
     let generated_secret = options.apply(&mut fields)?;
+    let format = serde_json::from_value(fields["discovery"].clone()).ok();
+    let decoder = decoder.or(format.map(DiscoveryFormat::decoder));
     let before = decoder.as_ref().map(|decoder| decoder.settings.clone()).unwrap_or_default();
     let settings = match &options.settings {
         Some(changes) => merge_settings(&before, changes.get())?,

@@ -13,7 +13,7 @@ use crate::access::generate_password;
 use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;
-use crate::input::sources;
+use crate::input::{DiscoveryFormat, sources};
 
 /// The value of an option that resets its field.
 const DEFAULT: &str = "default";
@@ -23,6 +23,9 @@ const SOURCE_HEADING: &str = "Source";
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("source").args(["local", "webhook", "broker", "stream"])))]
 pub(super) struct InputOptions {
+    /// Read the devices that announce themselves in this format; needs no --topic or --decoder
+    #[arg(long, value_name = "FORMAT", value_parser = DiscoveryFormat::ALL.map(DiscoveryFormat::name))]
+    discovery: Option<String>,
     /// MQTT filter, such as 'tele/+/SENSOR'; a webhook or stream needs none
     #[arg(long, value_name = "FILTER")]
     topic: Option<String>,
@@ -98,6 +101,7 @@ impl InputOptions {
     pub(super) fn apply(&self, fields: &mut Value) -> anyhow::Result<Option<String>> {
         let source_key = self.source_key.as_deref().map(|key| if key == DEFAULT { Value::Null } else { key.into() });
         for (name, value) in [
+            ("discovery", self.discovery.as_deref().map(Value::from)),
             ("topic", self.topic.as_deref().map(Value::from)),
             ("onFault", self.on_fault.as_deref().map(Value::from)),
             ("sourceKey", source_key),

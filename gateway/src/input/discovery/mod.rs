@@ -1,0 +1,26 @@
+//! Discovery: an input learns its devices, values, commands and topics from what the devices announce.
+//!
+//! The decoder understands the formats, and returns announcements. The host decides whether they count
+//! (`authorization.rs`), keeps them (`catalog.rs`), and gives the decoder their bindings with each state message.
+//!
+//! # Invariants
+//!
+//! - The catalog changes only while the input's worker is locked.
+//! - Like a new device, a change of the catalog is committed before the batch that caused it. An announcement that is
+//!   already in the catalog changes nothing, so decoding a batch again is harmless.
+//! - The catalog is stored, although most announcements are retained: some are not, and a client without rights over an
+//!   entity may still be able to overwrite its retained announcement.
+//! - The broker reads the catalog under its own lock, so never call the broker while the catalog is locked.
+
+mod authorization;
+pub(super) mod budget;
+pub(crate) mod catalog;
+mod devices;
+mod edit;
+pub(crate) mod entry;
+pub(crate) mod format;
+mod retained;
+pub(super) mod shared;
+#[cfg(test)]
+mod tests;
+pub(super) mod updater;
