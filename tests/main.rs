@@ -79,6 +79,7 @@ mod processors;
 mod push;
 mod quarantine;
 mod random_workload;
+mod read_only;
 mod recover;
 mod refused_logins;
 mod rollout;

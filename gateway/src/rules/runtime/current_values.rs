@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use super::watched::WatchedValues;
 use crate::base::message::Tenant;
 use crate::core::App;
-use crate::core::devices::status::add_discrete;
-use crate::core::devices::value_names;
+use crate::core::devices::{status, value_names};
 use crate::core::error::ApiError;
 use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 use crate::core::reported::{Arrival, ValueReport};
@@ -20,10 +19,8 @@ const DEVICES_PER_READ: usize = 32;
 pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) -> Result<Vec<ValueReport>, ApiError> {
     let mut reports = Vec::new();
     for devices in watched_devices(app, tenant, watched).await?.chunks(DEVICES_PER_READ) {
-        let numbers = app.current_values.read(app, devices).await?;
-        let mut discrete = app.current_values.discrete.read(app, devices).await?;
-        for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(numbers) {
-            add_discrete(discrete.remove(&device).unwrap_or_default(), &mut values);
+        let found = status::current_values(app, devices).await?;
+        for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(found) {
             let watch = watched.of_device(&app.inventory, device);
             values.retain(|value| watch.contains(&value.name().to_string()));
             reports.extend(values.iter().filter_map(|value| to_report(device, value)));
