@@ -148,6 +148,14 @@ impl Properties {
     }
 }
 
+/// Validates the properties of a PUBLISH, which start with their length, and returns those that subscribers receive.
+#[must_use]
+pub fn forwarded_properties(encoded: &[u8]) -> Option<Vec<u8>> {
+    let mut fields = FieldReader { packet: "PUBLISH", unread: encoded };
+    let properties = Properties::read(&mut fields, IN_PUBLISH).ok()?;
+    fields.unread.is_empty().then_some(properties.message.encoded)
+}
+
 /// Converts the forwarded properties of a valid publication to names and values. Correlation data becomes Base64.
 #[must_use]
 pub fn readable_properties(encoded: &[u8]) -> Vec<(String, String)> {
