@@ -11,7 +11,8 @@ async fn a_reader_sees_the_site_without_its_secrets() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "viewer", "ROLE_TIDEGATE_CONFIG_READ").await;
     let endpoint = MockEndpoint::start().await;
-    let push = json!({"uri": endpoint.url(&format!("/bot{SECRET}/send")), "headers": {"X-Room": SECRET}});
+    let uri = endpoint.url(&format!("/bot{SECRET}/send"));
+    let push = json!({"uri": uri, "format": "template", "body": SECRET, "headers": {"X-Room": SECRET}});
     let output = json!({"subscriber": "chat", "apis": ["alarms"], "push": push});
     let output = gateway.post("/tidegate/v1/consumers", &output).await.expect(201).json();
     let input = json!({"webhook": {"secret": SECRET}, "decoder": {"plugin": "json", "settings": {"device": SECRET}}});

@@ -1,7 +1,7 @@
 //! What a user with only `ROLE_TIDEGATE_CONFIG_READ` sees of an input, rule, output or bridge.
 //!
 //! Passwords and keys are redacted for everyone. But secrets also stand in fields that administrators need to see: a
-//! chat service has its token in the URI's path, and a decoder has its key in its settings.
+//! chat service has its token in the URI's path or the body, and a decoder has its key in its settings.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -33,11 +33,13 @@ fn hide_fields(item: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(hide_fields),
         Value::Object(fields) => {
             let is_plugin = fields.contains_key("plugin");
+            let is_destination = fields.contains_key("uri");
             for (name, value) in fields {
                 match (name.as_str(), value) {
                     ("settings", value) if is_plugin => *value = json!({}),
                     ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = HIDDEN.into()),
-                    ("uri", Value::String(uri)) => *uri = without_path(uri),
+                    ("body", value) if is_destination => *value = HIDDEN.into(),
+                    ("uri" | "url", Value::String(uri)) => *uri = without_path(uri),
                     (_, value) => hide_fields(value),
                 }
             }

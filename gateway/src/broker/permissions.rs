@@ -18,7 +18,7 @@ const CLIENT: &str = "{client}";
 
 /// The filters that an administrator has allowed a user. They can contain `{user}` and `{client}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct TopicPermissions {
     /// The topics that the user may publish to.
     pub publish: Vec<String>,

@@ -171,7 +171,10 @@ async fn update_permissions(
     edit: fn(&mut Vec<String>, &[String]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let path = permissions_path(&args.name);
-    let current = client.get_unlimited(&path).await.map_err(|error| explain_name(error, &args.name))?;
+    let mut current = client.get_unlimited(&path).await.map_err(|error| explain_name(error, &args.name))?;
+    if let Some(fields) = current.as_object_mut() {
+        fields.remove("user");
+    }
     let mut permissions: TopicPermissions = serde_json::from_value(current)?;
     let TopicPermissions { publish, subscribe, deny, acl } = &mut permissions;
     for (list, given) in [publish, subscribe, deny, acl].into_iter().zip(args.lists()) {

@@ -68,7 +68,9 @@ fn plan_user(
     name: &str,
     permissions: &TopicPermissions,
 ) -> Result<Option<Account>, ApiError> {
-    let is_mqtt_only = is_guest(name) || !permissions.acl.is_empty();
+    // A slash after a tenant's name is a mistake.
+    let has_own_slash = name.split_once('/').is_some_and(|(prefix, _)| !planner.app.auth.has_tenant(&prefix.into()));
+    let is_mqtt_only = is_guest(name) || has_own_slash || !permissions.acl.is_empty();
     // Creating this user would keep the device from registering.
     if !is_mqtt_only && name.starts_with(&device_user_name("")) {
         planner.errors.add(path, "there is no such user; register the device first");
