@@ -54,9 +54,9 @@ const more = (key, hidden, noun, address) =>
   (hidden > 0 ? [{ ...planned(key, count(hidden, `more ${noun}`), address), icon: "menu" }] : []);
 
 /** @type {(input: Input) => DiagramNode} */
-const inputNode = ({ name, source, topic, state, rate, waitingMessages, heldMessages }) => ({
+const inputNode = ({ name, source, topic, decoder, state, rate, waitingMessages, heldMessages }) => ({
   key: `input ${name}`, icon: "input", kind: "Input", title: name, address: path`#/inputs/${name}`,
-  detail: source === "mqtt" ? topic : INPUT_KINDS[source]?.title,
+  detail: decoder === "discovery" ? "Discovery" : source === "mqtt" ? topic : INPUT_KINDS[source]?.title,
   state, rate, waiting: waitingMessages + heldMessages,
 });
 
