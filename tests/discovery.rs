@@ -98,7 +98,7 @@ async fn input_reads_retained_announcements_and_follows_changes() {
     wait_for_device(&gateway, "tank", json!({"name": "Cistern", "model": "T1", "values": {"level": level}})).await;
     tank.retain(PUMP, "").await;
     wait_for_counts(&gateway, json!({"active": 1, "unusable": 1})).await;
-    switch_on(&gateway, "tank", "pump").await.expect_error(404, "pump");
+    switch_on(&gateway, "tank", "pump").await.expect_error(422, "cannot be set");
     let received = input_status(&gateway, "home").await["received"].take();
     tank.publish("tank/level", 1, "1").await;
     assert_eq!(input_status(&gateway, "home").await["received"], received);
@@ -133,7 +133,7 @@ async fn rights_of_the_publisher_and_of_the_author_count() {
     allow(&gateway, "tank", &["homeassistant/#", "tank/#"], &["tank/#"]).await;
     wait_for_counts(&gateway, json!({"active": 2, "refused": 0})).await;
 
-    switch_on(&gateway, "tank", "pump").await.expect_error(404, "pump");
+    switch_on(&gateway, "tank", "pump").await.expect_error(422, "cannot be set");
     assert_prints(&gateway, "input entities home", "with the rights of 'author'");
     allow(&gateway, "author", &["tank/+/set"], &[]).await;
     switch_on(&gateway, "tank", "pump").await.expect(202);

@@ -32,8 +32,8 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let url = format!("{}{INPUTS_PATH}", caller.base_url);
-    let rendered =
-        paginate(&inputs, page).map(|input| InputJson::summary(input, &caller.base_url).to_text_for(&caller.principal));
+    let rendered = paginate(&inputs, page)
+        .map(|input| InputJson::summary(input, &caller.base_url).into_text_for(&caller.principal));
     Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered))
 }
 
@@ -44,7 +44,7 @@ pub(crate) async fn get(
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let input = find_readable_input(&app, &caller, &name)?;
-    Ok((JSON, InputJson::complete(&input, &caller.base_url).to_text_for(&caller.principal)).into_response())
+    Ok((JSON, InputJson::complete(&input, &caller.base_url).into_text_for(&caller.principal)).into_response())
 }
 
 /// PUT `/{name}`: creates or replaces an input. Only this response shows a generated secret.

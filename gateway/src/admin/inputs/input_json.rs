@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::raw_json::render_raw;
 use super::{INPUTS_PATH, ROLE};
 use crate::access::Principal;
-use crate::admin::read_only::hide_secrets;
+use crate::admin::read_only::visible_json;
 use crate::base::timestamps::format_ms;
 use crate::engine::subscription_extension::PluginRef;
 use crate::input::sources::InputAddress;
@@ -50,22 +50,15 @@ impl InputJson {
     }
 
     /// A user who may only read sees nothing that can hold a secret or quote a payload.
-    pub(super) fn to_text_for(&self, viewer: &Principal) -> String {
-        if viewer.allows(ROLE) {
-            return self.to_text();
-        }
-        let mut fields = self.fields.clone();
-        fields["decoder"] = json!({"plugin": self.decoder.plugin, "settings": {}});
-        if let Some(version) = self.decoder.version {
-            fields["decoder"]["version"] = version.into();
-        }
-        fields["status"]["notices"] = json!([]);
-        if let Some(status) = fields["status"].as_object_mut() {
+    pub(super) fn into_text_for(mut self, viewer: &Principal) -> String {
+        if !viewer.allows(ROLE)
+            && let Some(status) = self.fields["status"].as_object_mut()
+        {
+            status.insert("notices".to_owned(), json!([]));
             status.remove("lastFault");
             status.remove("largestSender");
         }
-        hide_secrets(viewer, ROLE, &mut fields);
-        fields.to_string()
+        visible_json(viewer, ROLE, &self)
     }
 
     pub(crate) fn to_text(&self) -> String {
