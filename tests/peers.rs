@@ -9,6 +9,7 @@
 //! - node, bash, curl, make, clang, lld, Mosquitto and its clients, Debian's `prometheus` package and rumqttd 0.20.0.
 //! - A compiler for the `wasm32-unknown-unknown` target (`plugins/build.sh --install`).
 
+mod bridge;
 mod broker_libraries;
 mod broker_programs;
 mod client_calls;
@@ -20,6 +21,7 @@ mod listeners;
 mod manual;
 mod messaging;
 mod mosquitto;
+mod mosquitto_import;
 mod mqtt_clients;
 mod ngsi;
 mod ngsi_clients;

@@ -36,6 +36,8 @@ const SITE_MANAGERS: Access = Roles(
      TIDEGATE_MQTT_ADMIN TIDEGATE_RULE_ADMIN",
 );
 const PLUGIN_READERS: Access =
+    Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN TIDEGATE_CONFIG_READ");
+const PLUGIN_CODE_READERS: Access =
     Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN");
 const COMMAND_READERS: Access = Roles("TIDEGATE_VALUE_SET DEVICE_CONTROL_READ");
 
@@ -140,9 +142,16 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tenant", AnyUser),
     ("GET", "/tenant/currentTenant", AnyUser),
     ("GET", "/tenant/loginOptions", Public),
+    ("GET", "/tidegate/v1/allowed-destinations", Roles("TIDEGATE_OPERATOR")),
+    ("PUT DELETE", "/tidegate/v1/allowed-destinations/{destination}", Roles("TIDEGATE_OPERATOR")),
     ("POST", "/tidegate/v1/backup", Roles("TIDEGATE_OPERATOR")),
-    ("GET POST", "/tidegate/v1/consumers", Roles("NOTIFICATION_2_ADMIN")),
-    ("GET PUT DELETE", "/tidegate/v1/consumers/{id}", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET", "/tidegate/v1/bridges", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),
+    ("GET", "/tidegate/v1/bridges/{name}", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),
+    ("PUT DELETE", "/tidegate/v1/bridges/{name}", Roles("TIDEGATE_MQTT_ADMIN")),
+    ("GET", "/tidegate/v1/consumers", Roles("NOTIFICATION_2_ADMIN TIDEGATE_CONFIG_READ")),
+    ("POST", "/tidegate/v1/consumers", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET", "/tidegate/v1/consumers/{id}", Roles("NOTIFICATION_2_ADMIN TIDEGATE_CONFIG_READ")),
+    ("PUT DELETE", "/tidegate/v1/consumers/{id}", Roles("NOTIFICATION_2_ADMIN")),
     ("GET DELETE", "/tidegate/v1/consumers/{id}/dead-letters", Roles("NOTIFICATION_2_ADMIN")),
     ("DELETE", "/tidegate/v1/consumers/{id}/dead-letters/{messageId}", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/consumers/{id}/dead-letters/{messageId}/retry", Roles("NOTIFICATION_2_ADMIN")),
@@ -155,6 +164,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/devices/{id}/commands/{commandId}", COMMAND_READERS),
     ("DELETE", "/tidegate/v1/devices/{id}/commands/{commandId}", Roles("TIDEGATE_VALUE_SET")),
     ("PUT", "/tidegate/v1/devices/{id}/values/{name}", Roles("TIDEGATE_VALUE_SET")),
+    ("POST", "/tidegate/v1/import", Roles("TIDEGATE_MQTT_ADMIN")),
     ("GET", "/tidegate/v1/inputs", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),
@@ -165,6 +175,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/inputs/{name}/samples", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET", "/tidegate/v1/live", AnyUser),
     ("GET", "/tidegate/v1/mqtt/topics", Roles("TIDEGATE_MQTT_ADMIN")),
+    ("POST", "/tidegate/v1/mqtt/messages", AnyUser),
     ("GET", "/tidegate/v1/mqtt/messages", Roles("TIDEGATE_MQTT_ADMIN")),
     (
         "GET",
@@ -183,6 +194,8 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/mqtt/retained", Roles("TIDEGATE_MQTT_ADMIN")),
     ("GET", "/tidegate/v1/mqtt/permissions", Roles("TIDEGATE_MQTT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/mqtt/permissions/{user}", Roles("TIDEGATE_MQTT_ADMIN")),
+    ("GET", "/tidegate/v1/pins", Roles("INVENTORY_READ")),
+    ("PUT", "/tidegate/v1/pins", Roles("INVENTORY_ADMIN")),
     ("GET", "/tidegate/v1/plugins", PLUGIN_READERS),
     ("POST", "/tidegate/v1/plugins", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("GET", "/tidegate/v1/plugins/{name}", PLUGIN_READERS),
@@ -192,7 +205,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("DELETE", "/tidegate/v1/plugins/{name}/versions/{version}", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("POST", "/tidegate/v1/plugins/{name}/versions/{version}/release", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("POST", "/tidegate/v1/plugins/{name}/versions/{version}/try", Roles("TIDEGATE_PLUGIN_ADMIN")),
-    ("GET", "/tidegate/v1/plugins/{name}/versions/{version}/wasm", PLUGIN_READERS),
+    ("GET", "/tidegate/v1/plugins/{name}/versions/{version}/wasm", PLUGIN_CODE_READERS),
     ("GET", "/tidegate/v1/streams", Roles("TIDEGATE_STREAM_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/streams/{name}", Roles("TIDEGATE_STREAM_ADMIN")),
     ("GET", "/tidegate/v1/api-clients", Roles("TIDEGATE_STREAM_ADMIN")),
@@ -213,11 +226,17 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("POST", "/tidegate/v1/subscriptions/{id}/explain", Roles("NOTIFICATION_2_ADMIN")),
     ("GET DELETE", "/tidegate/v1/subscriptions/{id}/held", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/release", Roles("NOTIFICATION_2_ADMIN")),
-    ("GET", "/tidegate/v1/subscriptions/{id}/usage", Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN")),
+    (
+        "GET",
+        "/tidegate/v1/subscriptions/{id}/usage",
+        Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_CONFIG_READ"),
+    ),
     ("GET PUT", "/tidegate/v1/site", SITE_MANAGERS),
-    ("GET PUT", "/tidegate/v1/site/settings", Roles("TIDEGATE_RULE_ADMIN")),
-    ("GET", "/tidegate/v1/rules", Roles("TIDEGATE_RULE_ADMIN")),
-    ("GET PUT DELETE", "/tidegate/v1/rules/{name}", Roles("TIDEGATE_RULE_ADMIN")),
+    ("GET", "/tidegate/v1/site/settings", Roles("TIDEGATE_RULE_ADMIN TIDEGATE_CONFIG_READ")),
+    ("PUT", "/tidegate/v1/site/settings", Roles("TIDEGATE_RULE_ADMIN")),
+    ("GET", "/tidegate/v1/rules", Roles("TIDEGATE_RULE_ADMIN TIDEGATE_CONFIG_READ")),
+    ("GET", "/tidegate/v1/rules/{name}", Roles("TIDEGATE_RULE_ADMIN TIDEGATE_CONFIG_READ")),
+    ("PUT DELETE", "/tidegate/v1/rules/{name}", Roles("TIDEGATE_RULE_ADMIN")),
     ("POST", "/tidegate/v1/rule-trials", Roles("TIDEGATE_RULE_ADMIN")),
     ("GET", "/tidegate/v1/status", STATISTICS),
     ("GET POST", "/tidegate/v1/tenants", Roles("TENANT_MANAGEMENT_ADMIN")),

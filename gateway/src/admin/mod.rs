@@ -2,8 +2,10 @@
 //! jobs.
 
 mod backup;
+pub(crate) mod bridges;
 mod console;
 mod dead_letters;
+pub(crate) mod destinations;
 mod device_registration;
 pub(crate) mod devices;
 mod endpoint_health;
@@ -11,12 +13,14 @@ pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
 mod held_messages;
+pub(crate) mod import;
 pub(crate) mod inputs;
 pub(crate) mod live;
 mod login;
 mod messaging_management;
 mod metrics;
 mod mqtt_broker;
+mod mqtt_publish;
 mod openapi;
 pub(crate) mod output_queues;
 pub(crate) mod overview;
@@ -24,6 +28,7 @@ pub(crate) mod pagination;
 pub mod plugins;
 mod push_consumers;
 mod queue_policy;
+mod read_only;
 pub(crate) mod restore_check;
 pub mod retention;
 pub mod routes;
@@ -45,6 +50,7 @@ use axum::extract::State;
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::base::telemetry::MetricsExporter;
+use crate::broker::bridge::Bridges;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::http::shared_state::{HandlerState, SharedState};
@@ -65,6 +71,8 @@ pub struct AdminState {
     pub ngsi: Arc<ngsi::NgsiApp>,
     /// The inputs of all tenants.
     pub(crate) inputs: Arc<Inputs>,
+    /// The bridges of all tenants.
+    pub(crate) bridges: Arc<Bridges>,
     /// The commands that are pending.
     pub(crate) commands: Arc<Commands>,
     /// The rules and site settings of all tenants.

@@ -7,15 +7,15 @@ use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
-use super::devices::{DEVICES_PATH, commands, handlers as device_handlers};
+use super::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
 use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
 use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, handlers as rules, trials};
 use super::site::handlers as site;
 use super::{
-    AdminState, backup, console, dead_letters, device_registration as devices, health, held_messages, live, login,
-    messaging_management as messaging, metrics, mqtt_broker, openapi, overview, push_consumers as push, status,
-    tenants, topics, users, webhooks,
+    AdminState, backup, bridges, console, dead_letters, destinations, device_registration as devices, health,
+    held_messages, import, live, login, messaging_management as messaging, metrics, mqtt_broker, openapi, overview,
+    push_consumers as push, status, tenants, topics, users, webhooks,
 };
 use crate::core::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -90,6 +90,8 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(broker_routes())
         .chain(device_routes())
         .chain(commands::routes())
+        .chain(pins::routes())
+        .chain(destinations::routes())
         .chain(input_routes())
         .chain(rule_routes())
         .chain(plugin_routes())
@@ -188,6 +190,13 @@ fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
 /// The MQTT broker.
 fn broker_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
+        route("/tidegate/v1/bridges", "GET", get(bridges::list)),
+        route(
+            "/tidegate/v1/bridges/{name}",
+            "GET, PUT, DELETE",
+            get(bridges::get).put(bridges::put).delete(bridges::delete),
+        ),
+        route(import::IMPORT_PATH, "POST", post(import::create)),
         route("/tidegate/v1/mqtt/clients", "GET", get(mqtt_broker::list_clients)),
         route("/tidegate/v1/mqtt/clients/{clientId}", "DELETE", delete(mqtt_broker::disconnect)),
         route("/tidegate/v1/mqtt/sessions", "GET", get(mqtt_broker::list_sessions)),

@@ -2,11 +2,14 @@
 
 mod api_client_commands;
 mod backup_check_recover;
+mod bridge;
 pub(crate) mod client;
 mod context_commands;
 mod demo;
+mod destination_commands;
 mod device;
 mod field_assignments;
+mod import;
 mod input_commands;
 mod listen;
 mod manual;
@@ -33,9 +36,12 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use self::api_client_commands::ApiClientArgs;
 use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
+use self::bridge::BridgeArgs;
 use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
+use self::destination_commands::DestinationArgs;
 use self::device::DeviceArgs;
+use self::import::ImportArgs;
 use self::input_commands::InputArgs;
 use self::listen::ListenArgs;
 use self::messaging::MessagingArgs;
@@ -81,12 +87,18 @@ enum Command {
     Tenant(TenantArgs),
     /// Manage the MQTT broker's clients, sessions and permissions, and list retained messages
     Mqtt(MqttArgs),
+    /// Manage bridges, which forward MQTT topics to and from another broker
+    Bridge(BridgeArgs),
+    /// Import the users, permissions, bridges and retained messages of another broker
+    Import(ImportArgs),
     /// Manage inputs, which decode the payloads of devices, and show their raw messages
     Input(InputArgs),
     /// Manage rules, which act on values and times, and try them on past values
     Rule(RuleArgs),
     /// Manage outputs, which send data to a destination, and their dead letters
     Output(OutputArgs),
+    /// Allow outputs, inputs and bridges to connect to private addresses
+    Destination(DestinationArgs),
     /// Create or update everything that a site file describes
     Apply(ApplyArgs),
     /// Write the gateway's inputs, rules, outputs and other items as a site file
@@ -150,9 +162,12 @@ pub fn main() -> ExitCode {
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
+        Some(Command::Bridge(args)) => run(bridge::run(args)),
+        Some(Command::Import(args)) => run(import::run(args)),
         Some(Command::Input(args)) => run(input_commands::run(args)),
         Some(Command::Rule(args)) => run(rule::run(args)),
         Some(Command::Output(args)) => run(output_commands::run(args)),
+        Some(Command::Destination(args)) => run(destination_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),
         Some(Command::Schema) => output::print_text(&format!("{:#}", crate::admin::site::schema::schema())),

@@ -1,0 +1,33 @@
+//! The login for an import. Reading a broker's files needs sudo, which removes the usual environment variables.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::process::Command;
+
+use anyhow::ensure;
+
+use crate::access::DEFAULT_TENANT;
+use crate::admin::tenants::DEFAULT_ADMIN_NAME;
+use crate::cli::client::{ClientArgs, GatewayClient};
+use crate::cli::output::eprint;
+use crate::cli::secrets::read_variable;
+
+/// Defaults to the first administrator, and asks for a missing password if there is a terminal.
+pub(super) fn client(mut gateway: ClientArgs) -> anyhow::Result<GatewayClient> {
+    let user = gateway.user.get_or_insert_with(|| format!("{DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}"));
+    if read_variable("TIDEGATE_PASSWORD").is_some() || !io::stdin().is_terminal() {
+        return gateway.client();
+    }
+    let password = ask_password(&format!("Tidegate's password for {user} at {}: ", gateway.url))?;
+    Ok(GatewayClient::new(&gateway, &password)?)
+}
+
+fn ask_password(prompt: &str) -> anyhow::Result<String> {
+    let stty = |setting: &str| Command::new("stty").arg(setting).status().is_ok_and(|status| status.success());
+    ensure!(stty("-echo"), "cannot hide what you type; set TIDEGATE_PASSWORD instead");
+    let mut line = String::new();
+    let result = write!(io::stderr(), "{prompt}").and_then(|()| io::stdin().read_line(&mut line));
+    stty("echo");
+    eprint("");
+    result?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}

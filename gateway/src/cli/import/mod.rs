@@ -1,0 +1,62 @@
+//! `tidegate import`: reads another broker's files, and sends what they describe to a running gateway.
+
+mod login;
+mod mosquitto;
+mod report;
+mod upload;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use self::mosquitto::ReadOptions;
+use self::report::ImportReport;
+use self::upload::Uploader;
+use super::client::ClientArgs;
+use super::output::print;
+
+/// `tidegate import`
+#[derive(Args, Debug)]
+pub(crate) struct ImportArgs {
+    #[command(subcommand)]
+    command: ImportCommand,
+    #[command(flatten)]
+    gateway: ClientArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum ImportCommand {
+    /// Import Mosquitto's users, permissions, bridges and retained messages; exits with 1 if some are left out
+    Mosquitto {
+        /// Mosquitto's configuration file, such as /etc/mosquitto/mosquitto.conf
+        file: PathBuf,
+        /// Only show what would be imported
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        options: ReadOptions,
+    },
+}
+
+/// Runs `tidegate import`.
+///
+/// # Errors
+/// Fails if the configuration file cannot be read, if a request fails, or if the import is incomplete.
+pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::Result<()> {
+    let ImportCommand::Mosquitto { file, dry_run, options } = command;
+    let broker = mosquitto::read(&file, &options)?;
+    let uploader = Uploader { client: login::client(gateway)?, is_dry_run: dry_run };
+    let mut report = ImportReport::new(broker.findings, dry_run);
+
+    // Devices subscribe as soon as they can log in, and must then find the retained messages.
+    let results = uploader.send("retained", &broker.retained).await?;
+    report.add_retained(broker.retained.iter().map(|message| &message.topic), &results);
+    let results = uploader.send("users", &broker.users).await?;
+    report.add_users(&broker.users, results);
+    let results = uploader.send("bridges", &broker.bridges).await?;
+    report.add_items("bridge", broker.bridges.iter().map(|bridge| &bridge.name), &results);
+
+    print(&report.lines(&broker.listener_settings))?;
+    anyhow::ensure!(report.is_complete(), "the import is incomplete: see 'Not imported' above, and then run it again");
+    Ok(())
+}
