@@ -25,7 +25,7 @@ enum Access {
     /// A token or an API key is needed; user names and passwords do not work.
     Token,
     AnyUser,
-    /// Any one of these roles, without their prefix `ROLE_`.
+    /// Any one of these roles, without their prefix `ROLE_`. Roles that are joined by `+` are needed together.
     Roles(&'static str),
 }
 
@@ -39,6 +39,7 @@ const PLUGIN_READERS: Access =
     Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN TIDEGATE_CONFIG_READ");
 const PLUGIN_CODE_READERS: Access =
     Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN");
+const INPUT_READERS: Access = Roles("TIDEGATE_INPUT_ADMIN TIDEGATE_CONFIG_READ");
 const COMMAND_READERS: Access = Roles("TIDEGATE_VALUE_SET DEVICE_CONTROL_READ");
 
 /// Methods, path, and the access required for an object that the caller does not own.
@@ -164,9 +165,13 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/devices/{id}/commands/{commandId}", COMMAND_READERS),
     ("DELETE", "/tidegate/v1/devices/{id}/commands/{commandId}", Roles("TIDEGATE_VALUE_SET")),
     ("PUT", "/tidegate/v1/devices/{id}/values/{name}", Roles("TIDEGATE_VALUE_SET")),
+    ("GET", "/tidegate/v1/discovery", INPUT_READERS),
     ("POST", "/tidegate/v1/import", Roles("TIDEGATE_MQTT_ADMIN")),
-    ("GET", "/tidegate/v1/inputs", Roles("TIDEGATE_INPUT_ADMIN")),
-    ("GET PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("GET", "/tidegate/v1/inputs", INPUT_READERS),
+    ("GET", "/tidegate/v1/inputs/{name}", INPUT_READERS),
+    ("PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("POST", "/tidegate/v1/inputs/{name}/approve", Roles("TIDEGATE_INPUT_ADMIN+TIDEGATE_MQTT_ADMIN")),
+    ("GET", "/tidegate/v1/inputs/{name}/entities", INPUT_READERS),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/canary/promote", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/explain", Roles("TIDEGATE_INPUT_ADMIN")),
@@ -371,7 +376,7 @@ async fn table_matches_the_openapi_security_requirements() {
             Public => schemes.is_empty(),
             Token => !schemes.is_empty() && basic.is_empty(),
             AnyUser => !basic.is_empty() && roles.is_empty(),
-            Roles(expected) => roles.join(" ") == expected,
+            Roles(expected) => roles.join(" ") == expected.replace('+', " "),
         };
         assert!(agrees, "{method} {path} is documented with {schemes:?}");
     }
@@ -410,7 +415,7 @@ async fn every_operation_admits_exactly_the_callers_in_the_table() {
                 (Roles(_), Some((name, _))) if *name == foreign && path.contains("{tenant}") => Some(403),
                 (Roles(allowed), Some((_, held))) => {
                     let holds = |role: &str| held.split(',').any(|held| held.strip_prefix("ROLE_") == Some(role));
-                    (!allowed.split(' ').any(holds)).then_some(403)
+                    (!allowed.split(' ').any(|roles| roles.split('+').all(holds))).then_some(403)
                 }
             };
             if !expected_error.map_or(!matches!(response.status, 401 | 403), |status| response.status == status) {

@@ -19,3 +19,7 @@ def before_call(context, case, kwargs):
     if case.operation.path == "/tidegate/v1/consumers" and isinstance(body, dict):
         if body.get("paused") is None or body.get("paused") is False:
             case.body = {**body, "paused": True}
+    # A bridge would connect to a generated host name.
+    if case.operation.path == "/tidegate/v1/bridges/{name}" and isinstance(body, dict):
+        if body.get("enabled") is None or body.get("enabled") is True:
+            case.body = {**body, "enabled": False}

@@ -8,7 +8,7 @@ use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
 use super::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
-use super::inputs::handlers as inputs;
+use super::inputs::{discovery, handlers as inputs};
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
 use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, handlers as rules, trials};
 use super::site::handlers as site;
@@ -233,6 +233,9 @@ fn input_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/tidegate/v1/inputs", "GET", get(inputs::list)),
         route(INPUT, "GET, PUT, DELETE", get(inputs::get).put(inputs::put).delete(inputs::delete)),
+        route(discovery::DISCOVERY_PATH, "GET", get(discovery::overview)),
+        route(format!("{INPUT}/entities"), "GET", get(discovery::list_entities)),
+        route(format!("{INPUT}/approve"), "POST", post(discovery::approve)),
         route(format!("{INPUT}/samples"), "GET", get(inputs::list_samples)),
         route(format!("{INPUT}/held"), "GET, DELETE", get(inputs::list_held).delete(inputs::discard_held)),
         route(format!("{INPUT}/release"), "POST", post(inputs::release)),
