@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 36] = files![
+const FILES: [(&str, &str); 41] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -51,6 +51,11 @@ const FILES: [(&str, &str); 36] = files![
     "0035_commands",
     "0036_settable_values",
     "0037_rules",
+    "0038_imported_access",
+    "0039_bridges",
+    "0040_discovery",
+    "0041_value_descriptions",
+    "0042_allowed_destinations",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -85,7 +90,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 36] = [
+    const RELEASED: [(i64, &str); 41] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -122,5 +127,10 @@ mod tests {
         (35, "c232bb7016af"),
         (36, "61187056ab6c"),
         (37, "363985cdd80b"),
+        (38, "ab9d98fbf521"),
+        (39, "d45d26cea759"),
+        (40, "c265d2b55c42"),
+        (41, "91fd9d9f01ae"),
+        (42, "24a316880bbd"),
     ];
 }

@@ -178,6 +178,7 @@ async fn shut_down(
 ) -> anyhow::Result<()> {
     // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
+    app.bridges.stop().await;
     app.inputs.stop().await;
     app.rules.stop().await;
     tokio::join!(listener_task, mqtt_server.stop()).0?;

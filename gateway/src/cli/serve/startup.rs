@@ -29,6 +29,7 @@ use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::broker::Broker;
+use crate::broker::bridge::Bridges;
 use crate::core::App;
 use crate::core::blob_store::BlobStore;
 use crate::core::devices::availability::AvailabilityMonitor;
@@ -285,12 +286,14 @@ pub(super) async fn start_components(
         tasks: TaskTracker::new(),
     };
     let inputs = Arc::new(Inputs::start(input_context).await?);
+    let bridges = Bridges::load(&core, &core.broker).await?;
     let commands = Commands::load(&core, inputs.clone(), base_url).await?;
     let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
     // An uplink can bring commands.
     core.push_manager.resume(&core.store).await?;
     let app = AdminState {
         inputs,
+        bridges,
         commands,
         rules,
         rule_trials: TrialPermits::default(),

@@ -17,6 +17,8 @@ const DISCRETE_VALUE_MIGRATION: i64 = 34;
 const COMMAND_MIGRATION: i64 = 35;
 const SETTABLE_VALUE_MIGRATION: i64 = 36;
 const RULE_MIGRATION: i64 = 37;
+const DISCOVERY_MIGRATION: i64 = 40;
+const DESCRIPTION_MIGRATION: i64 = 41;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -192,6 +194,13 @@ const REPAIRS: &[Repair] = &[
         "",
         "DELETE FROM discrete_value WHERE source NOT IN (SELECT id FROM managed_object)",
     ),
+    repair(
+        DESCRIPTION_MIGRATION,
+        "",
+        "DELETE FROM value_description WHERE device NOT IN (SELECT id FROM managed_object)",
+    ),
+    repair(DESCRIPTION_MIGRATION, "", "DELETE FROM retained_value WHERE device NOT IN (SELECT id FROM managed_object)"),
+    repair(DESCRIPTION_MIGRATION, "", "DELETE FROM pinned_value WHERE device NOT IN (SELECT id FROM managed_object)"),
     // Streams.
     repair(18, "", "DELETE FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)"),
     repair(
@@ -275,6 +284,7 @@ const REPAIRS: &[Repair] = &[
         "DELETE FROM input_device
          WHERE input NOT IN (SELECT id FROM input) OR device NOT IN (SELECT id FROM managed_object)",
     ),
+    repair(DISCOVERY_MIGRATION, "", "DELETE FROM announcement WHERE input NOT IN (SELECT id FROM input)"),
     // Otherwise a message would be held twice under one number, and the input could never commit again.
     repair(
         INPUT_MIGRATION,

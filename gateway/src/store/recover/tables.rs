@@ -48,7 +48,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 58] = [
+pub(super) const TABLES: [TableSpec; 63] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -57,7 +57,12 @@ pub(super) const TABLES: [TableSpec; 58] = [
     TableSpec {
         grants_access: true,
         advice: "Add lost users again with `tidegate user add`, and register lost devices again.",
-        ..table("user", "users", "hash GLOB '$argon2*' AND NOT instr(hash || roles, char(0)) AND json_valid(profile)")
+        ..table(
+            "user",
+            "users",
+            "(hash GLOB '$argon2*' OR hash GLOB '$[67]$*')
+             AND NOT instr(hash || roles, char(0)) AND json_valid(profile)",
+        )
     },
     TableSpec { grants_access: true, ..table("new_device", "device registrations", JSON_BODY) },
     TableSpec {
@@ -76,6 +81,13 @@ pub(super) const TABLES: [TableSpec; 58] = [
     table("measurement", "measurements", FIELDS_BODY),
     table("discrete_value", "on/off and text values", DISCRETE_JSON),
     table("value_change", "changes of on/off and text values", DISCRETE_JSON),
+    TableSpec {
+        recognizes: |values| starts_with(&values[2], "{"),
+        ..table("value_description", "descriptions of values", JSON_BODY)
+    },
+    table("retained_value", "values without history", "json_valid(json)"),
+    // Indistinguishable from several indexes.
+    TableSpec { recognizes: |_| false, ..table("pinned_value", "pinned values", ANY) },
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),
     table("operation", "operations", FIELDS_BODY),
@@ -120,6 +132,12 @@ pub(super) const TABLES: [TableSpec; 58] = [
     TableSpec {
         advice: "Create lost push consumers again; their messages are still waiting.",
         ..table("push", "push consumers", "json_valid(target)")
+    },
+    TableSpec {
+        grants_access: true,
+        recognizes: |values| is_uri(&values[0]),
+        advice: "Allow lost destinations again with `tidegate destination allow`.",
+        ..table("allowed_destination", "allowed destinations", ANY)
     },
     TableSpec { is_binary: true, ..table("dead_letter", "dead letters", ANY) },
     TableSpec {
@@ -197,6 +215,13 @@ pub(super) const TABLES: [TableSpec; 58] = [
         recognizes: |values| starts_with(&values[2], "{\"externalId\":"),
         advice: "Some devices may accept commands only after their next message.",
         ..table("input_device", "settable values of devices", JSON_BODY)
+    },
+    TableSpec {
+        // A withdrawn announcement must not regain its approval.
+        grants_access: true,
+        recognizes: |values| starts_with(&values[3], "{\"announcement\":"),
+        advice: "Lost announcements are read again if they are retained, and may need your approval.",
+        ..table("announcement", "announcements of devices", JSON_BODY)
     },
     TableSpec {
         // A record on a free page may be a command that was cancelled or already sent.
