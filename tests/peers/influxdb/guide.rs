@@ -33,8 +33,8 @@ struct Terminal {
 }
 
 impl Terminal {
-    async fn open(config: &str) -> Self {
-        let gateway = Gateway::builder().without_password().config(config).start().await;
+    async fn open() -> Self {
+        let gateway = Gateway::builder().without_password().start().await;
         fs::create_dir_all(gateway.path("target/release")).unwrap();
         symlink(binary(), gateway.path("target/release/tidegate")).unwrap();
         let login = eventually("the first start prints the login", async || {
@@ -75,7 +75,7 @@ impl Terminal {
 #[ignore = "needs programs that .ci/run installs"]
 async fn first_five_minutes_show_a_temperature() {
     let [create_input, publish, show] = blocks(section(README, "The first five minutes"), "sh");
-    let terminal = Terminal::open("").await;
+    let terminal = Terminal::open().await;
     terminal.paste(create_input);
     terminal.paste(publish);
     terminal.paste_until(show, "21.5 °C").await;
@@ -86,14 +86,10 @@ async fn first_five_minutes_show_a_temperature() {
 async fn tutorial_forwards_a_zigbee_temperature_across_an_outage() {
     let mut influx = InfluxDb::start().await;
     let address = influx.addr.to_string();
-    let page = TUTORIAL
-        .replace("127.0.0.1:8086", &address)
-        .replace("192.168.1.20", &influx.addr.ip().to_string())
-        .replace("0.0.0.0:1883", "127.0.0.1:0");
-    let [config] = blocks(&page, "toml");
+    let page = TUTORIAL.replace("127.0.0.1:8086", &address);
     let [add_user, create_input, first, show_device, create_output, test, second, query, third, show_output] =
         blocks(&page, "sh");
-    let mut terminal = Terminal::open(config).await;
+    let mut terminal = Terminal::open().await;
     terminal.prelude.push("export TIDEGATE_NEW_PASSWORD=THE_PASSWORD".to_owned());
 
     let mut printed = terminal.paste(&[add_user, create_input, first].concat());
