@@ -147,6 +147,8 @@ async fn failed_backup_reports_the_cause_and_leaves_no_files() {
     assert_eq!(fs::read(&file).unwrap(), b"precious");
     fs::remove_file(&file).unwrap();
 
+    let download = gateway.call("POST", BACKUP).await.expect(200);
+    assert!(download.header("content-disposition").unwrap().starts_with("attachment; filename=\"tidegate-20"));
     gateway.call("POST", BACKUP).anonymous().await.expect(401);
     gateway.add_user("edge", "reader", "ROLE_MEASUREMENT_READ,ROLE_INVENTORY_ADMIN").await;
     gateway.call("POST", BACKUP).user("edge/reader", PASSWORD).await.expect_error(403, "Access is denied.");

@@ -515,3 +515,25 @@ async fn check_and_recovery_keep_the_state_of_rules() {
     gateway.start_process().await;
     gateway.get(RULE).await.expect(200);
 }
+
+#[tokio::test]
+async fn recovery_keeps_bridges_with_their_queues_and_imported_users() {
+    let mut gateway = Gateway::start().await;
+    let silent_broker = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let destination = silent_broker.local_addr().unwrap();
+    gateway.call("PUT", &format!("/tidegate/v1/allowed-destinations/{destination}")).await.expect(204);
+    let bridge = json!({"uri": format!("mqtt://{destination}"), "out": ["a/#"]});
+    gateway.put("/tidegate/v1/bridges/office", &bridge).await.expect(201);
+    gateway.stop().await;
+    let execute = |sql: &str| Connection::open(database(&gateway)).unwrap().execute_batch(sql).unwrap();
+    execute("INSERT INTO user(tenant, name, hash, roles, mqtt_only) VALUES ('edge', 'plug', '$7$101$a$b', '', 1)");
+
+    write_at(&database(&gateway), 0, &[0; 100]);
+    let report = recover(&gateway).await;
+    assert_contains(&report, &["\nusers 2", "\nallowed destinations 1", "\nbridges 1", "\nMQTT sessions 1"]);
+    assert!(!report.contains("removed because"), "{report}");
+
+    execute("DELETE FROM mqtt_bridge");
+    write_at(&database(&gateway), 0, &[0; 100]);
+    assert_contains(&recover(&gateway).await, &["queues removed because their bridge is lost: 1"]);
+}

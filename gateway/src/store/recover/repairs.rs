@@ -17,6 +17,7 @@ const DISCRETE_VALUE_MIGRATION: i64 = 34;
 const COMMAND_MIGRATION: i64 = 35;
 const SETTABLE_VALUE_MIGRATION: i64 = 36;
 const RULE_MIGRATION: i64 = 37;
+const BRIDGE_MIGRATION: i64 = 39;
 const DISCOVERY_MIGRATION: i64 = 40;
 const DESCRIPTION_MIGRATION: i64 = 41;
 
@@ -259,7 +260,14 @@ const REPAIRS: &[Repair] = &[
     repair(
         BROKER_MIGRATION,
         "MQTT sessions removed because their user is lost",
-        "DELETE FROM mqtt_session WHERE (tenant, user) NOT IN (SELECT tenant, name FROM user)",
+        "DELETE FROM mqtt_session
+         WHERE user NOT GLOB 'bridge:*' AND (tenant, user) NOT IN (SELECT tenant, name FROM user)",
+    ),
+    repair(
+        BRIDGE_MIGRATION,
+        "queues removed because their bridge is lost",
+        "DELETE FROM mqtt_session
+         WHERE user GLOB 'bridge:*' AND (tenant, user) NOT IN (SELECT tenant, 'bridge:' || name FROM mqtt_bridge)",
     ),
     // Inputs. A new input or subscription can get the id of a lost one, and must not inherit its rows.
     repair(INPUT_MIGRATION, INPUT_IS_LOST, "DELETE FROM input_message WHERE input NOT IN (SELECT id FROM input)"),

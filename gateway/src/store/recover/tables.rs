@@ -48,7 +48,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 63] = [
+pub(super) const TABLES: [TableSpec; 64] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -192,6 +192,13 @@ pub(super) const TABLES: [TableSpec; 63] = [
     },
     TableSpec { is_binary: true, ..table("mqtt_message", "queued MQTT messages", ANY) },
     TableSpec { is_binary: true, ..table("mqtt_retained", "retained MQTT messages", ANY) },
+    TableSpec {
+        // A deleted bridge must not forward messages again.
+        grants_access: true,
+        recognizes: |values| starts_with(&values[2], "{") && starts_with(&values[3], "{"),
+        advice: "Create lost bridges again. Their queued messages are lost.",
+        ..table("mqtt_bridge", "bridges", "json_valid(definition) AND json_valid(state)")
+    },
     TableSpec {
         // A deleted webhook must not accept its secret again.
         grants_access: true,
