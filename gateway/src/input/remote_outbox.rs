@@ -69,9 +69,6 @@ impl RemoteOutbox {
         let mut guard = self.queue.lock();
         let queue = guard.as_mut()?;
         let command = std::iter::from_fn(|| queue.pop_front()).find(|command| !command.ticket.is_expired())?;
-        if !queue.is_empty() {
-            self.wakeup.notify_one();
-        }
         for echoes in &command.echoed_to {
             echoes.add(&command.message.topic, &command.message.payload);
         }

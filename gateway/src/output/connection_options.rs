@@ -55,7 +55,7 @@ pub(super) struct TlsOptions {
     /// The certificate's private key: RSA, ECDSA or Ed25519, not encrypted. Responses show it as `***`.
     #[schemars(length(max = MAX_PEM_CHARS), extend("writeOnly" = true))]
     key: Option<String>,
-    /// The CAs that this output trusts, instead of the gateway's setting `push.ca` or the system's trust store.
+    /// The CAs to trust, instead of the gateway's setting `push.ca` or the system's trust store.
     #[schemars(length(max = MAX_PEM_CHARS))]
     ca: Option<String>,
     /// Up to 8 ALPN protocol names of 1 to 255 bytes, such as `["x-amzn-mqtt-ca"]`. Only for `mqtts://`.
@@ -67,7 +67,7 @@ pub(super) struct TlsOptions {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ProxyFields {
-    /// The proxy, as `http://HOST:PORT`. Its address must be in the gateway's setting `push.allowed_networks`. A public
+    /// The proxy, as `http://HOST:PORT`. It must be allowed, for example with `tidegate destination allow`. A public
     /// address is also allowed if `push.allow_plain` is set.
     #[schemars(length(max = MAX_PROXY_FIELD_CHARS))]
     url: String,

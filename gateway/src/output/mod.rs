@@ -29,10 +29,10 @@ mod services;
 mod shared_fields;
 mod status;
 pub(crate) mod target_options;
-mod target_secrets;
+pub(crate) mod target_secrets;
 pub(crate) mod transport;
 
 pub use self::consumer::{PushConsumer, PushSettings};
-// Inputs and NGSI-LD subscriptions use parts of the MQTT client too.
+// Inputs, bridges and NGSI-LD subscriptions use parts of the MQTT client too.
 pub(crate) use self::kinds::mqtt;
 pub use self::manager::{CreatePushError, PushManager};

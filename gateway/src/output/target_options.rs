@@ -87,16 +87,9 @@ impl PushTarget {
         let restored_field = target_secrets::restore(&mut update, &self.stored, &kind.schema)?;
         let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
         let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;
-        // Otherwise a user could read a secret by sending it to a server of their own.
-        let has_same_peer = target.endpoint() == self.endpoint()
-            && ["/proxy/url", "/tls/ca"].iter().all(|field| update.pointer(field) == self.stored.pointer(field));
-        match restored_field {
-            Some(field) if !has_same_peer => {
-                let reason = "cannot keep its secret when the host, the proxy or the CA changes; give the secret again";
-                Err(InvalidInput::new(&field, reason))
-            }
-            _ => Ok(target),
-        }
+        let has_same_endpoint = target.endpoint() == self.endpoint();
+        target_secrets::check_same_peer(restored_field.as_deref(), has_same_endpoint, &update, &self.stored)?;
+        Ok(target)
     }
 
     pub(super) fn parse_stored(

@@ -1,4 +1,4 @@
-//! The secrets in the JSON form of a push target. Responses show `***` in their place, and an update can send that
+//! The secrets in the JSON form of an output or bridge. Responses show `***` in their place, and an update can send that
 //! back to keep them. A secret is a field with `writeOnly` in the schema of its kind, or the password in a URI.
 
 use base64::Engine as _;
@@ -28,7 +28,7 @@ fn secret_pointers(object: &Value, schema: &Value) -> Vec<String> {
 }
 
 /// Replaces the secrets, except for the password in a URI.
-pub(super) fn redact(mut target: Value, schema: &Value) -> Value {
+pub(crate) fn redact(mut target: Value, schema: &Value) -> Value {
     for pointer in secret_pointers(&target, schema) {
         *target.pointer_mut(&pointer).expect("invariant: the field exists") = REDACTED.into();
     }
@@ -64,7 +64,7 @@ pub(super) fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
 ///
 /// # Errors
 /// Fails if `stored` has no such secret.
-pub(super) fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Option<String>, InvalidInput> {
+pub(crate) fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Option<String>, InvalidInput> {
     let mut restored = None;
     for pointer in secret_pointers(update, schema) {
         let Some(value) = update.pointer_mut(&pointer).filter(|value| **value == REDACTED) else { continue };
@@ -81,6 +81,21 @@ pub(super) fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Res
         restored = Some("uri".to_owned());
     }
     Ok(restored)
+}
+
+/// Rejects a secret that [`restore`] has kept for another peer. Otherwise a user could read it by sending it to a server
+/// of their own.
+pub(crate) fn check_same_peer(
+    restored_field: Option<&str>,
+    has_same_endpoint: bool,
+    update: &Value,
+    stored: &Value,
+) -> Result<(), InvalidInput> {
+    let has_same_peer = has_same_endpoint
+        && ["/proxy/url", "/tls/ca"].iter().all(|field| update.pointer(field) == stored.pointer(field));
+    let Some(field) = restored_field.filter(|_| !has_same_peer) else { return Ok(()) };
+    let reason = "cannot keep its secret when the host, the proxy or the CA changes; give the secret again";
+    Err(InvalidInput::new(field, reason))
 }
 
 /// Rejects a new target that was copied from a response. Header values are not checked, because released versions

@@ -29,7 +29,7 @@ pub(super) const TEST_API: &str = "test";
 const MIN_LINK_BYTES_PER_SECOND: usize = 2 << 10;
 
 /// What is added to the timeout of a message that is sent alone, and so cannot be made smaller.
-pub(super) fn transfer_allowance(bytes: usize) -> Duration {
+pub(crate) fn transfer_allowance(bytes: usize) -> Duration {
     Duration::from_secs((bytes / MIN_LINK_BYTES_PER_SECOND) as u64)
 }
 

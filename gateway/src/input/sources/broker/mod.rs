@@ -1,7 +1,6 @@
 //! Inputs that subscribe at another MQTT broker.
 
 mod connection;
-mod packets;
 mod reader;
 mod session;
 
@@ -13,10 +12,10 @@ use serde_json::{Value, json};
 use self::reader::BrokerReader;
 use super::{GeneratedSecret, InputAddress, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
 use crate::base::json::InvalidInput;
-use crate::base::random::random;
 use crate::core::App;
 use crate::output::endpoint::PushEndpoint;
-use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_endpoint, split_scheme};
+use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
+use crate::output::mqtt::client::random_client_id;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<RemoteBrokerSpec>("broker", "mqtt");
 
@@ -30,7 +29,7 @@ const MAX_REMEMBERED_FILTERS: usize = 8;
 #[schemars(deny_unknown_fields)]
 struct RemoteBrokerSpec {
     /// `mqtt://HOST[:PORT]` or `mqtts://HOST[:PORT]`. The port defaults to 1883 or 8883. A broker in a private network
-    /// must be in the setting `push.allowed_networks`, and `push.ca` names the CAs for `mqtts`.
+    /// must be allowed, for example with `tidegate destination allow`, and `push.ca` names the CAs for `mqtts`.
     #[schemars(extend("x-missing" = "is required, and must begin with mqtt:// or mqtts://"))]
     url: String,
     /// The user to log in as. With `mqtt3.1.1`, a password needs a user.
@@ -90,7 +89,7 @@ impl InputSource for RemoteBrokerSpec {
 
     fn check_allowed(&self, app: &App) -> Result<(), InvalidInput> {
         let checked = self.endpoint().and_then(|endpoint| app.push_manager.check(&endpoint));
-        checked.map_err(|error| InvalidInput::new("broker.url", error.reason))
+        checked.map_err(|error| InvalidInput { field: "broker.url".into(), ..error })
     }
 
     fn reader(&self, context: ReaderContext) -> Option<BoxFuture<'static, ()>> {
@@ -123,8 +122,7 @@ impl RemoteBrokerSpec {
     fn continue_session(&mut self, previous: Option<&Self>, filter: &str) {
         self.filters = vec![filter.to_owned()];
         let Some(previous) = previous else {
-            // MQTT 3.1.1 brokers are only required to accept client ids of up to 23 letters and digits.
-            self.generated_client_id = format!("tidegate{:014x}", u64::from_be_bytes(random()) >> 8);
+            self.generated_client_id = random_client_id();
             return;
         };
         self.generated_client_id.clone_from(&previous.generated_client_id);
@@ -133,13 +131,8 @@ impl RemoteBrokerSpec {
     }
 
     fn endpoint(&self) -> Result<PushEndpoint, InvalidInput> {
-        let invalid = |reason: &str| InvalidInput::new("url", reason);
-        let (scheme, rest) = split_scheme(&self.url).ok_or_else(|| invalid("must begin with mqtt:// or mqtts://"))?;
-        let host_port = rest.strip_suffix('/').unwrap_or(rest);
-        if host_port.contains(['@', '/', '?', '#']) {
-            return Err(invalid("must have only a host and a port; use the fields 'user', 'password' and 'topic'"));
-        }
-        parse_endpoint(scheme, host_port).map_err(invalid)
+        let parsed = parse_broker_url(&self.url, "use the fields 'user', 'password' and 'topic'");
+        parsed.map_err(|reason| InvalidInput::new("url", reason))
     }
 
     fn client_id(&self) -> &str {

@@ -2,36 +2,30 @@
 //!
 //! One task reads what has arrived, commits it, and only then acknowledges it. While the input is full, the task pings
 //! but does not read, so further messages stay in the broker's session.
-//!
-//! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, cannot skip an
-//! oversized packet, and with MQTT 5 cannot subscribe in a session that an earlier process has started.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::RemoteBrokerSpec;
 use super::connection::RemoteConnection;
-use super::packets::{RemotePacket, RemotePacketDecoder, RemotePublish};
 use super::session::RemoteSession;
-use crate::base::random::random_fraction;
-use crate::base::raw_message::RawMessage;
+use crate::base::raw_message::{RawMessage, RawProperty};
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::input::remote_outbox::RemoteOutbox;
 use crate::input::statistics::InputFault;
 use crate::mqtt::topics::filters_overlap;
-use crate::output::secret_filter::{SecretFilter, login_secrets};
+use crate::output::mqtt::client::{AckKind, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket};
 use crate::output::transport::PushFailure;
 
 /// The delay before offering messages again to a full input or a failing store.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Only a connection that lasts this long resets the backoff, because a broker may close each one after the login.
-const STABLE_AFTER: Duration = Duration::from_secs(10);
 const UNMATCHED_TOPIC: &str = "the broker sent a topic that the input's filter does not match; if the broker rewrites \
                                topics, write the filter as they arrive";
 
@@ -52,19 +46,15 @@ struct ReceivedBatch {
     /// Messages that are too large or malformed, or that the input's filter does not match.
     dropped: Vec<InputFault>,
     /// In order of arrival, as MQTT requires.
-    acknowledgements: Vec<u8>,
+    acknowledgements: Vec<RemoteAck>,
     has_suback: bool,
-    /// Ends the connection once the messages before it are stored.
-    failure: Option<PushFailure>,
 }
 
 impl BrokerReader {
     /// Reads and reconnects until `stop` is cancelled.
     pub(super) async fn run(self) {
         let app = &self.context.app;
-        let max_backoff = Duration::from_secs(app.config.push.retry_seconds);
-        let (mut attempts, mut logged_reason) = (0_u32, None);
-        let secrets = SecretFilter::new(login_secrets(self.spec.user.as_deref(), self.spec.password.as_deref()));
+        let mut reconnection = Reconnection::new(&app.config.push);
         let mut session = RemoteSession::load(&self.context, &self.queue, &self.filter).await;
         while let Some(opened) = self
             .stop
@@ -78,23 +68,18 @@ impl BrokerReader {
                     self.outbox.set_connected(true);
                     let failure = self.serve(&mut connection, &mut session).await.err();
                     self.outbox.set_connected(false);
-                    if opened_at.elapsed() >= STABLE_AFTER {
-                        (attempts, logged_reason) = (0, None);
-                    }
-                    let _ = timeout(DISCONNECT_TIMEOUT, connection.close()).await;
+                    reconnection.record_connection(opened_at);
+                    connection.client.close().await;
                     let Some(failure) = failure else { return };
                     failure
                 }
                 Err(failure) => failure,
             };
-            let failure = secrets.redact_failure(failure);
-            if logged_reason.as_ref() != Some(&failure.reason) {
+            if reconnection.is_new(&failure) {
                 let (tenant, input, reason) = (&self.queue.tenant, &self.queue.name, &failure.reason);
                 tracing::warn!(%tenant, %input, reason, "an input cannot read from its broker, and keeps trying");
-                logged_reason = Some(reason.clone());
             }
-            attempts = attempts.saturating_add(1);
-            let backoff = failure.backoff(attempts, max_backoff, random_fraction());
+            let backoff = reconnection.record_failure(&failure);
             self.set_error(Some(failure.reason));
             self.stop.run_until_cancelled(sleep(backoff)).await;
         }
@@ -107,7 +92,8 @@ impl BrokerReader {
         session: &mut RemoteSession<'_>,
     ) -> Result<(), PushFailure> {
         loop {
-            let batch = self.take_batch(&mut connection.decoder);
+            let mut batch = ReceivedBatch::default();
+            let decoded = self.fill_batch(&mut batch, connection);
             if batch.has_suback {
                 session.confirm().await;
             }
@@ -121,52 +107,62 @@ impl BrokerReader {
                     statistics.last_fault = Some(fault);
                 });
             }
-            connection.enqueue(&batch.acknowledgements);
-            if let Some(failure) = batch.failure {
-                return Err(failure);
+            for ack in batch.acknowledgements {
+                connection.client.encoder.acknowledge(ack);
             }
-            let Some(received) = self.stop.run_until_cancelled(connection.receive()).await else { return Ok(()) };
+            // A failure ends the connection only now that the messages before it are stored.
+            decoded?;
+            let Some(received) = self.stop.run_until_cancelled(connection.exchange(true)).await else { return Ok(()) };
             received?;
         }
     }
 
-    fn take_batch(&self, decoder: &mut RemotePacketDecoder) -> ReceivedBatch {
-        let mut batch = ReceivedBatch::default();
-        loop {
-            match decoder.next_packet() {
-                Ok(Some(RemotePacket::Publish(publish))) => self.add_message(&mut batch, publish),
-                Ok(Some(RemotePacket::Released(response))) => batch.acknowledgements.extend(response),
-                Ok(Some(RemotePacket::Subscribed)) => batch.has_suback = true,
-                Ok(Some(_)) => {}
-                Ok(None) => return batch,
-                Err(failure) => return ReceivedBatch { failure: Some(failure), ..batch },
+    fn fill_batch(&self, batch: &mut ReceivedBatch, connection: &mut RemoteConnection) -> Result<(), PushFailure> {
+        while let Some(packet) = connection.client.decoder.next_packet()? {
+            match packet {
+                RemotePacket::Message(message) => self.add_message(batch, message, None),
+                RemotePacket::Unusable(message, reason) => self.add_message(batch, message, Some(reason)),
+                // A session that another client has used may still hold messages with QoS 2.
+                RemotePacket::Ack(ack @ RemoteAck { kind: AckKind::Released, .. }, _) => {
+                    batch.acknowledgements.push(RemoteAck { kind: AckKind::Completed, ..ack });
+                    continue;
+                }
+                RemotePacket::Subscribed(_, result) => {
+                    result?;
+                    batch.has_suback = true;
+                }
+                RemotePacket::Closed(refusal) => return Err(refusal.failure),
+                _ => continue,
             }
+            connection.is_subscribed = true;
         }
+        Ok(())
     }
 
-    fn add_message(&self, batch: &mut ReceivedBatch, publish: RemotePublish) {
-        batch.acknowledgements.extend(publish.acknowledgement.into_iter().flatten());
+    fn add_message(&self, batch: &mut ReceivedBatch, received: RemoteMessage, mut fault: Option<String>) {
+        batch.acknowledgements.extend(received.ack());
         // Each new subscription would repeat the retained messages.
-        if publish.is_retained {
+        if received.retain {
             return;
         }
-        let RemotePublish { mut topic, mut content, .. } = publish;
+        let RemoteMessage { mut topic, payload, properties, .. } = received;
         if !filters_overlap(&self.filter, &topic) {
             let matches = |filter: &String| filters_overlap(filter, &topic) || restore_dots(filter, &topic).is_some();
             match restore_dots(&self.filter, &topic) {
                 Some(restored) => topic = restored,
                 // The session may still hold messages for an earlier filter.
                 None if self.spec.earlier_filters().iter().any(matches) => return,
-                None => content = Err(UNMATCHED_TOPIC.to_owned()),
+                None => fault = Some(UNMATCHED_TOPIC.to_owned()),
             }
         }
         let time_ms = self.context.app.clock.now_ms();
         let (client_id, transport) = (self.queue.name.to_string(), super::KIND.transport.to_owned());
         let message = RawMessage { topic, client_id, time_ms, transport, ..RawMessage::default() };
-        match content {
-            Ok((payload, _)) if self.outbox.echoes.take(&message.topic, &payload) => {}
-            Ok((payload, properties)) => batch.messages.push(RawMessage { payload, properties, ..message }),
-            Err(reason) => batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) }),
+        if let Some(reason) = fault {
+            batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) });
+        } else if !self.outbox.echoes.take(&message.topic, &payload) {
+            let properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
+            batch.messages.push(RawMessage { payload: payload.to_vec(), properties, ..message });
         }
     }
 
@@ -203,6 +199,18 @@ impl BrokerReader {
     fn set_error(&self, error: Option<String>) {
         self.queue.update_statistics(|statistics| statistics.connection_error = error);
     }
+}
+
+/// Uses the names of [`crate::mqtt::codec::readable_properties`].
+fn raw_properties(properties: PublishProperties) -> Vec<RawProperty> {
+    let standard = [
+        ("payloadFormatIndicator", properties.payload_format_indicator.map(|format| format.to_string())),
+        ("contentType", properties.content_type),
+        ("responseTopic", properties.response_topic),
+        ("correlationData", properties.correlation_data.map(|data| STANDARD.encode(data))),
+    ];
+    let standard = standard.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    standard.chain(properties.user_properties).map(|(name, value)| RawProperty { name, value }).collect()
 }
 
 /// RabbitMQ treats dots as slashes, so it delivers `plant/1/pump` for the filter `plant.1/+`. Returns the topic with the

@@ -8,11 +8,19 @@ use rustls::pki_types::ServerName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::login_options::LoginOptions;
+use super::login_options::{LoginFields, LoginOptions, check_mqtt_string};
 pub(crate) use super::strings::MAX_STRING_BYTES;
 use super::strings::is_disallowed;
 use crate::base::json::InvalidInput;
+use crate::output::connector::PushConnector;
 use crate::output::endpoint::PushEndpoint;
+use crate::output::shared_fields::check_bytes;
+
+/// The default interval at which the client pings the broker.
+const KEEP_ALIVE_SECONDS: u16 = 30;
+/// The end of the user name that Azure IoT Hub expects.
+const AZURE_API_VERSION: &str = "?api-version=2021-04-12";
+const MAX_AZURE_DEVICE_ID_BYTES: usize = 128;
 
 /// The MQTT version to use with a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -43,6 +51,85 @@ pub(crate) struct BrokerLogin {
     pub user: Option<String>,
     pub password: Option<String>,
     pub(super) options: Arc<LoginOptions>,
+}
+
+impl BrokerLogin {
+    /// Creates a login with the default options.
+    pub(crate) fn new(
+        endpoint: PushEndpoint,
+        version: BrokerProtocolVersion,
+        user: Option<String>,
+        password: Option<String>,
+    ) -> Self {
+        Self { endpoint, version, user, password, options: Arc::default() }
+    }
+
+    pub(super) fn keep_alive_seconds(&self) -> u16 {
+        self.options.keep_alive_seconds.unwrap_or(KEEP_ALIVE_SECONDS)
+    }
+
+    pub(crate) fn client_id(&self) -> Option<&str> {
+        self.options.client_id.as_deref()
+    }
+
+    pub(crate) fn has_sas_key(&self) -> bool {
+        self.options.sas.is_some()
+    }
+
+    /// Adds the login's TLS options and proxy to the gateway's connector.
+    pub(crate) fn connector(&self, shared: &PushConnector) -> PushConnector {
+        shared.with_options(&self.options.connection)
+    }
+
+    /// Adds the other fields of an output or bridge to the login from its `uri`.
+    pub(crate) fn complete(
+        &mut self,
+        uri: &str,
+        user_field: Option<&str>,
+        password_field: Option<&str>,
+        fields: &LoginFields,
+    ) -> Result<(), InvalidInput> {
+        let Self { endpoint, version, user, password, options } = self;
+        *options = Arc::new(fields.to_options(endpoint)?);
+        if let Some(user) = user_field {
+            check_mqtt_string("user", user)?;
+        }
+        if let Some(password) = password_field {
+            check_bytes("password", password, MAX_STRING_BYTES)?;
+        }
+        for (name, in_uri, in_field) in [("user", &mut *user, user_field), ("password", &mut *password, password_field)]
+        {
+            if in_uri.is_some() && in_field.is_some() {
+                return Err(InvalidInput::new(name, "is also in the URI; give it only once"));
+            }
+            *in_uri = in_uri.take().or_else(|| in_field.map(str::to_owned));
+        }
+        if let (Some(_), Some(device)) = (&options.sas, &options.client_id) {
+            if password.is_some() {
+                return Err(InvalidInput::new("sasKey", "cannot be combined with a password"));
+            }
+            // Percent-encoding can triple the id's length in the token, which must fit into an MQTT string.
+            if device.len() > MAX_AZURE_DEVICE_ID_BYTES {
+                let reason = format!("must have at most {MAX_AZURE_DEVICE_ID_BYTES} bytes with sasKey");
+                return Err(InvalidInput::new("clientId", reason));
+            }
+            user.get_or_insert_with(|| format!("{}/{device}/{AZURE_API_VERSION}", endpoint.host));
+        }
+        if *version == BrokerProtocolVersion::V3 && user.is_none() && password.is_some() {
+            return Err(InvalidInput::new("user", "is missing; with mqtt3.1.1, a password needs a user"));
+        }
+        if options.websocket_path.is_some() && !has_port(uri) {
+            endpoint.port = default_websocket_port(endpoint);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a valid URI names a port.
+fn has_port(uri: &str) -> bool {
+    let authority = uri.split('/').nth(2).unwrap_or_default();
+    let after_host = authority.rsplit(['@', ']']).next().unwrap_or_default();
+    after_host.split_once(':').is_some_and(|(_, port)| !port.is_empty())
 }
 
 /// The destination of an MQTT push consumer.
@@ -99,7 +186,7 @@ impl MqttAddress {
         if version == BrokerProtocolVersion::V3 && user.is_none() && password.is_some() {
             return reject("must have a user if it has a password, unless the version is mqtt5.0");
         }
-        let login = BrokerLogin { endpoint, version, user, password, options: Arc::default() };
+        let login = BrokerLogin::new(endpoint, version, user, password);
         Ok(Self { uri: uri.into(), login, topic: topic.into(), qos, retained: false, blames_closes: false })
     }
 
@@ -152,8 +239,18 @@ impl fmt::Debug for MqttAddress {
     }
 }
 
+/// Parses `mqtt[s]://host[:port]`. `advice` says where a login or a topic belongs.
+pub(crate) fn parse_broker_url(url: &str, advice: &str) -> Result<PushEndpoint, String> {
+    let (scheme, rest) = split_scheme(url).ok_or("must begin with mqtt:// or mqtts://")?;
+    let host_port = rest.strip_suffix('/').unwrap_or(rest);
+    if host_port.contains(['@', '/', '?', '#']) {
+        return Err(format!("must have only a host and a port; {advice}"));
+    }
+    Ok(parse_endpoint(scheme, host_port)?)
+}
+
 /// Parses `host[:port]`. The default port depends on `scheme`.
-pub(crate) fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<PushEndpoint, &'static str> {
+fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<PushEndpoint, &'static str> {
     let (host, port) = match host_port.strip_prefix('[').and_then(|host_port| host_port.split_once(']')) {
         Some((host, "")) => (host, ""),
         Some((host, port)) => (host, port.strip_prefix(':').unwrap_or("x")),
@@ -178,7 +275,7 @@ pub(super) fn default_websocket_port(endpoint: &PushEndpoint) -> u16 {
 }
 
 /// Splits a URI that starts with `mqtt://` or `mqtts://` into its scheme and the rest.
-pub(crate) fn split_scheme(uri: &str) -> Option<(&'static str, &str)> {
+fn split_scheme(uri: &str) -> Option<(&'static str, &str)> {
     let (scheme, rest) = uri.split_once("://")?;
     Some((["mqtt", "mqtts"].into_iter().find(|candidate| scheme.eq_ignore_ascii_case(candidate))?, rest))
 }

@@ -6,9 +6,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress, default_websocket_port};
-use super::login_options::{LoginFields, check_mqtt_string};
-use super::strings::MAX_STRING_BYTES;
+use super::broker_uri::{BrokerProtocolVersion, MqttAddress};
+use super::login_options::LoginFields;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::output::endpoint::PushEndpoint;
@@ -16,12 +15,8 @@ use crate::output::formats::Format;
 use crate::output::kinds::{Destination, KindConfig};
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
-use crate::output::shared_fields::{InFlightLimit, SharedFields, check_bytes, default_qos};
+use crate::output::shared_fields::{InFlightLimit, SharedFields, default_qos};
 use crate::output::transport::{OutgoingMessage, Transport};
-
-/// The end of the user name that Azure IoT Hub expects.
-const AZURE_API_VERSION: &str = "?api-version=2021-04-12";
-const MAX_AZURE_DEVICE_ID_BYTES: usize = 128;
 
 /// Publishes each message to an MQTT broker. The broker's acknowledgement confirms the delivery.
 #[derive(Deserialize, JsonSchema)]
@@ -75,58 +70,14 @@ impl MqttConfig {
         let default_version =
             if self.login.sas_key.is_some() { BrokerProtocolVersion::V3 } else { BrokerProtocolVersion::V5 };
         let mut address = MqttAddress::parse(&self.uri, self.mqtt_version.unwrap_or(default_version), self.qos)?;
-        self.complete_login(&mut address.login)?;
+        address.login.complete(&self.uri, self.user.as_deref(), self.password.as_deref(), &self.login)?;
+        if self.qos == 2 && address.login.has_sas_key() {
+            return Err(InvalidInput::new("qos", "must be 0 or 1 with sasKey, because Azure IoT Hub has no QoS 2"));
+        }
         address.retained = self.retained;
         address.blames_closes = true;
         Ok(address)
     }
-
-    /// Adds the other fields to the login from the URI.
-    fn complete_login(&self, login: &mut BrokerLogin) -> Result<(), InvalidInput> {
-        let BrokerLogin { endpoint, version, user, password, options } = login;
-        *options = Arc::new(self.login.to_options(endpoint)?);
-        if let Some(user) = &self.user {
-            check_mqtt_string("user", user)?;
-        }
-        if let Some(password) = &self.password {
-            check_bytes("password", password, MAX_STRING_BYTES)?;
-        }
-        for (name, in_uri, in_field) in [("user", &mut *user, &self.user), ("password", &mut *password, &self.password)]
-        {
-            if in_uri.is_some() && in_field.is_some() {
-                return Err(InvalidInput::new(name, "is also in the URI; give it only once"));
-            }
-            *in_uri = in_uri.take().or_else(|| in_field.clone());
-        }
-        if let (Some(_), Some(device)) = (&options.sas, &options.client_id) {
-            if password.is_some() {
-                return Err(InvalidInput::new("sasKey", "cannot be combined with a password"));
-            }
-            if self.qos == 2 {
-                return Err(InvalidInput::new("qos", "must be 0 or 1 with sasKey, because Azure IoT Hub has no QoS 2"));
-            }
-            // Percent-encoding can triple the id's length in the token, which must fit into an MQTT string.
-            if device.len() > MAX_AZURE_DEVICE_ID_BYTES {
-                let reason = format!("must have at most {MAX_AZURE_DEVICE_ID_BYTES} bytes with sasKey");
-                return Err(InvalidInput::new("clientId", reason));
-            }
-            user.get_or_insert_with(|| format!("{}/{device}/{AZURE_API_VERSION}", endpoint.host));
-        }
-        if *version == BrokerProtocolVersion::V3 && user.is_none() && password.is_some() {
-            return Err(InvalidInput::new("user", "is missing; with mqtt3.1.1, a password needs a user"));
-        }
-        if options.websocket_path.is_some() && !has_port(&self.uri) {
-            endpoint.port = default_websocket_port(endpoint);
-        }
-        Ok(())
-    }
-}
-
-/// Whether a valid URI names a port.
-fn has_port(uri: &str) -> bool {
-    let authority = uri.split('/').nth(2).unwrap_or_default();
-    let after_host = authority.rsplit(['@', ']']).next().unwrap_or_default();
-    after_host.split_once(':').is_some_and(|(_, port)| !port.is_empty())
 }
 
 struct MqttDestination {
@@ -146,7 +97,7 @@ impl Destination for MqttDestination {
     fn check(&self, services: &OutputServices, _tenant: &Tenant) -> Result<(), InvalidInput> {
         self.address.check()?;
         let login = &self.address.login;
-        services.connector.with_options(&login.options.connection).check(&login.endpoint)
+        login.connector(&services.connector).check(&login.endpoint)
     }
 
     fn transport(&self, context: &TransportContext<'_>) -> Transport {
@@ -188,6 +139,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::base::spec;
+    use crate::output::kinds::mqtt::broker_uri::{BrokerLogin, MAX_STRING_BYTES};
 
     fn with_options(uri: &str, qos: u8, object: &str) -> Result<MqttAddress, String> {
         let object = format!(r#"{{"uri":"{uri}","qos":{qos},"mqttVersion":"mqtt3.1.1",{}"#, &object[1..]);

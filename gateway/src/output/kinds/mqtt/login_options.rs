@@ -1,4 +1,4 @@
-//! The fields of an MQTT push target that apply to the whole connection.
+//! The fields of an MQTT output or a bridge that apply to the whole connection.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const DEFAULT_SAS_TOKEN_SECONDS: u64 = 3600;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct LoginFields {
+pub(crate) struct LoginFields {
     /// The client ID at the broker. Outputs with the same broker and client ID share one connection, and must have the
     /// same login and connection fields. Default: a random ID that begins with `tidegate`.
     client_id: Option<String>,
@@ -27,7 +27,7 @@ pub(super) struct LoginFields {
     #[schemars(range(min = 1))]
     keep_alive_seconds: Option<u16>,
     /// A message that the broker publishes when the connection breaks, but not when the gateway stops normally or the
-    /// output is edited or deleted. An output with a will stays connected even if it has nothing to send.
+    /// output or bridge is edited or deleted. An output with a will stays connected even if it has nothing to send.
     will: Option<WillOptions>,
     /// A path such as `/mqtt`, for MQTT over WebSocket. The default port is then 443 for `mqtts://` and 80 for
     /// `mqtt://`.

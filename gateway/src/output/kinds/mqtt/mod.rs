@@ -1,7 +1,7 @@
 //! Push over MQTT. Each message is a publication, and the broker's acknowledgement confirms its delivery.
 //!
 //! ```text
-//! consumers ─▶ MqttTransport (one each) ─▶ BrokerPublisher (one task per connection) ─▶ v3 or v5 ─▶ broker
+//! consumers ─▶ MqttTransport (one each) ─▶ BrokerPublisher (one task per connection) ─▶ MqttClient ─▶ broker
 //! ```
 //!
 //! A connection is opened when there is something to send, and stays open while a consumer needs it. When it breaks,
@@ -11,19 +11,16 @@
 //! publications that the broker acknowledges share the connection of a login, since those can be sent again. A consumer
 //! with QoS 0 has a dedicated connection. A login with a fixed client id or a will has just one connection.
 
-pub(crate) mod broker_connection;
-mod broker_socket;
 pub(crate) mod broker_uri;
+pub(crate) mod client;
 mod client_id_locks;
 pub(super) mod config;
-mod login_options;
+mod in_flight;
+pub(crate) mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
-mod refusal_advice;
 mod sas_token;
 pub(crate) mod strings;
-mod v3;
-pub(crate) mod v5;
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -39,10 +36,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use self::broker_connection::BrokerMessage;
 use self::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
+use self::client::{PublishProperties, RemoteMessage};
 use self::client_id_locks::ClientIdLocks;
-use self::publish_loop::{BrokerPublication, BrokerPublisher, BrokerRequest, PublishOutcome};
+use self::in_flight::{BrokerPublication, PublishOutcome};
+use self::publish_loop::{BrokerPublisher, BrokerRequest};
 use crate::base::config::PushConfig;
 use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
@@ -137,8 +135,8 @@ impl BrokerPool {
     /// Spawns the task for a connection. It runs until the returned sender is dropped.
     fn spawn_publisher(&self, login: &BrokerLogin) -> UnboundedSender<BrokerRequest> {
         let BrokerPoolState { connector, timeout, max_backoff, tasks, client_ids, .. } = &*self.0;
-        let (connector, lock) = (connector.with_options(&login.options.connection), client_ids.get(login));
-        let publisher = BrokerPublisher::new(Arc::new(login.clone()), connector, *timeout, *max_backoff, lock);
+        let lock = client_ids.get(login);
+        let publisher = BrokerPublisher::new(Arc::new(login.clone()), connector.clone(), *timeout, *max_backoff, lock);
         let (queue, requests) = unbounded_channel();
         tasks.spawn(supervised("MQTT push connection", publisher.run(requests)));
         queue
@@ -160,27 +158,29 @@ impl MqttTransport {
         }
     }
 
-    fn to_broker_message(&self, outgoing: &OutgoingMessage, qos: u8) -> BrokerMessage {
+    fn to_broker_message(&self, outgoing: &OutgoingMessage, qos: u8) -> RemoteMessage {
         // The header values were validated as ASCII.
         let headers = || text_headers(&self.headers);
         let has_properties = outgoing.is_raw && self.address.login.version == BrokerProtocolVersion::V5;
-        let mut user_properties = Vec::new();
-        if has_properties {
+        let properties = has_properties.then(|| {
             let all = outgoing.headers.iter().map(|(name, value)| (&**name, &**value)).chain(headers());
-            user_properties.extend(all.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        }
+            Box::new(PublishProperties {
+                content_type: Some(outgoing.media_type.to_string()),
+                user_properties: all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+                ..PublishProperties::default()
+            })
+        });
         let payload =
             if outgoing.is_raw { outgoing.body.clone() } else { payload::encode_payload(outgoing, headers()).into() };
         outgoing.trace.record(&payload);
-        BrokerMessage {
+        RemoteMessage {
             topic: outgoing.destination.as_deref().unwrap_or(&self.address.topic).into(),
-            is_topic_variable: outgoing.destination.is_some(),
             qos,
             // A test message must not replace the retained value.
             retain: self.address.retained && !outgoing.is_test(),
-            content_type: has_properties.then(|| outgoing.media_type.to_string()),
-            user_properties,
+            properties,
             payload,
+            ..RemoteMessage::default()
         }
     }
 
@@ -216,7 +216,13 @@ impl PushTransport for MqttTransport {
             lone_messages_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         let blames_closes = self.address.blames_closes;
         let (reply, result) = oneshot::channel();
-        let publication = BrokerPublication { message, is_qos_raised: qos > self.address.qos, is_lone, reply };
+        let publication = BrokerPublication {
+            message,
+            is_topic_variable: expanded_topic.is_some(),
+            is_qos_raised: qos > self.address.qos,
+            is_lone,
+            reply,
+        };
         // Sending only fails if the publisher's task has died.
         let _ = queue.send(BrokerRequest::Publish(publication));
         let is_isolated = self.is_isolated.clone();

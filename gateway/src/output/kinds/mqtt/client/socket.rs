@@ -1,7 +1,6 @@
 //! Opens the byte stream to a broker: a plain or TLS connection, with a WebSocket on top if the login asks for one.
 
 use std::io;
-use std::sync::Arc;
 
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use tokio_tungstenite::client_async_with_config;
@@ -9,24 +8,30 @@ use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-use super::broker_uri::{BrokerLogin, default_websocket_port};
+use super::packets::MAX_OVERHEAD_BYTES;
 use crate::base::outgoing_connections::OutgoingStream;
 use crate::base::websocket_stream::WebSocketByteStream;
 use crate::output::connector::PushConnector;
 use crate::output::endpoint::PushEndpoint;
+use crate::output::kinds::mqtt::broker_uri::{BrokerLogin, default_websocket_port};
 
-/// The broker sends only acknowledgements.
-const MAX_INCOMING_MESSAGE_BYTES: usize = 1 << 20;
+/// A broker may put several packets into one WebSocket message.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 4 << 10;
 
-pub(super) async fn open(connector: PushConnector, login: Arc<BrokerLogin>) -> io::Result<Box<dyn OutgoingStream>> {
+pub(super) async fn open(
+    connector: &PushConnector,
+    login: &BrokerLogin,
+    max_payload_bytes: usize,
+) -> io::Result<Box<dyn OutgoingStream>> {
     let stream = connector.connect(&login.endpoint).await?;
     let Some(path) = &login.options.websocket_path else { return Ok(stream) };
     let mut request = websocket_url(&login.endpoint, path).into_client_request().map_err(handshake_error)?;
     request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));
+    let max_bytes = MAX_BATCH_BYTES + max_payload_bytes + MAX_OVERHEAD_BYTES;
     let config = WebSocketConfig::default()
-        .max_message_size(Some(MAX_INCOMING_MESSAGE_BYTES))
-        .max_frame_size(Some(MAX_INCOMING_MESSAGE_BYTES))
+        .max_message_size(Some(max_bytes))
+        .max_frame_size(Some(max_bytes))
         .read_buffer_size(READ_BUFFER_BYTES);
     let (socket, _) = client_async_with_config(request, stream, Some(config)).await.map_err(handshake_error)?;
     Ok(Box::new(WebSocketByteStream::new(socket)))
