@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 
+use super::bridges::observe_bridges;
 use super::endpoint_health::{EndpointHealth, OutputHealth};
 use super::inputs::metrics::observe_inputs;
 use super::store_forecast::StoreUsage;
@@ -75,6 +76,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_mqtt_queue_disk_bytes").set(broker.queue_disk as f64);
     gauge!("tidegate_mqtt_queue_disk_limit_bytes").set(broker.queue_disk_limit as f64);
     observe_broker(&app.broker.statistics());
+    observe_bridges(&app.bridges);
     observe_inputs(&app.inputs, app.config.metrics.topics);
     if let Some(status) = app.dsh.streams.kafka_status() {
         observe_kafka(&status);

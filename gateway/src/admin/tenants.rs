@@ -117,6 +117,7 @@ pub(crate) async fn delete(
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
+    app.bridges.remove_tenant(&tenant).await;
     app.rules.remove_tenant(&tenant);
     app.commands.remove_tenant(&tenant);
     app.inputs.remove_tenant(&tenant);

@@ -125,7 +125,7 @@ impl Broker {
         }
     }
 
-    /// Lists a tenant's sessions, sorted by client id and user.
+    /// Lists the sessions of a tenant's clients, sorted by client id and user.
     pub fn sessions(&self, tenant: &Tenant) -> Vec<SessionSummary> {
         let offset_ms = self.clock.to_wall_ms(0);
         let summary = |(id, session): (SessionId, &SessionState)| SessionSummary {
@@ -134,7 +134,7 @@ impl Broker {
             client_id: session.client_id.clone(),
             is_persistent: session.is_persistent(),
             connection: session.connection.as_ref().map(|connection| ConnectionSummary {
-                address: connection.peer.to_string(),
+                address: connection.peer.as_ref().map(ToString::to_string).unwrap_or_default(),
                 version: connection.version,
                 since_ms: session.since_ms + offset_ms,
             }),
@@ -146,7 +146,7 @@ impl Broker {
             in_flight: session.queue.in_flight_count(),
             dropped: session.dropped,
         };
-        self.state.lock().sessions_of(tenant).map(summary).collect()
+        self.state.lock().sessions_of(tenant).filter(|(_, session)| !session.is_bridge).map(summary).collect()
     }
 
     /// Closes a session's connection, if it has one.
@@ -312,7 +312,7 @@ impl Broker {
                 user_with_most_retained: tenant.retained.largest_user().cloned(),
             });
             for (_, session) in state.sessions_of(name) {
-                statistics.clients += usize::from(session.connection.is_some());
+                statistics.clients += usize::from(session.connection.is_some() && !session.is_bridge);
                 statistics.sessions += usize::from(session.is_persistent());
                 statistics.subscriptions += session.subscriptions.len();
                 statistics.queued_messages += session.queue.waiting_count();

@@ -125,7 +125,7 @@ impl BrokerSession {
         reserved: Box<dyn Session>,
     ) -> Result<Self, Reason> {
         let signals = Arc::<ClientSignals>::default();
-        let (id, start, flushed, max_payload_bytes) = {
+        let (id, start, flushed) = {
             // Checking the user under the lock ensures that a concurrent removal finds the session.
             let mut state = broker.state.lock();
             let principal = user.principal().ok_or_else(login_revoked)?;
@@ -133,21 +133,63 @@ impl BrokerSession {
             let changes = state.tenants.get(&principal.tenant).map_or(0, |tenant| tenant.retained.change_count());
             let connection = SessionConnection {
                 signals: signals.clone(),
-                login: user,
-                peer: login.peer.clone(),
+                login: Some(user),
+                peer: Some(login.peer.clone()),
                 version: login.version,
                 replays: ReplayDetector::new(login.is_bridge, now_ms, changes),
                 will: None,
             };
             let (id, start, needs_flush) = state.connect(login, principal, connection, now_ms)?;
-            (id, start, needs_flush.then(|| state.writes.flush(Some(id))), state.config.payload_bytes)
+            (id, start, needs_flush.then(|| state.writes.flush(Some(id))))
         };
-        let mut session = Self {
+        let mut session = Self::new(broker, id, signals, login.version, start, reserved);
+        session.is_bridge = login.is_bridge;
+        if let Some(flushed) = flushed {
+            // Clients must be able to connect while the store is full, if only to empty it. The write is retried.
+            let _ = flushed.await;
+        }
+        if session.start.is_resumed {
+            session.resume().await;
+        }
+        Ok(session)
+    }
+
+    /// Connects the existing session of one of the gateway's own bridges.
+    pub(super) fn open_bridge(broker: Arc<Broker>, id: SessionId, reserved: Box<dyn Session>) -> Result<Self, Reason> {
+        // A publication that may fit later then fails, instead of being refused for good.
+        let version = ProtocolVersion::V3_1_1;
+        let signals = Arc::<ClientSignals>::default();
+        let now_ms = broker.now_ms();
+        let awaiting_pubrel = {
+            let state = &mut *broker.state.lock();
+            let session = state.sessions.get_mut(&id).ok_or_else(session_removed)?;
+            let changes = state.tenants.get(&session.tenant).map_or(0, |tenant| tenant.retained.change_count());
+            let replays = ReplayDetector::new(true, now_ms, changes);
+            let signals = signals.clone();
+            session.connection =
+                Some(SessionConnection { signals, login: None, peer: None, version, replays, will: None });
+            state.writes.mark_session(id, session);
+            session.awaiting_pubrel.iter().copied().collect()
+        };
+        let start = SessionStart { expiry_seconds: u32::MAX, awaiting_pubrel, ..SessionStart::default() };
+        Ok(Self::new(broker, id, signals, version, start, reserved))
+    }
+
+    fn new(
+        broker: Arc<Broker>,
+        id: SessionId,
+        signals: Arc<ClientSignals>,
+        version: ProtocolVersion,
+        start: SessionStart,
+        reserved: Box<dyn Session>,
+    ) -> Self {
+        let max_payload_bytes = broker.state.lock().config.payload_bytes;
+        Self {
             broker,
             id,
             signals,
-            version: login.version,
-            is_bridge: login.is_bridge,
+            version,
+            is_bridge: false,
             max_payload_bytes,
             is_persistent: start.expiry_seconds > 0,
             start,
@@ -162,15 +204,7 @@ impl BrokerSession {
             is_write_memory_full: false,
             match_count: 0,
             unconfirmed: Vec::new(),
-        };
-        if let Some(flushed) = flushed {
-            // Clients must be able to connect while the store is full, if only to empty it. The write is retried.
-            let _ = flushed.await;
         }
-        if session.start.is_resumed {
-            session.resume().await;
-        }
-        Ok(session)
     }
 
     /// Restores the QoS 2 packet ids and the subscriptions to reserved topics.
@@ -610,7 +644,7 @@ impl Session for BrokerSession {
 }
 
 impl Drop for BrokerSession {
-    /// Releases the session if the login was cancelled before the CONNACK.
+    /// Releases the session of a bridge, or of a login that was cancelled before the CONNACK.
     fn drop(&mut self) {
         if !self.is_closed {
             self.broker.state.lock().disconnect(self.id, None, None, self.broker.now_ms());

@@ -32,6 +32,7 @@ mod ack_waits;
 mod acl;
 mod administration;
 mod api_messages;
+pub(crate) mod bridge;
 mod budgets;
 mod client;
 mod commit;

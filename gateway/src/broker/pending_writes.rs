@@ -101,7 +101,7 @@ impl RoutedMessage {
 /// A client's publication.
 pub(super) struct Publication {
     pub(super) client: Arc<ClientSignals>,
-    /// `None` if it is in [`PendingWrites::ack_waits`].
+    /// `None` if it is in [`PendingWrites::ack_waits`], or if nobody waits for the write.
     pub(super) receipt: Option<Arc<Receipt>>,
     pub(super) routed: RoutedMessage,
 }
@@ -154,6 +154,8 @@ pub(super) struct PendingWrites {
     /// The messages are boxed, so that the table that each PUBACK searches stays small.
     pub(super) ack_waits: AckWaits<Box<Publication>, Arc<Receipt>>,
     pub(super) queue: VecDeque<QueuedWrite>,
+    /// QoS 0 messages that a bridge queues. Nobody waits for them, so they join the next commit.
+    deferred: Vec<Publication>,
     /// The memory of the messages that wait for PUBACKs, are queued, or are being committed.
     pub(super) message_bytes: usize,
     /// How many of them are not live.
@@ -181,6 +183,7 @@ impl PendingWrites {
             writer,
             ack_waits: AckWaits::default(),
             queue: VecDeque::new(),
+            deferred: Vec::new(),
             message_bytes: 0,
             held_count: 0,
             held_retained: BTreeMap::new(),
@@ -273,7 +276,18 @@ impl PendingWrites {
         }
         self.will_count += usize::from(matches!(write, QueuedWrite::Will(_)));
         self.will_removal_count += usize::from(matches!(write, QueuedWrite::ForgetWill(_)));
+        self.queue_deferred();
         self.queue.push_back(write);
+    }
+
+    /// Like [`PendingWrites::push`], but the write may wait for up to a second.
+    pub(super) fn defer(&mut self, publication: Publication) {
+        self.deferred.push(publication);
+        self.schedule();
+    }
+
+    pub(super) fn queue_deferred(&mut self) {
+        self.queue.extend(std::mem::take(&mut self.deferred).into_iter().map(QueuedWrite::Publication));
     }
 
     /// Queues a [`QueuedWrite::Flush`]. The future does not borrow the state.

@@ -85,7 +85,7 @@ mod tests {
             let message = ApplicationMessage { payload: b"21.5".into(), time_ms: *time_ms, ..Default::default() };
             let class = detector.classify(&message, "sensor", retained.entry(""));
             let origin =
-                RetainedOrigin { user: "sensor".into(), stays_connected: class.stays_connected, awaits_inputs: false };
+                RetainedOrigin { user: "sensor".into(), stays_connected: class.stays_connected, ..Default::default() };
             retained.put(&Arc::new(message), origin, 0);
             class.is_replay
         };

@@ -12,8 +12,8 @@ use super::permissions::TopicAccess;
 use super::queue::{SendWindow, SessionQueue};
 use super::replays::ReplayDetector;
 use super::resendable_rows::ResendableRows;
-use super::retained::RetainedMessages;
-use super::subscriptions::{Availability, FilterKind};
+use super::retained::{RetainedMessage, RetainedMessages};
+use super::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind};
 use crate::access::{ClientConnection, SessionLogin};
 use crate::base::message::Tenant;
 use crate::engine::writer::WriteError;
@@ -48,8 +48,9 @@ pub(super) struct ClientSignals {
 /// The current connection of a session.
 pub(super) struct SessionConnection {
     pub(super) signals: Arc<ClientSignals>,
-    pub(super) login: SessionLogin,
-    pub(super) peer: ClientConnection,
+    /// The gateway's own bridges have neither of these.
+    pub(super) login: Option<SessionLogin>,
+    pub(super) peer: Option<ClientConnection>,
     pub(super) version: ProtocolVersion,
     pub(super) replays: ReplayDetector,
     /// A copy of the will, which is stored in case the gateway crashes.
@@ -57,6 +58,10 @@ pub(super) struct SessionConnection {
 }
 
 impl SessionConnection {
+    pub(super) fn is_revoked(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.principal().is_none())
+    }
+
     pub(super) fn close(&self, reason: Reason) {
         let _ = self.signals.end.set(reason);
         self.signals.waker.wake();
@@ -70,13 +75,31 @@ pub(super) struct RetainedScan {
     pub(super) options: SubscriptionOptions,
     /// The change number at the time of the subscription. Later changes are delivered live.
     pub(super) until: u64,
+    /// Selects only the messages that an offline bridge does not queue, and that were published after this change.
+    pub(super) qos_0_after: Option<u64>,
     pub(super) after: Option<String>,
+}
+
+impl RetainedScan {
+    pub(super) fn new(filter: Box<str>, options: SubscriptionOptions, until: u64) -> Self {
+        Self { filter, options, until, qos_0_after: None, after: None }
+    }
+
+    /// A bridge does not send back what it has brought.
+    fn is_for_bridge(&self, retained: &RetainedMessage, user: &str) -> bool {
+        let has_qos_0 = self.options.qos == 0 || retained.message.qos == 0;
+        retained.user() != user && self.qos_0_after.is_none_or(|change| has_qos_0 && retained.change > change)
+    }
 }
 
 pub(super) struct SessionState {
     pub(super) tenant: Tenant,
     pub(super) user: Arc<str>,
     pub(super) client_id: Arc<str>,
+    /// Whether it is the queue of one of the gateway's own bridges. It then lasts as long as the bridge.
+    pub(super) is_bridge: bool,
+    /// A bridge's `queueQos0`.
+    pub(super) queues_qos_0: bool,
     pub(super) access: TopicAccess,
     access_bytes: usize,
     /// 0 if the session ends with its connection.
@@ -119,6 +142,8 @@ impl SessionState {
     /// Creates an offline session that may do nothing.
     pub(super) fn new(tenant: Tenant, user: Arc<str>, client_id: Arc<str>, queue: SessionQueue) -> Self {
         Self {
+            is_bridge: user.starts_with(BRIDGE_USER_PREFIX),
+            queues_qos_0: false,
             tenant,
             user,
             client_id,
@@ -191,7 +216,7 @@ impl SessionState {
     }
 
     pub(super) fn is_persistent(&self) -> bool {
-        self.expiry_seconds > 0
+        self.expiry_seconds > 0 || self.is_bridge
     }
 
     /// Whether changes must be written. A stored session can be resumed with the expiry interval 0, and startup must
@@ -202,7 +227,7 @@ impl SessionState {
 
     /// When the session expires, if it is offline.
     pub(super) fn expires_ms(&self) -> Option<i64> {
-        self.connection.is_none().then(|| self.since_ms + i64::from(self.expiry_seconds) * 1_000)
+        (self.connection.is_none() && !self.is_bridge).then(|| self.since_ms + i64::from(self.expiry_seconds) * 1_000)
     }
 
     /// When the session expires or its will is due.
@@ -216,7 +241,8 @@ impl SessionState {
 
     /// Whether deleting the session would lose no message on an ordinary topic.
     pub(super) fn is_dispensable(&self) -> bool {
-        !self.has_ordinary_subscriptions()
+        !self.is_bridge
+            && !self.has_ordinary_subscriptions()
             && !self.has_unloaded_filters
             && self.queue.waiting_count() + self.queue.in_flight_count() + self.awaiting_pubrel.len() == 0
     }
@@ -224,8 +250,11 @@ impl SessionState {
     /// Returns `None` if the session cannot or may not receive a message on this topic.
     pub(super) fn availability(&self, topic: &str) -> Option<Availability> {
         let (is_connected, is_persistent) = (self.connection.is_some(), self.is_persistent());
-        ((is_connected || is_persistent) && self.access.may_receive(topic))
-            .then_some(Availability { is_connected, is_persistent })
+        ((is_connected || is_persistent) && self.access.may_receive(topic)).then_some(Availability {
+            is_connected,
+            is_persistent,
+            queues_qos_0: self.queues_qos_0,
+        })
     }
 
     pub(super) fn window(&self, quota: usize, max_in_flight: usize) -> SendWindow {
@@ -254,7 +283,9 @@ impl SessionState {
         let visit = |message: &Arc<ApplicationMessage>| {
             // A filter that starts with a wildcard does not match a topic that starts with `$`.
             let is_match = !message.topic.starts_with('$') || scan.filter.starts_with('$');
-            if is_match && !message.is_expired(now_ms) && self.access.may_receive(&message.topic) {
+            let is_wanted = !self.is_bridge
+                || retained.entry(&message.topic).is_some_and(|entry| scan.is_for_bridge(entry, &self.user));
+            if is_match && is_wanted && !message.is_expired(now_ms) && self.access.may_receive(&message.topic) {
                 let options = DeliveryOptions {
                     qos: scan.options.qos.min(message.qos as u8),
                     retain: true,

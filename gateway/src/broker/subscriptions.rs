@@ -16,6 +16,9 @@ const GROUP_BYTES: usize = 256;
 /// The tree and the session each have a copy of the filter. The lookup of retained messages has two more.
 const FILTER_COPIES: usize = 4;
 
+/// A bridge's session has this prefix and the bridge's name as its user and client id. No user name has a colon.
+pub(super) const BRIDGE_USER_PREFIX: &str = "bridge:";
+
 /// The memory that a subscription uses if it shares nothing with others.
 pub(super) fn subscription_bytes(name: &str) -> usize {
     let group_bytes = if name.starts_with(SHARE_PREFIX) { GROUP_BYTES } else { 0 };
@@ -61,6 +64,8 @@ impl<'a> FilterKind<'a> {
 pub(super) struct Availability {
     pub(super) is_connected: bool,
     pub(super) is_persistent: bool,
+    /// Whether it gets QoS 0 messages with QoS 1.
+    pub(super) queues_qos_0: bool,
 }
 
 /// A session that gets a message.
@@ -176,7 +181,8 @@ impl SubscriptionTree {
         for subscriptions in by_session() {
             let session = subscriptions[0].0;
             let Some(state) = availability(session) else { continue };
-            let Some(options) = delivery_options(message, subscriptions, session == publisher) else { continue };
+            let Some(mut options) = delivery_options(message, subscriptions, session == publisher) else { continue };
+            options.qos = options.qos.max(state.queues_qos_0.into());
             let is_durable = state.is_persistent && options.qos > 0;
             if is_durable || state.is_connected {
                 receivers.push(Receiver { session, options, is_durable, gap: 0 });

@@ -192,7 +192,11 @@ pub(crate) async fn put_settings(
 }
 
 /// Returns the body as well-formed JSON, without the `ignored` fields.
-async fn read_object(app: &AdminState, request: Request, ignored: &[&str]) -> Result<String, ApiError> {
+pub(in crate::admin) async fn read_object(
+    app: &AdminState,
+    request: Request,
+    ignored: &[&str],
+) -> Result<String, ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let mut kept = Vec::new();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::document::{self, ItemKind, SiteItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::plan::{ChangeAction, PlannedStep, Planner, SiteChange};
-use super::{inputs, mqtt_permissions, outputs, plugins, rules, streams, subscriptions, topics};
+use super::{bridges, destinations, inputs, mqtt_permissions, outputs, plugins, rules, streams, subscriptions, topics};
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
@@ -87,6 +87,7 @@ async fn plan(
     compiled_digests: &mut Vec<String>,
 ) -> Result<(), ApiError> {
     let mut take = |kind: ItemKind| items.remove(&kind).unwrap_or_default();
+    destinations::plan(planner, take(ItemKind::Destination));
     let catalog = plugins::plan(planner, take(ItemKind::Plugin), compiled_digests).await?;
     let site_streams = streams::plan(planner, take(ItemKind::Stream));
     let topic_items = take(ItemKind::Topic);
@@ -94,6 +95,7 @@ async fn plan(
     subscriptions::plan(planner, take(ItemKind::Subscription), &catalog).await?;
     outputs::plan(planner, take(ItemKind::Output), &catalog, &site_streams, &topic_items).await?;
     mqtt_permissions::plan(planner, take(ItemKind::MqttPermissions)).await?;
+    bridges::plan_and_prune(planner, take(ItemKind::Bridge));
     rules::plan_and_prune(planner, take(ItemKind::Rule), take(ItemKind::Site).pop(), &catalog).await?;
 
     inputs::prune(planner);

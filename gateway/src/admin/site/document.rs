@@ -18,6 +18,7 @@ pub(super) const SETTINGS_NAME: &str = "settings";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum ItemKind {
+    Destination,
     Plugin,
     Stream,
     Topic,
@@ -25,12 +26,13 @@ pub(super) enum ItemKind {
     Subscription,
     Input,
     MqttPermissions,
+    Bridge,
     Site,
     Rule,
 }
 
 impl ItemKind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Plugin,
         Self::Stream,
         Self::Topic,
@@ -40,11 +42,14 @@ impl ItemKind {
         Self::MqttPermissions,
         Self::Site,
         Self::Rule,
+        Self::Bridge,
+        Self::Destination,
     ];
 
     /// The names that lead to the section.
     pub(super) fn section(self) -> &'static [&'static str] {
         match self {
+            Self::Destination => &["destinations"],
             Self::Plugin => &["plugins"],
             Self::Stream => &["streams"],
             Self::Topic => &["topics"],
@@ -52,6 +57,7 @@ impl ItemKind {
             Self::Subscription => &["subscriptions"],
             Self::Input => &["inputs"],
             Self::MqttPermissions => &["mqtt", "permissions"],
+            Self::Bridge => &["bridges"],
             Self::Site => &["site"],
             Self::Rule => &["rules"],
         }
@@ -62,10 +68,10 @@ impl ItemKind {
         match self {
             Self::Plugin => Role::TidegatePluginAdmin,
             Self::Stream => Role::TidegateStreamAdmin,
-            Self::Topic => Role::TidegateOperator,
+            Self::Destination | Self::Topic => Role::TidegateOperator,
             Self::Output | Self::Subscription => Role::Notification2Admin,
             Self::Input => Role::TidegateInputAdmin,
-            Self::MqttPermissions => Role::TidegateMqttAdmin,
+            Self::MqttPermissions | Self::Bridge => Role::TidegateMqttAdmin,
             Self::Site | Self::Rule => Role::TidegateRuleAdmin,
         }
     }

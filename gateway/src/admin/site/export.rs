@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::document::{ItemKind, build_section};
-use super::{inputs, mqtt_permissions, outputs, plugins, rules, settings, streams, subscriptions, topics};
+use super::{
+    bridges, destinations, inputs, mqtt_permissions, outputs, plugins, rules, settings, streams, subscriptions, topics,
+};
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
@@ -15,6 +17,7 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let (plugin_items, labels) = plugins::export(app, caller).await?;
     let sections = [
+        (ItemKind::Destination, destinations::export(app)),
         (ItemKind::Plugin, plugin_items),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
@@ -22,6 +25,7 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
+        (ItemKind::Bridge, bridges::export(app, tenant)),
         (ItemKind::Site, settings::export(app, tenant)),
         (ItemKind::Rule, rules::export(app, tenant, &labels)),
     ];

@@ -1,5 +1,5 @@
 //! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
-//! streams, MQTT permissions and rules. `docs/reference/site-file.md` describes it.
+//! streams, MQTT permissions, bridges and rules. `docs/reference/site-file.md` describes it.
 //!
 //! ```text
 //! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
@@ -11,6 +11,8 @@
 //! against a plugin that is not uploaded yet. Receivers are changed before senders, each in its own commit.
 
 mod apply;
+mod bridges;
+mod destinations;
 mod document;
 mod export;
 pub(super) mod field_errors;

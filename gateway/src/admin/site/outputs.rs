@@ -143,7 +143,7 @@ fn check_target(
     check_access(planner.app, planner.caller, target)?;
     if let Err(mut error) = planner.app.push_manager.check_target(planner.tenant, target) {
         error.field = error.field.strip_prefix("push").unwrap_or(&error.field).to_owned();
-        planner.errors.add_invalid(path, error);
+        planner.add_connection_error(path, error);
     }
     Ok(())
 }

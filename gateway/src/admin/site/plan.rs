@@ -10,6 +10,8 @@ use super::document::ItemKind;
 use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::admin::AdminState;
 use crate::admin::rules::validation::PlannedCommands;
+use crate::base::allowed_destinations::Destination;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::engine::backlog::TopicKey;
@@ -84,6 +86,8 @@ pub(super) struct Planner<'a> {
     pub(super) changing_ids: BTreeSet<u64>,
     /// The plugins and streams that the site describes or refers to.
     pub(super) used: BTreeSet<(ItemKind, String)>,
+    /// The destinations that the plan allows.
+    pub(super) new_destinations: BTreeSet<Destination>,
     /// The topics of the site's subscriptions.
     pub(super) subscription_topics: BTreeSet<Arc<TopicKey>>,
     /// The topics of the site's outputs.
@@ -109,6 +113,7 @@ impl<'a> Planner<'a> {
             undescribed: Vec::new(),
             described_ids: BTreeSet::new(),
             changing_ids: BTreeSet::new(),
+            new_destinations: BTreeSet::new(),
             used: BTreeSet::new(),
             subscription_topics: BTreeSet::new(),
             output_topics: BTreeSet::new(),
@@ -148,6 +153,14 @@ impl<'a> Planner<'a> {
         }
         self.undescribed.push(UndescribedItem { kind, name: name.to_owned() });
         None
+    }
+
+    /// Adds the error from checking where an item connects to, unless the plan allows that destination first.
+    pub(super) fn add_connection_error(&mut self, path: &SitePath, error: InvalidInput) {
+        let refused = error.allowable_destination.as_deref();
+        if !refused.is_some_and(|destination| self.new_destinations.contains(destination)) {
+            self.errors.add_invalid(path, error);
+        }
     }
 
     pub(super) fn add_step(

@@ -6,6 +6,7 @@ use super::schema::output_queue_schema;
 use crate::base::generated_docs::check_section;
 use crate::base::spec;
 use crate::base::spec::markdown::{rows, table};
+use crate::broker::bridge::BridgeDefinition;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
 use crate::{input, output};
@@ -14,6 +15,12 @@ const PAGE: &str = "docs/reference/fields.md";
 
 fn describe(schema: &Value, rows: &[String]) -> String {
     format!("{}\n\n{}", schema["description"].as_str().unwrap_or_default(), table(rows))
+}
+
+#[test]
+fn reference_of_bridges_is_up_to_date() {
+    let schema = BridgeDefinition::schema();
+    check_section(PAGE, "bridges", &describe(schema, &rows(schema, "")));
 }
 
 #[test]

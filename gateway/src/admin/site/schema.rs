@@ -10,6 +10,7 @@ use super::document::ItemKind;
 use crate::admin::openapi;
 use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::base::spec;
+use crate::broker::bridge::BridgeDefinition;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
 use crate::{input, output};
@@ -46,6 +47,7 @@ pub(crate) fn schema() -> Value {
 
 fn item_schema(kind: ItemKind, api: &Value) -> Value {
     match kind {
+        ItemKind::Destination => table(json!({})),
         ItemKind::Plugin => {
             let fields = &api["Site"]["properties"]["plugins"]["additionalProperties"]["properties"];
             let mut plugin = table(json!({"file": fields["file"], "world": fields["world"]}));
@@ -72,6 +74,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
             }));
             with_fields_of(selection, &api["NewSubscriptionExtension"])
         }
+        ItemKind::Bridge => BridgeDefinition::schema().clone(),
         ItemKind::Input => input::schema(),
         ItemKind::Site => spec::schema::<SiteSettings>(),
         ItemKind::Rule => spec::schema::<RuleSpec>(),

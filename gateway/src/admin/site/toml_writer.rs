@@ -13,7 +13,7 @@ use crate::base::telemetry::escape_controls;
 const MAX_LINE_CHARS: usize = 120;
 /// In the order in which a message passes them.
 const SECTION_ORDER: &[&str] =
-    &["site", "plugins", "inputs", "rules", "subscriptions", "topics", "outputs", "streams", "mqtt"];
+    &["site", "plugins", "inputs", "rules", "subscriptions", "topics", "outputs", "streams", "bridges", "mqtt"];
 /// The fields that say what an item is come first.
 const FIELD_ORDER: &[&str] =
     &["file", "plugin", "subscription", "uri", "url", "format", "topic", "device", "apis", "user", "password"];

@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use super::bridge_checks::check_bridges;
 use super::connection_checks::{RecentRefusals, check_connections};
 use super::identity_checks::check_identities;
 use super::input_checks::check_inputs;
@@ -143,6 +144,7 @@ fn collect_status(
     let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
     lines.extend(section_lines("mqtt", (summary, problems)));
+    lines.extend(section_lines("bridges", check_bridges(&app.bridges.summaries(tenant_filter), principal)));
     let inputs = app.inputs.list(tenant_filter);
     let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
     problems.extend(check_identities(app, &inputs, principal));

@@ -19,7 +19,8 @@ pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: 
     for input in inputs {
         let (tenant, name) = (&input.queue.tenant, &input.queue.name);
         let active = input.active();
-        let Some(filter) = active.spec.local_filter() else { continue };
+        // Discovery checks the rights of publishers itself.
+        let Some(filter) = active.spec.local_filter().filter(|_| active.spec.discovery.is_none()) else { continue };
         let template = device_template(&active);
         let mut users = Vec::new();
         for (user, allowed) in &*permissions.entry(tenant).or_insert_with(|| app.broker.permissions(tenant)) {

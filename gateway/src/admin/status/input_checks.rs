@@ -69,7 +69,7 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
         (age < REFUSAL_WARNING_PERIOD).then(|| format!("{} ago", format_duration(age.as_secs())))
     };
     let messages = |count: u64| pluralize(usize::try_from(count).unwrap_or(usize::MAX), "message");
-    let mut problems = Vec::new();
+    let mut problems = check_entities(name, statistics);
     if let Some(error) = &statistics.store_error {
         problems.push(("failing", format!("cannot store decoded objects, and keeps trying{}", cause(error))));
     }
@@ -129,6 +129,24 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
             );
             problems.push((state, text));
         }
+    }
+    problems
+}
+
+/// Unusable entities are no problem, because many devices announce kinds that the gateway does not support.
+fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
+    let counts = statistics.discovery.unwrap_or_default();
+    let mut problems = Vec::new();
+    if counts.waiting > 0 {
+        let text = format!(
+            "{} waiting for approval; see `tidegate input entities {name}`, then run `tidegate input approve {name}`",
+            pluralize(counts.waiting, "announced value")
+        );
+        problems.push(("held", text));
+    }
+    if counts.refused > 0 {
+        let count = pluralize(counts.refused, "announced value");
+        problems.push(("refused", format!("{count} refused; see `tidegate input entities {name} --state refused`")));
     }
     problems
 }

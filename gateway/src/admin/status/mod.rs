@@ -3,6 +3,7 @@
 //! Everything except the database's size and growth comes from memory, so the report works while the disk rejects
 //! writes, and with thousands of topics.
 
+mod bridge_checks;
 mod checks;
 mod connection_checks;
 mod identity_checks;

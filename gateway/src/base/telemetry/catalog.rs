@@ -393,6 +393,29 @@ const MQTT_BROKER: &[Metric] = &[
             longer read the topic (`forbidden`), the stored message could not be read (`unreadable`).",
         alert: "Any reason except `message_expired` and `forbidden`.",
     },
+    metric! {
+        Gauge "tidegate_bridge_connected", labels: [tenant, bridge], unit: "0 or 1",
+        help: "Whether an enabled bridge is connected to the other broker.",
+        alert: "0 for several minutes.",
+    },
+    metric! {
+        Gauge "tidegate_bridge_queued_messages", labels: [tenant, bridge], unit: "messages",
+        help: "Outgoing messages that the other broker has not acknowledged yet.",
+        alert: "It keeps growing.",
+    },
+    metric! {
+        Counter "tidegate_bridge_messages_sent_total", labels: [tenant, bridge], unit: "messages",
+        help: "Messages that the other broker has acknowledged or, with QoS 0, that were sent to it.",
+    },
+    metric! {
+        Counter "tidegate_bridge_messages_received_total", labels: [tenant, bridge], unit: "messages",
+        help: "Messages from the other broker that were published on the gateway.",
+    },
+    metric! {
+        Counter "tidegate_bridge_messages_dropped_total", labels: [tenant, bridge], unit: "messages",
+        help: "Messages that either broker has refused, or that the bridge's queue has dropped.",
+        alert: "Any increase.",
+    },
 ];
 
 const INPUTS: &[Metric] = &[

@@ -147,7 +147,9 @@ fn publication_result(
     outcome: &CommitOutcome,
 ) -> Result<(), WriteError> {
     // A stored message is delivered even if an earlier one has failed, as it would be after a restart.
-    if routed.adds_data() && !is_discarded {
+    // A QoS 0 message that a bridge cannot store stays in its queue in memory.
+    let is_acknowledged = routed.message.qos > 0;
+    if routed.adds_data() && !is_discarded && (is_acknowledged || adding.is_ok()) {
         return adding;
     }
     let count_loss =
@@ -163,7 +165,11 @@ fn publication_result(
         count_loss(LOST_FOR_INPUT);
     }
     // What remains is the deletion of a retained message, or the progress of the receivers in place of a row.
-    if routed.is_durably_retained() || routed.live_id.is_some() { outcome.freeing.clone() } else { Ok(()) }
+    if is_acknowledged && (routed.message.retain || routed.live_id.is_some()) {
+        outcome.freeing.clone()
+    } else {
+        Ok(())
+    }
 }
 
 fn complete_publication(

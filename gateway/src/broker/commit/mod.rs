@@ -128,6 +128,7 @@ impl Commit {
         if !is_due && state.writes.queue.is_empty() {
             return None;
         }
+        state.writes.queue_deferred();
         let mut commit = Self { reserved_space: state.writes.reserved_space, ..Self::default() };
         let max_bytes = state.disk.tolerance().min(MAX_BYTES as u64) as usize;
         let mut bytes = 0;

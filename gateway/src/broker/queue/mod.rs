@@ -212,6 +212,16 @@ impl SessionQueue {
         self.in_flight.iter().filter(|entry| entry.uses_quota).count()
     }
 
+    /// Replaces `mqtt.queue_bytes` and `mqtt.queue_seconds`.
+    pub(super) fn limit_only_by_size(&mut self, max_bytes: usize) {
+        self.waiting.limit_only_by_size(max_bytes);
+    }
+
+    /// Whether messages of an earlier connection have yet to be sent again.
+    pub(super) fn has_resends(&self) -> bool {
+        self.in_flight.iter().any(|entry| entry.step == HandshakeStep::ResendPublish)
+    }
+
     pub(super) fn has_retained(&self) -> bool {
         !self.retained.is_empty()
     }

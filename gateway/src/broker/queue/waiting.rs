@@ -131,8 +131,9 @@ impl WaitingEntry {
 pub(in crate::broker) struct WaitingMessages {
     session: SessionId,
     released: SharedReleasedRows,
-    /// `mqtt.queue_bytes`
+    /// `mqtt.queue_bytes`, or a bridge's own limit.
     max_bytes: usize,
+    has_age_limit: bool,
     entries: VecDeque<WaitingEntry>,
     count: usize,
     bytes: usize,
@@ -147,7 +148,16 @@ impl WaitingMessages {
         max_bytes: usize,
         sent_through: i64,
     ) -> Self {
-        Self { session, released, max_bytes, entries: VecDeque::new(), count: 0, bytes: 0, sent_through }
+        Self {
+            session,
+            released,
+            max_bytes,
+            has_age_limit: true,
+            entries: VecDeque::new(),
+            count: 0,
+            bytes: 0,
+            sent_through,
+        }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -169,6 +179,11 @@ impl WaitingMessages {
 
     pub(super) fn max_bytes(&self) -> usize {
         self.max_bytes
+    }
+
+    pub(super) fn limit_only_by_size(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
+        self.has_age_limit = false;
     }
 
     pub(super) fn entries(&self) -> &VecDeque<WaitingEntry> {
@@ -279,7 +294,7 @@ impl WaitingMessages {
     /// Drops the messages that were published before `cutoff_ms`. Returns their number. A span that also has newer
     /// messages stays until it is read.
     pub(super) fn drop_older_than(&mut self, cutoff_ms: i64) -> usize {
-        self.drop_while(|_, oldest| oldest.newest_ms() < cutoff_ms)
+        self.drop_while(|queue, oldest| queue.has_age_limit && oldest.newest_ms() < cutoff_ms)
     }
 
     /// Moves all stored messages into spans. Of the others, only those that `keep` accepts remain. Returns how many were

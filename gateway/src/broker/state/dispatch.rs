@@ -37,7 +37,7 @@ impl BrokerState {
         let awaits_will_removal = self.writes.will_removal_count > 0 && routed.message.qos > 0;
         // If the broker must write anyway, the message reaches its inputs from there, so that they share the commit.
         if self.may_offer(&routed)
-            && is_prompt
+            && (is_prompt || routed.message.qos == 0)
             && !awaits_will_removal
             && client.held_handovers.load(Ordering::Relaxed) == 0
         {
@@ -53,8 +53,15 @@ impl BrokerState {
             && routed.durable_subscribers.is_empty()
             && !routed.is_durably_retained()
             && !self.is_write_memory_full();
+        let is_deferred =
+            self.may_defer(&routed) && !waiting_ids.iter().any(|id| self.writes.ack_waits.has_message(*id));
         let mut publication = Publication { client: client.clone(), receipt: None, routed };
         self.writes.admit(Some(client), &publication.routed);
+        if is_deferred {
+            self.writes.defer(publication);
+            receipt.complete_part(Ok(()));
+            return Some(receipt);
+        }
         if let Some(id) = publication.routed.live_id.filter(|_| acks_suffice) {
             let missing_acks = publication.routed.durable_receivers().count();
             let waits = &mut self.writes.ack_waits;
@@ -130,6 +137,14 @@ impl BrokerState {
         }
         let has_free_id = self.held_ids.as_ref().is_none_or(|held| self.last_message_id + 1 < *held.start());
         routed.message.qos == 1 && has_free_id && self.writes.expects_to_store(&routed.message)
+    }
+
+    /// Whether only a bridge's `queueQos0` calls for a commit.
+    fn may_defer(&self, routed: &RoutedMessage) -> bool {
+        routed.message.qos == 0
+            && routed.is_live
+            && routed.durable_subscribers.is_empty()
+            && !self.is_write_memory_full()
     }
 
     /// Whether the message has inputs, and they may commit it independently of the broker.

@@ -7,6 +7,7 @@ use crate::base::message::Tenant;
 use crate::broker::drops::DropReason;
 use crate::broker::limit_statistics::SharedLimit;
 use crate::broker::pending_writes::QueuedWrite;
+use crate::broker::permissions::TopicAccess;
 use crate::broker::session_state::{RetainedScan, SessionConnection, SessionState, Will};
 use crate::broker::subscriptions::{FilterKind, SessionId, subscription_bytes};
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
@@ -84,7 +85,7 @@ impl BrokerState {
 
     /// Adds a new or restored session.
     pub(in crate::broker) fn insert_session(&mut self, id: SessionId, mut session: SessionState) {
-        session.set_access(self.access_of(&session));
+        session.set_access(if session.is_bridge { TopicAccess::ADMIN } else { self.access_of(&session) });
         let tenant = self.tenants.entry(session.tenant.clone()).or_default();
         tenant.sessions.insert((session.client_id.clone(), session.user.clone()), id);
         for (filter, options) in &session.subscriptions {
@@ -94,7 +95,7 @@ impl BrokerState {
             }
             if session.awaiting_retained.contains(filter) {
                 let (filter, until) = (filter.clone(), tenant.retained.change_count());
-                session.retained_scans.push_back(RetainedScan { filter, options: *options, until, after: None });
+                session.retained_scans.push_back(RetainedScan::new(filter, *options, until));
             }
         }
         self.last_session_id = self.last_session_id.max(id.0);
@@ -111,7 +112,7 @@ impl BrokerState {
         now_ms: i64,
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let is_logged_in = session.connection.take().is_some_and(|connection| connection.login.principal().is_some());
+        let is_logged_in = session.connection.take().is_some_and(|connection| !connection.is_revoked());
         session.since_ms = now_ms;
         if let Some(seconds) = new_expiry_seconds.filter(|_| session.is_persistent()) {
             session.expiry_seconds = seconds.min(self.config.session_seconds);
@@ -191,9 +192,7 @@ impl BrokerState {
             let Some(session) = self.sessions.get_mut(&id) else { continue };
             session.set_access(access);
             self.memory.charge(session);
-            if let Some(connection) =
-                session.connection.as_ref().filter(|connection| connection.login.principal().is_none())
-            {
+            if let Some(connection) = session.connection.as_ref().filter(|connection| connection.is_revoked()) {
                 connection.close(login_revoked());
             }
             if !exists {
@@ -237,7 +236,7 @@ impl BrokerState {
         now_ms: i64,
     ) -> Result<(), Reason> {
         let session = self.sessions.get(&id).filter(|session| !session.is_evicted).ok_or_else(session_removed)?;
-        if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_receive(filter)) {
+        if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_subscribe(filter)) {
             let command = format!("tidegate mqtt allow {} --subscribe FILTER", session.user);
             let text = format!("the user may not subscribe to this filter; allow it with: {command}");
             return Err(Reason::new(ReasonCode::NotAuthorized, text));
@@ -283,7 +282,7 @@ impl BrokerState {
                 session.retained_scans.retain(|scan| *scan.filter != *name);
             }
             let until = tenant.retained.change_count();
-            session.retained_scans.push_back(RetainedScan { filter: name.into(), options, until, after: None });
+            session.retained_scans.push_back(RetainedScan::new(name.into(), options, until));
             if options.qos > 0 && session.is_persistent() && tenant.retained.count() > 0 {
                 session.awaiting_retained.insert(name.into());
                 self.writes.mark_session(id, session);

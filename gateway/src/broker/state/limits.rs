@@ -130,8 +130,9 @@ impl BrokerState {
             session: request.session,
             amount: request.bytes,
         });
-        let largest_id = UsageRanking::new(self.usage(|session| session.charged_bytes).chain(requested)).largest()?;
-        let largest = self.sessions.get(&largest_id)?;
+        let evictable = self.usage(|session| if session.is_bridge { 0 } else { session.charged_bytes });
+        let largest_id = UsageRanking::new(evictable.chain(requested)).largest()?;
+        let largest = self.sessions.get(&largest_id).filter(|session| !session.is_bridge)?;
         let is_dominant = largest.charged_bytes > self.memory.session_limit() / DOMINANT_SESSION_FRACTION;
         let is_own = |request: &&MemoryRequest<'_>| *request.tenant == largest.tenant && *request.user == largest.user;
         if let Some(request) = request.filter(is_own) {

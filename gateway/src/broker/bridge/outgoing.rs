@@ -1,0 +1,229 @@
+//! Sends the session's messages to the other broker, and passes its acknowledgements back.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::link::{BridgeLink, local_failure};
+use super::properties;
+use super::routes::rename;
+use super::suspects::Suspects;
+use crate::mqtt::codec::{AckType, PacketAck};
+use crate::mqtt::message::MessageDelivery;
+use crate::mqtt::session::Session as _;
+use crate::output::mqtt::client::{AckKind, BrokerRefusal, RemoteAck, RemoteMessage};
+use crate::output::transport::{PushFailure, transfer_allowance};
+
+/// Long, because an acknowledgement can be behind many incoming messages. Pings detect a dead connection sooner.
+const ACK_TIMEOUT: Duration = Duration::from_secs(120);
+/// No further messages are tried while those that are held back have this size.
+const MAX_HELD_BACK_BYTES: usize = 4 << 20;
+
+/// A PUBLISH that awaits its PUBACK or PUBREC.
+struct SentMessage {
+    topic: String,
+    /// The QoS in the session. The other broker may get a lower one.
+    qos: u8,
+}
+
+pub(super) struct OutgoingMessages<'a> {
+    suspects: &'a mut Suspects,
+    /// The open handshakes by packet id. `None` awaits its PUBCOMP.
+    in_flight: BTreeMap<u16, Option<SentMessage>>,
+    /// Suspects that let later messages pass. For the session, they are in flight.
+    held_back: VecDeque<MessageDelivery>,
+    /// How long a message is held back if no other one comes.
+    retry_delay: Duration,
+    last_progress: Instant,
+    largest_bytes: usize,
+    /// Whether the broker has accepted a message while others were suspected.
+    pub(super) has_passed_suspect: bool,
+}
+
+impl<'a> OutgoingMessages<'a> {
+    pub(super) fn new(suspects: &'a mut Suspects, retry_delay: Duration) -> Self {
+        Self {
+            suspects,
+            in_flight: BTreeMap::new(),
+            held_back: VecDeque::new(),
+            retry_delay,
+            last_progress: Instant::now(),
+            largest_bytes: 0,
+            has_passed_suspect: false,
+        }
+    }
+
+    pub(super) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// How many more messages the session may deliver.
+    pub(super) fn quota(&self, link: &BridgeLink<'_>) -> usize {
+        let held_back_bytes: usize = self.held_back.iter().map(|delivery| delivery.message.bytes()).sum();
+        if held_back_bytes >= MAX_HELD_BACK_BYTES {
+            return 0;
+        }
+        let window = if self.suspects.is_empty() { link.client.encoder.limits.max_in_flight } else { 1 };
+        window.saturating_sub(self.in_flight.len())
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let topic = &self.held_back.front()?.message.topic;
+        Some(format!("the broker does not accept a message on {topic:?}; check its log, permissions and limits"))
+    }
+
+    /// When [`OutgoingMessages::run_timers`] has work.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        if self.has_in_flight() {
+            return Some(self.last_progress + ACK_TIMEOUT + transfer_allowance(self.largest_bytes));
+        }
+        self.held_back.front().map(|_| self.last_progress + self.retry_delay)
+    }
+
+    /// Fails if an acknowledgement is overdue, and retries a message that was held back.
+    pub(super) fn run_timers(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        let is_due = self.deadline().is_some_and(|deadline| deadline <= Instant::now());
+        if self.has_in_flight() {
+            return if is_due { Err(PushFailure::timed_out(ACK_TIMEOUT)) } else { Ok(()) };
+        }
+        let next = self.held_back.iter().position(|held| is_due || !self.suspects.is_held_back(held.packet_id));
+        match next.and_then(|index| self.held_back.remove(index)) {
+            Some(delivery) => self.send(&delivery, link),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn deliver(&mut self, delivery: MessageDelivery, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        let MessageDelivery { packet_id, is_duplicate, .. } = delivery;
+        if delivery.options.qos > 0 && !is_duplicate {
+            // The session has repeated all that it still has. Other suspects were withdrawn.
+            self.suspects.retain(|suspect| self.held_back.iter().any(|held| held.packet_id == suspect));
+        }
+        if !is_duplicate || !self.suspects.is_held_back(packet_id) {
+            return self.send(&delivery, link);
+        }
+        if delivery.options.ticket.is_some() {
+            // A command that is held here could not be withdrawn. Its sender decides whether to repeat it.
+            link.status.lock().record_drop(&delivery.message.topic, "the broker does not accept the message");
+            return self.finish(packet_id, delivery.options.qos, link);
+        }
+        self.held_back.push_back(delivery);
+        Ok(())
+    }
+
+    fn send(&mut self, delivery: &MessageDelivery, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        let MessageDelivery { message, options, packet_id, .. } = delivery;
+        match publish(delivery, link) {
+            Err(reason) => link.status.lock().record_drop(&message.topic, &reason),
+            Ok(0) => link.status.lock().sent += 1,
+            Ok(_) => {
+                self.await_ack(*packet_id, Some(SentMessage { topic: message.topic.clone(), qos: options.qos }));
+                self.largest_bytes = self.largest_bytes.max(message.bytes());
+                return Ok(());
+            }
+        }
+        self.finish(*packet_id, options.qos, link)
+    }
+
+    pub(super) fn release(&mut self, packet_id: u16, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        // The handshake began before an edit, at a broker with QoS 2.
+        if link.client.encoder.limits.max_qos < 2 {
+            return self.finish(packet_id, 2, link);
+        }
+        self.await_ack(packet_id, None);
+        link.client.encoder.acknowledge(RemoteAck { kind: AckKind::Released, packet_id });
+        Ok(())
+    }
+
+    fn await_ack(&mut self, packet_id: u16, sent: Option<SentMessage>) {
+        if !self.has_in_flight() {
+            self.last_progress = Instant::now();
+            self.largest_bytes = 0;
+        }
+        self.in_flight.insert(packet_id, sent);
+    }
+
+    /// Takes a PUBACK, PUBREC or PUBCOMP. A refusal that may be temporary fails, so that the next connection repeats
+    /// the message.
+    pub(super) fn acknowledge(
+        &mut self,
+        RemoteAck { kind, packet_id }: RemoteAck,
+        result: Result<(), BrokerRefusal>,
+        link: &mut BridgeLink<'_>,
+    ) -> Result<(), PushFailure> {
+        let sent = match (self.in_flight.get(&packet_id), kind) {
+            (Some(Some(sent)), AckKind::Acknowledged | AckKind::Received) => sent,
+            (Some(None), AckKind::Completed) => return self.finish(packet_id, 2, link),
+            // Mosquitto repeats its PUBRECs when a session is resumed, and answers our own repetitions as well.
+            _ => return Ok(()),
+        };
+        let qos = sent.qos;
+        if let Err(BrokerRefusal { failure, .. }) = result {
+            if !failure.kind.is_permanent() {
+                return Err(failure);
+            }
+            link.status.lock().record_drop(&sent.topic, &failure.reason);
+            return self.finish(packet_id, qos, link);
+        }
+        link.status.lock().sent += 1;
+        self.has_passed_suspect |= !self.held_back.is_empty();
+        self.suspects.record_success();
+        if kind == AckKind::Acknowledged {
+            return self.finish(packet_id, qos, link);
+        }
+        self.in_flight.insert(packet_id, None);
+        pass_ack(PacketAck { kind: AckType::PubRec, packet_id, is_error: false }, link)
+    }
+
+    /// Ends a handshake in the session, whichever step it has reached.
+    fn finish(&mut self, packet_id: u16, qos: u8, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        if qos == 0 {
+            return Ok(());
+        }
+        self.last_progress = Instant::now();
+        self.in_flight.remove(&packet_id);
+        self.suspects.retain(|suspect| suspect != packet_id);
+        let kind = if qos == 1 { AckType::PubAck } else { AckType::PubRec };
+        pass_ack(PacketAck { kind, packet_id, is_error: qos == 2 }, link)
+    }
+
+    /// Suspects the messages that the failure has interrupted.
+    pub(super) fn record_failure(&mut self, failure: &PushFailure, link: &mut BridgeLink<'_>) {
+        let interrupted: Vec<u16> =
+            self.in_flight.iter().filter(|(_, sent)| sent.is_some()).map(|(id, _)| *id).collect();
+        if let Some(packet_id) = self.suspects.record_failure(&interrupted)
+            && let Some(Some(sent)) = self.in_flight.remove(&packet_id)
+        {
+            let reason = format!("the broker accepts other messages, but not this one ({})", failure.reason);
+            link.status.lock().record_drop(&sent.topic, &reason);
+            // The connection has failed already.
+            let _ = self.finish(packet_id, sent.qos, link);
+        }
+    }
+}
+
+/// Queues the PUBLISH, within what the other broker supports. Returns its QoS.
+fn publish(delivery: &MessageDelivery, link: &mut BridgeLink<'_>) -> Result<u8, String> {
+    let MessageDelivery { message, options, .. } = delivery;
+    let limits = link.client.encoder.limits;
+    let (topic, max_qos) =
+        rename(&link.routes.outgoing, &message.topic).ok_or("no outgoing filter matches the topic")?;
+    // An edit may have lowered the route's QoS, but a message that was queued still gets an acknowledgement.
+    let qos = options.qos.min(max_qos.max(1)).min(limits.max_qos);
+    let remote = RemoteMessage {
+        topic,
+        payload: Bytes::copy_from_slice(&message.payload),
+        qos,
+        retain: options.retain && limits.can_retain,
+        packet_id: delivery.packet_id,
+        is_duplicate: delivery.is_duplicate,
+        properties: properties::to_remote(&message.properties, delivery.expiry_seconds),
+    };
+    link.client.encoder.publish(remote).map(|()| qos).map_err(|failure| failure.reason)
+}
+
+fn pass_ack(ack: PacketAck, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+    link.session.acknowledge_packets(&[ack]).map(drop).map_err(local_failure)
+}

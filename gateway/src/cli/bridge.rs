@@ -1,0 +1,148 @@
+//! `tidegate bridge`: manage bridges to other MQTT brokers.
+
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use hyper::StatusCode;
+use serde_json::{Value, json};
+
+use super::client::{ClientArgs, GatewayClient};
+use super::field_assignments::FieldAssignments;
+use super::output::{cell, escape_line, print, print_result, table};
+use super::secrets::read_secret;
+use crate::admin::bridges::BRIDGES_PATH;
+use crate::http::request::encode_path_segment;
+
+/// `tidegate bridge`
+#[derive(Args, Debug)]
+pub(crate) struct BridgeArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// Print the gateway's response as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: BridgeCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum BridgeCommand {
+    /// List the bridges with their states and queues
+    List,
+    /// Show a bridge's fields and status
+    Show(BridgeName),
+    /// Create a bridge, or change the given options of an existing one
+    Set {
+        #[command(flatten)]
+        bridge: BridgeName,
+        #[command(flatten)]
+        options: Box<BridgeOptions>,
+    },
+    /// Delete a bridge and its queued messages
+    Delete(BridgeName),
+}
+
+#[derive(Args, Debug)]
+struct BridgeName {
+    /// Bridge name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+#[derive(Args, Debug)]
+struct BridgeOptions {
+    /// The other broker, such as mqtts://broker.example.com
+    #[arg(long)]
+    uri: Option<String>,
+    /// Topics to send to the other broker. Can be repeated, and replaces the earlier ones
+    #[arg(long, value_name = "FILTER")]
+    out: Option<Vec<String>>,
+    /// Topics to receive from the other broker. Can be repeated, and replaces the earlier ones
+    #[arg(long = "in", value_name = "FILTER")]
+    incoming: Option<Vec<String>>,
+    /// What the topics begin with on the gateway
+    #[arg(long, value_name = "PREFIX")]
+    local_prefix: Option<String>,
+    /// What the topics begin with on the other broker
+    #[arg(long, value_name = "PREFIX")]
+    remote_prefix: Option<String>,
+    /// User at the other broker; the password is read from TIDEGATE_BROKER_PASSWORD
+    #[arg(long, value_name = "USER")]
+    broker_user: Option<String>,
+    /// Read the password for the other broker from this file
+    #[arg(long, value_name = "FILE")]
+    broker_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    other_fields: FieldAssignments,
+}
+
+impl BridgeOptions {
+    /// Changes the fields for which an option is given.
+    fn apply(&self, bridge: &mut Value) -> anyhow::Result<()> {
+        let password =
+            read_secret(self.broker_password_file.as_deref(), "TIDEGATE_BROKER_PASSWORD", self.broker_user.is_some())?;
+        let fields = [
+            ("uri", json!(self.uri)),
+            ("out", json!(self.out)),
+            ("in", json!(self.incoming)),
+            ("localPrefix", json!(self.local_prefix)),
+            ("remotePrefix", json!(self.remote_prefix)),
+            ("user", json!(self.broker_user)),
+            ("password", json!(password)),
+        ];
+        for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
+            bridge[name] = value;
+        }
+        self.other_fields.apply(bridge)
+    }
+}
+
+/// Runs `tidegate bridge`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request, or if a file cannot be read.
+pub(crate) async fn run(BridgeArgs { gateway, json, command }: BridgeArgs) -> anyhow::Result<()> {
+    let client = gateway.client()?;
+    match command {
+        BridgeCommand::List => list(&client, json).await,
+        BridgeCommand::Show(BridgeName { name }) => {
+            let bridge = client.get(&bridge_path(&name)).await?;
+            if json { print(&[bridge]) } else { print(&bridge_lines(&bridge)) }
+        }
+        BridgeCommand::Set { bridge: BridgeName { name }, options } => {
+            let (verb, mut fields) = match client.get(&bridge_path(&name)).await {
+                Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => ("created", json!({})),
+                stored => ("updated", stored?),
+            };
+            options.apply(&mut fields)?;
+            let stored = client.put(&bridge_path(&name), &fields).await?;
+            if json { print(&[stored]) } else { print(&[format!("{verb} the bridge {name}")]) }
+        }
+        BridgeCommand::Delete(BridgeName { name }) => {
+            client.delete(&bridge_path(&name)).await?;
+            if json { Ok(()) } else { print(&[format!("deleted the bridge {name}")]) }
+        }
+    }
+}
+
+fn bridge_path(name: &str) -> String {
+    format!("{BRIDGES_PATH}/{}", encode_path_segment(name))
+}
+
+async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
+    let response = client.get_unlimited(BRIDGES_PATH).await?;
+    let row = |bridge: &Value| {
+        let status = ["state", "queued", "sent", "received", "dropped"].map(|field| &bridge["status"][field]);
+        [&bridge["name"], &bridge["uri"]].into_iter().chain(status).map(cell).collect()
+    };
+    let headers = ["NAME", "URI", "STATE", "QUEUED", "SENT", "RECEIVED", "DROPPED"];
+    let lines = table(&headers, 3, response["bridges"].as_array().into_iter().flatten().map(row));
+    print_result(json, response, &lines, "there are no bridges; add one with `tidegate bridge set`")
+}
+
+fn bridge_lines(bridge: &Value) -> Vec<String> {
+    let fields = [bridge, &bridge["status"]].into_iter().filter_map(Value::as_object).flatten();
+    let shown = fields.filter(|(name, value)| *name != "status" && !value.is_null());
+    shown.map(|(name, value)| escape_line(&format!("{name}: {}", cell(value)))).collect()
+}
