@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::base::raw_message::RawMessage;
 use crate::plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, TopicBinding};
 
-/// The memory of an entry or entity beyond its JSON, including the indexes.
-const OVERHEAD_BYTES: usize = 512;
+/// The memory of an entity, and of a topic that it reads, beyond their JSON.
+const ENTITY_BYTES: usize = 400;
+const TOPIC_BYTES: usize = 100;
 
 /// What has become of an announcement. A key can have an entry in each state, so that a change which is not accepted
 /// leaves the active entry alone.
@@ -120,6 +121,6 @@ impl CatalogEntry {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.to_row().len() + OVERHEAD_BYTES * self.names.len().max(self.reads().count()).max(1)
+        self.to_row().len() + ENTITY_BYTES * self.names.len().max(1) + TOPIC_BYTES * self.reads().count()
     }
 }
