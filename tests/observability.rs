@@ -5,8 +5,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::bridges::put_bridge;
 use crate::harness::{
-    Gateway, GatewayBuilder, MockEndpoint, MqttClient, PASSWORD, USER, component, eventually, measurement,
+    Gateway, GatewayBuilder, MockBroker, MockEndpoint, MqttClient, PASSWORD, USER, component, eventually, measurement,
     measurement_subscription, typed_subscription,
 };
 use crate::inputs::{create_input, json_input};
@@ -120,6 +121,8 @@ async fn reference_lists_exactly_the_exported_metrics() {
     gateway.subscribe(&subscription).await;
     gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     create_input(&gateway, "plugs", &json_input("tele/+")).await;
+    let broker = MockBroker::start().await;
+    put_bridge(&gateway, "office", &json!({"uri": format!("mqtt://{}", broker.addr), "out": ["a"]})).await.expect(201);
     let documented = documented_families();
     let exported = eventually("retention has run once", async || {
         let exported = parse_families(&gateway.get("/metrics").await.expect(200).text());
