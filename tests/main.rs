@@ -11,6 +11,7 @@ mod availability;
 mod backlog;
 mod backup;
 mod binaries;
+mod bridges;
 mod broker;
 mod broker_admin;
 mod built_in_plugins;

@@ -1,4 +1,4 @@
-//! Generates the schemas of inputs, rules and outputs in `docs/openapi.json`.
+//! Generates the schemas of bridges, inputs, rules and outputs in `docs/openapi.json`.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Map, Value, json};
@@ -7,6 +7,7 @@ use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::base::generated_docs::check_file;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::spec;
+use crate::broker::bridge::BridgeDefinition;
 use crate::engine::subscription_extension::PluginRef;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
@@ -28,19 +29,21 @@ fn openapi_document_is_up_to_date() {
     });
 }
 
-fn schemas() -> [(&'static str, Value); 6] {
-    let mut queue = spec::schema::<OutputQueueSpec>();
-    // Requests and responses have these fields next to others.
-    queue.as_object_mut().unwrap().remove("additionalProperties");
-    let mut rule = spec::schema::<RuleSpec>();
-    rule.as_object_mut().unwrap().remove("additionalProperties");
+/// For fields that requests and responses have next to others.
+fn allow_other_fields(mut schema: Value) -> Value {
+    schema.as_object_mut().unwrap().remove("additionalProperties");
+    schema
+}
+
+fn schemas() -> [(&'static str, Value); 7] {
     let target = json!({"description": "Where and how an output sends.", "anyOf": output::kinds::schemas()});
     [
+        ("NewBridge", allow_other_fields(BridgeDefinition::schema().clone())),
         ("NewInput", input::schema()),
         ("NewPluginUse", spec::schema::<PluginRef>()),
-        ("NewRule", rule),
+        ("NewRule", allow_other_fields(spec::schema::<RuleSpec>())),
         ("SiteSettings", spec::schema::<SiteSettings>()),
-        ("OutputQueue", queue),
+        ("OutputQueue", allow_other_fields(spec::schema::<OutputQueueSpec>())),
         ("PushTarget", target),
     ]
 }
