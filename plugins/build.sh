@@ -21,7 +21,7 @@ readonly guests=(
   type-filter fragments-to-copy
   threshold deadband rate-limit sampling geofence unit-conversion
   ngsi-metadata
-  json senml window
+  json senml window discovery
 )
 # Built by script-runner/build.sh. That build is not reproducible, so the committed file is copied unchanged.
 readonly prebuilt=script-runner.wasm

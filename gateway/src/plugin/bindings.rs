@@ -1,7 +1,8 @@
 //! Generated bindings for the worlds in `wit/plugin.wit` and for the script runner. Arguments are borrowed, so a batch
 //! is lowered directly from the messages.
 //!
-//! The script runner has all interfaces of the worlds `codec` and `rule`, so its bindings serve those worlds too.
+//! The script runner has all interfaces of the worlds `codec` and `rule` except `discovery`, so its bindings serve
+//! those worlds too.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -86,6 +87,17 @@ pub(super) mod script {
             "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
             "tidegate:plugin/values": super::decoder::tidegate::plugin::values,
             "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
+        },
+    });
+}
+
+pub(super) mod discovery {
+    wasmtime::component::bindgen!({
+        path: "wit",
+        interfaces: "import tidegate:plugin/discovery@1.3.0;",
+        imports: { default: trappable },
+        with: {
+            "tidegate:plugin/commands": super::script::tidegate::plugin::commands,
         },
     });
 }

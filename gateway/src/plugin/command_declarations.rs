@@ -21,7 +21,7 @@ const MAX_PER_MESSAGE: usize = 64;
 
 impl HostState {
     /// Has an effect only during `configure`, and only until the first error.
-    fn change_command_support(&mut self, change: impl FnOnce(&mut CommandSupport) -> Result<(), String>) {
+    pub(super) fn change_command_support(&mut self, change: impl FnOnce(&mut CommandSupport) -> Result<(), String>) {
         if let Some(Ok(support)) = &mut self.command_support
             && let Err(reason) = change(support)
         {
@@ -29,23 +29,14 @@ impl HostState {
         }
     }
 
-    fn report_left_out(&mut self, what: &str, reason: &str) -> Result<()> {
+    pub(super) fn report_left_out(&mut self, what: &str, reason: &str) -> Result<()> {
         notices::Host::report(self, format!("commands:{what}"), format!("{what} are left out, because {reason}"))
     }
 }
 
 impl commands::Host for HostState {
     fn declare_topic(&mut self, filter: String) -> Result<()> {
-        self.change_command_support(|support| {
-            if support.topics.contains(&filter) {
-                return Ok(());
-            }
-            if support.topics.len() == MAX_TOPICS || filter.len() > MAX_FILTER_BYTES {
-                return Err(format!("commands can have at most {MAX_TOPICS} topics of {MAX_FILTER_BYTES} bytes each"));
-            }
-            support.topics.push(filter);
-            Ok(())
-        });
+        self.change_command_support(|support| add_filter(&mut support.topics, filter, "commands"));
         Ok(())
     }
 
@@ -95,6 +86,17 @@ impl commands::Host for HostState {
     }
 }
 
+pub(super) fn add_filter(filters: &mut Vec<String>, filter: String, purpose: &str) -> Result<(), String> {
+    if filters.contains(&filter) {
+        return Ok(());
+    }
+    if filters.len() == MAX_TOPICS || filter.len() > MAX_FILTER_BYTES {
+        return Err(format!("{purpose} can have at most {MAX_TOPICS} topics of {MAX_FILTER_BYTES} bytes each"));
+    }
+    filters.push(filter);
+    Ok(())
+}
+
 fn check_entry(external_id: &str, id_type: Option<&str>, earlier_entries: usize) -> Result<(), String> {
     if earlier_entries == MAX_PER_MESSAGE {
         return Err(format!("a message can report them at most {MAX_PER_MESSAGE} times"));
@@ -113,7 +115,7 @@ fn check_declaration(declaration: &SettableDeclaration, earlier_entries: usize) 
     Settable::check_list(declaration.values.as_deref().unwrap_or_default())
 }
 
-fn from_guest(settable: commands::Settable) -> Settable {
+pub(super) fn from_guest(settable: commands::Settable) -> Settable {
     let commands::Settable { name, kind, at_most_once, confirmation, timeout_seconds, requires } = settable;
     let kind = match kind {
         commands::SettableKind::OnOff => SettableKind::OnOff,

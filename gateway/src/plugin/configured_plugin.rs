@@ -127,6 +127,12 @@ impl PluginInstance {
         &self.0.commands.topics
     }
 
+    /// The MQTT filters on which this decoder expects announcements. Their syntax has not been validated.
+    #[must_use]
+    pub fn announcement_filters(&self) -> &[String] {
+        &self.0.commands.announcement_filters
+    }
+
     /// What a device of this decoder can set, unless the decoder declares other values for it.
     #[must_use]
     pub fn default_settables(&self) -> &[Settable] {

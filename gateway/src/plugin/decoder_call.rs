@@ -64,11 +64,14 @@ impl DecoderExports {
         let values = host.take_values();
         let declarations = std::mem::take(&mut host.declarations);
         let acknowledgements = std::mem::take(&mut host.acknowledgements);
+        let discovery = std::mem::take(&mut host.discovery);
         Ok(decoded?.map(|(objects, state)| StatefulOutcome {
             objects,
             values,
             declarations,
             acknowledgements,
+            announcements: discovery.announcements,
+            descriptions: discovery.descriptions,
             messages: Vec::new(),
             state,
             wake_after_ms: None,

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use wasmtime::Result;
 
+use super::announcement::DiscoveryCall;
 use super::bindings::decoder::tidegate::plugin::time_zones;
 use super::bindings::filter::tidegate::plugin::{body_access, log, source_access, types};
 use super::bindings::script::tidegate::plugin::device_types;
@@ -144,6 +145,7 @@ pub(super) struct HostState {
     /// What a decoder has reported about commands during its current call.
     pub(super) declarations: Vec<SettableDeclaration>,
     pub(super) acknowledgements: Vec<CommandAcknowledgement>,
+    pub(super) discovery: DiscoveryCall,
     /// The lines logged since the last call began, or during configuration.
     pub(super) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
@@ -171,6 +173,7 @@ impl HostState {
             command_support: Some(Ok(CommandSupport::default())),
             declarations: Vec::new(),
             acknowledgements: Vec::new(),
+            discovery: DiscoveryCall::default(),
             log_lines: Vec::new(),
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),

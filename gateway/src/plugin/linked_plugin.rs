@@ -12,6 +12,7 @@ use wasmtime::{Engine, Store};
 
 use super::PluginFault;
 use super::bindings::decoder::{Decoder, DecoderPre};
+use super::bindings::discovery::tidegate::plugin::discovery;
 use super::bindings::filter::{Filter, FilterPre};
 use super::bindings::metadata::{Metadata, MetadataPre};
 use super::bindings::processor::{Processor, ProcessorPre};
@@ -151,7 +152,9 @@ impl World {
             Self::Filter => &["types", "body-access", "source-access", "log"],
             Self::Transform => &["types", "source-access", "log"],
             Self::Metadata => &["types", "log"],
-            Self::Decoder => &["types", "log", "notices", "sender", "values", "time-zones", "device-types", "commands"],
+            Self::Decoder => {
+                &["types", "log", "notices", "sender", "values", "time-zones", "device-types", "commands", "discovery"]
+            }
             Self::Processor => &["types", "source-access", "log", "time-zones"],
             Self::Rule => &["device-types", "log", "time-zones"],
         }
@@ -431,10 +434,12 @@ fn configure_rule(
     Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Rule(rule)))
 }
 
-/// Offers all imports of the script runner. The loader has refused a component that imports more than its world allows.
+/// Offers all imports of the script runner, and `discovery`. The loader has refused a component that imports more than
+/// its world allows.
 fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
     let mut linker = Linker::new(engine);
     ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     linker.instantiate_pre(component)
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use super::built_in_loader::{COMPONENTS, read_replacement, recorded_digest};
+use super::built_in_loader::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement, recorded_digest};
 use super::compiler::Compiler;
 use super::configured_plugin::InstanceKey;
 use super::guest::{FilterCall, InstanceProperties, TransformCall};
@@ -121,7 +121,9 @@ impl Plugins {
     /// The first error that occurs.
     pub async fn compile_ahead(&self) -> Result<(), PluginError> {
         for (index, (name, ..)) in COMPONENTS.iter().enumerate() {
-            self.0.loader.precompile(name, self.0.built_in_wasm(index)?).await?;
+            if *name != COMPILED_ON_DEMAND {
+                self.0.loader.precompile(name, self.0.built_in_wasm(index)?).await?;
+            }
         }
         self.0.loader.precompile(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER.into()).await
     }

@@ -13,6 +13,7 @@
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
 
 mod admission;
+mod announcement;
 mod batch_split;
 mod bindings;
 mod built_in_loader;
@@ -25,6 +26,7 @@ mod configured_plugin;
 mod cpu_time;
 mod decoder_call;
 mod device_value;
+mod discovery_host;
 mod encoder_call;
 mod exact_numbers;
 mod expressions;
@@ -60,6 +62,10 @@ mod wasm_engine;
 mod worker_pool;
 mod worker_thread;
 
+pub use self::announcement::{
+    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, StateRequest,
+    TopicBinding, UnusableEntity,
+};
 pub use self::built_in_loader::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::code_cache::digest;
 pub use self::configured_plugin::PluginInstance;

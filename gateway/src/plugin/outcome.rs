@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::announcement::{AnnouncedValue, Announcement};
 use super::{CommandAcknowledgement, DecoderNotices, PluginId, SettableDeclaration};
 use crate::base::message::Message;
 use crate::base::reading::NamedDiscreteValues;
@@ -109,6 +110,10 @@ pub struct StatefulOutcome {
     pub declarations: Vec<SettableDeclaration>,
     /// The commands that a decoded message acknowledges or rejects.
     pub acknowledgements: Vec<CommandAcknowledgement>,
+    /// What a decoded message announces.
+    pub announcements: Vec<Announcement>,
+    /// Values that only this message reveals, each with the external id of its device.
+    pub descriptions: Vec<(String, AnnouncedValue)>,
     /// A processor's messages.
     pub messages: Vec<Arc<Message>>,
     /// The new state of the source.
@@ -157,7 +162,7 @@ impl ReportedValues {
 }
 
 impl StatefulOutcome {
-    /// Whether both have the same objects, values, messages and reports about commands.
+    /// Whether both have the same objects, values, messages, announcements and reports about commands.
     #[must_use]
     pub fn has_same_results(&self, other: &Self) -> bool {
         self.objects == other.objects
@@ -165,6 +170,8 @@ impl StatefulOutcome {
             && self.messages == other.messages
             && self.declarations == other.declarations
             && self.acknowledgements == other.acknowledgements
+            && self.announcements == other.announcements
+            && self.descriptions == other.descriptions
     }
 
     pub(super) fn result_bytes(&self) -> usize {

@@ -47,7 +47,9 @@ impl values::Host for HostState {
             let reason = format!("a name must have 1 to {MAX_NAME_BYTES} bytes; rename them");
             self.leave_out_values("values:name", &reason)?;
         }
-        let remaining = MAX_VALUES_PER_MESSAGE - self.value_count;
+        // One message can carry the availability of all devices behind a hub.
+        let bindings = self.discovery.bindings.as_deref().unwrap_or_default();
+        let remaining = MAX_VALUES_PER_MESSAGE + bindings.len() - self.value_count;
         if values.len() > remaining {
             values.truncate(remaining);
             let reason = format!("a message has more than {MAX_VALUES_PER_MESSAGE}; exclude some");

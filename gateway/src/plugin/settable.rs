@@ -6,7 +6,7 @@ use crate::base::text::shorten;
 
 const MAX_VALUES: usize = 64;
 const MAX_CHOICES: usize = 64;
-const MAX_TEXT_BYTES: usize = 255;
+pub(super) const MAX_TEXT_BYTES: usize = 255;
 /// The limit on the memory of one device's list.
 const MAX_LIST_BYTES: usize = 32 << 10;
 const MAX_SHOWN_CHARS: usize = 64;
@@ -84,6 +84,7 @@ pub enum Confirmation {
 pub(super) struct CommandSupport {
     pub(super) topics: Vec<String>,
     pub(super) defaults: Vec<Settable>,
+    pub(super) announcement_filters: Vec<String>,
 }
 
 /// What one device can set.
@@ -126,7 +127,7 @@ impl Settable {
         }
         for (index, value) in values.iter().enumerate() {
             let invalid = |reason| format!("the settable value {:?} {reason}", shorten(&value.name, MAX_SHOWN_CHARS));
-            value.check().map_err(invalid)?;
+            value.check(MAX_CHOICES).map_err(invalid)?;
             if values[..index].iter().any(|earlier| earlier.name == value.name) {
                 return Err(invalid("is declared twice".to_owned()));
             }
@@ -137,7 +138,7 @@ impl Settable {
         Ok(())
     }
 
-    fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self, max_choices: usize) -> Result<(), String> {
         if self.name.is_empty() {
             return Err("needs a name".to_owned());
         }
@@ -149,8 +150,8 @@ impl Settable {
         }
         match &self.kind {
             SettableKind::Number { min, max, step, .. } => check_range(*min, *max, *step).map_err(str::to_owned),
-            SettableKind::Choice { choices } if !(1..=MAX_CHOICES).contains(&choices.len()) => {
-                Err(format!("needs 1 to {MAX_CHOICES} choices"))
+            SettableKind::Choice { choices } if !(1..=max_choices).contains(&choices.len()) => {
+                Err(format!("needs 1 to {max_choices} choices"))
             }
             _ => Ok(()),
         }
@@ -165,7 +166,7 @@ impl Settable {
         of_kind.iter().chain([&self.name]).chain(&self.requires)
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + text_bytes(self.texts())
     }
 }
@@ -185,7 +186,7 @@ impl CommandAcknowledgement {
     }
 }
 
-fn text_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> usize {
+pub(super) fn text_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> usize {
     texts.map(|text| size_of::<String>() + text.len()).sum()
 }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use wasmtime::Store;
 
+use super::announcement::{Announcement, Binding};
 use super::bindings::processor::Processor;
 use super::bindings::processor::exports::tidegate::plugin::processing;
 use super::guest::{
@@ -29,6 +30,8 @@ const MAX_API_BYTES: usize = 32;
 pub enum StatefulEvent {
     /// A message for a decoder, with the filter that it matched.
     Raw(Arc<RawMessage>, Arc<str>),
+    /// A message for a decoder that reads announcements, with the bindings of its topic.
+    Bound(Arc<RawMessage>, Arc<[Binding]>),
     /// A message for a processor.
     Message(Arc<Message>),
     /// A processor's timer.
@@ -72,7 +75,7 @@ impl CallInput for ChainedInput {
 
     fn bytes(&self) -> usize {
         match &self.input.event {
-            StatefulEvent::Raw(message, _) => message.payload.len(),
+            StatefulEvent::Raw(message, _) | StatefulEvent::Bound(message, _) => message.payload.len(),
             StatefulEvent::Message(message) => message.body.len(),
             StatefulEvent::Wake => 0,
         }
@@ -89,7 +92,10 @@ impl PluginCall for StatefulCall {
         let value_bytes: usize = outcome.values.iter().map(ReportedValues::bytes).sum();
         let declared_bytes: usize = outcome.declarations.iter().map(SettableDeclaration::bytes).sum();
         let acknowledged_bytes: usize = outcome.acknowledgements.iter().map(CommandAcknowledgement::bytes).sum();
-        outcome.result_bytes() + outcome.state.len() + value_bytes + declared_bytes + acknowledged_bytes
+        let announced_bytes: usize = outcome.announcements.iter().map(Announcement::bytes).sum();
+        let described_bytes: usize = outcome.descriptions.iter().map(|(id, value)| id.len() + value.bytes()).sum();
+        let reported_bytes = value_bytes + declared_bytes + acknowledged_bytes + announced_bytes + described_bytes;
+        outcome.result_bytes() + outcome.state.len() + reported_bytes
     }
 
     fn call(
@@ -122,6 +128,11 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> 
     match (&*guest, &input.event) {
         (Guest::Decoder(decoder, _), StatefulEvent::Raw(message, filter)) => {
             let decoded = decoder.decode(store, message, filter, state);
+            Ok(decoded.map_err(|error| fault_from_error(store, &error))?.map_err(|text| refusal_fault(&text)))
+        }
+        (Guest::Decoder(decoder, _), StatefulEvent::Bound(message, bindings)) => {
+            store.data_mut().discovery.bindings = Some(Arc::clone(bindings));
+            let decoded = decoder.decode(store, message, "", state);
             Ok(decoded.map_err(|error| fault_from_error(store, &error))?.map_err(|text| refusal_fault(&text)))
         }
         (Guest::Processor { processor, is_script }, StatefulEvent::Message(_) | StatefulEvent::Wake) => {

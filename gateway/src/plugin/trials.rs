@@ -91,6 +91,11 @@ impl TrialRunner {
         &self.commands.defaults
     }
 
+    /// Sets the state with which a source starts, unless an earlier call has left one.
+    pub fn seed_state(&mut self, source: SourceId, state: Bytes) {
+        self.states.entry(source).or_insert((state, None));
+    }
+
     /// How the decoder tells sources apart.
     #[must_use]
     pub fn source_key(&self) -> Arc<SourceKey> {

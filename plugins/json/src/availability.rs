@@ -3,13 +3,12 @@
 use readings::RawMessage;
 use readings::discrete::DiscreteValue;
 use readings::document::Document;
+use readings::family::Family;
 use readings::notices::Notices;
 use readings::target::{Placeholders, Target};
-use readings::text;
+use readings::text::{self, boolean};
 
 use crate::Json;
-use crate::family::Family;
-use crate::values::boolean;
 
 const NAME: &str = "online";
 

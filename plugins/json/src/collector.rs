@@ -4,13 +4,13 @@ use std::borrow::Cow;
 
 use readings::discrete::{DiscreteValue, NamedValues};
 use readings::document::{Kind, Value};
+use readings::family::{Family, Layout, shelly_event};
 use readings::measurement::{Measurement, push_key, selector};
 use readings::number;
-use readings::text::is_no_reading;
+use readings::text::{boolean, is_no_reading};
 
-use crate::family::{Family, Layout};
 use crate::message::MessageState;
-use crate::values::{LeftOut, boolean, last_word};
+use crate::values::{LeftOut, last_word};
 
 /// Few names are longer, so their buffers rarely grow.
 const USUAL_NAME_BYTES: usize = 48;
@@ -263,12 +263,4 @@ impl<'a, 'b> Collector<'a, 'b> {
 /// A value directly in the payload has its key as both names.
 fn names<'a>(fragment: &'a str, series: &'a str) -> (&'a str, &'a str) {
     (fragment, if series.is_empty() { fragment } else { series })
-}
-
-/// Reads an entry of `NotifyEvent`, such as the press of a button. The firmware's own events are left out.
-fn shelly_event(entry: Value<'_>) -> Option<Event<'_>> {
-    let component = entry.field("component").map_or(Cow::Borrowed("event"), Value::text);
-    let text = entry.field("event")?.text();
-    let is_wanted = !component.is_empty() && component != "sys" && !matches!(&*text, "" | "config_changed");
-    is_wanted.then(|| (component.into_owned(), text))
 }

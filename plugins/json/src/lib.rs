@@ -5,13 +5,13 @@ mod collector;
 pub mod commands;
 #[cfg(target_arch = "wasm32")]
 mod component;
-mod family;
 mod message;
 mod selectors;
 mod usage;
 mod values;
 
 use readings::document::Pointer;
+use readings::family::Family;
 use readings::notices::Expectation;
 use readings::settings::Settings;
 use readings::target::Target;
@@ -19,7 +19,6 @@ use readings::time::TimeReader;
 use readings::{Object, RawMessage};
 
 use crate::commands::{Commands, Feedback};
-use crate::family::Family;
 use crate::selectors::SeriesRules;
 use crate::values::ValueReader;
 

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use readings::discrete::MAX_VALUES;
 use readings::document::{Document, Error, Kind, Pointer, Value};
+use readings::family::{Family, Layout, TopicKind};
 use readings::measurement::{Budget, Measurement, event, selector};
 use readings::notices::Notices;
 use readings::number::DecimalSeparator;
@@ -13,7 +14,6 @@ use readings::{Object, RawMessage};
 
 use crate::collector::{Collected, Collector};
 use crate::commands::Feedback;
-use crate::family::{Family, Layout, TopicKind};
 use crate::usage::SelectorUsage;
 use crate::values::LeftOut;
 use crate::{DecodedMessage, Json, availability};

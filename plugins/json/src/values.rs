@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use readings::number::{self, DecimalSeparator, Number, NumberError};
 use readings::settings::Settings;
-use readings::text::{excerpt, is_no_reading, is_one_of, push_number};
+use readings::text::{boolean, excerpt, is_no_reading, is_one_of, push_number};
 
 /// Each text in a payload is compared with all states.
 const MAX_STATES: usize = 64;
@@ -181,12 +181,6 @@ fn parse_states(states: BTreeMap<String, f64>) -> Result<Vec<(String, String)>, 
         (text.trim_ascii().to_owned(), json)
     };
     Ok(states.into_iter().map(convert).collect())
-}
-
-/// Reads the words that devices use for on and off.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
-    let is_true = is_one_of(text, &["true", "on", "online"]);
-    if is_true { Some(true) } else { is_one_of(text, &["false", "off", "offline"]).then_some(false) }
 }
 
 /// Whether the text is like `2026-03-04` or `0T08:15:30`.

@@ -5,6 +5,8 @@
 
 pub mod discrete;
 pub mod document;
+pub mod family;
+pub mod json_rpc;
 pub mod measurement;
 pub mod notices;
 pub mod number;

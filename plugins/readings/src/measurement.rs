@@ -18,7 +18,9 @@ pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
 pub const MAX_NAME_BYTES: usize = 250;
 
 /// Top-level fields that the API interprets or ignores.
-const RESERVED_FRAGMENTS: [&str; 7] = ["id", "self", "source", "type", "time", "creationTime", "lastUpdated"];
+pub const RESERVED_FRAGMENTS: [&str; 7] = ["id", "self", "source", "type", "time", "creationTime", "lastUpdated"];
+/// The name that a series cannot have.
+pub const RESERVED_SERIES: &str = "value";
 
 /// Appends a key to a name, after a `_` unless it is the first. Replaces the characters that Cumulocity refuses in
 /// names or that JSON would have to escape, and stops at [`MAX_NAME_BYTES`].
@@ -163,7 +165,7 @@ impl Measurement {
         }
         let start = self.text.len();
         let fragment = self.push_name(fragment, RESERVED_FRAGMENTS.contains(&fragment));
-        let mut name = self.push_name(name, name == "value");
+        let mut name = self.push_name(name, name == RESERVED_SERIES);
         let position = self.make_unique(&fragment, &mut name);
         self.text.extend(["\":{\"value\":", number]);
         if let Some(unit) = unit {

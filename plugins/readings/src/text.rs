@@ -30,6 +30,13 @@ pub fn is_one_of(text: &str, words: &[&str]) -> bool {
     words.iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
+/// Reads a word for on or off.
+#[must_use]
+pub fn boolean(text: &str) -> Option<bool> {
+    let is_true = is_one_of(text, &["true", "on", "online"]);
+    if is_true { Some(true) } else { is_one_of(text, &["false", "off", "offline"]).then_some(false) }
+}
+
 /// Whether the text is what devices send instead of a value that they do not have.
 #[must_use]
 pub fn is_no_reading(text: &str) -> bool {

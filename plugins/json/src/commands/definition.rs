@@ -1,12 +1,12 @@
 //! One entry of the setting `commands`. Its fields decide which kind of value it sets.
 
 use readings::settings::Settings;
+use readings::text::boolean;
 use serde_json::Value;
 
 use super::payload::{Payload, PayloadTemplate};
 use super::template::Placeholder;
 use super::topic::Topic;
-use crate::values::boolean;
 
 const FIELDS: &[&str] = &[
     "topic",

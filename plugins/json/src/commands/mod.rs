@@ -10,7 +10,8 @@ mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use readings::document::{Kind, Value};
+use readings::document::Value;
+use readings::json_rpc;
 use readings::settings::Settings;
 use readings::target::Placeholders;
 use readings::text::excerpt;
@@ -21,8 +22,6 @@ use self::template::Placeholder;
 
 /// The gateway's limit.
 const MAX_COMMANDS: usize = 64;
-/// A payload with any other field is a reading, even if it has an `id` and an `error`.
-const REPLY_FIELDS: [&str; 6] = ["id", "result", "error", "jsonrpc", "src", "dst"];
 
 /// A request to set a value.
 #[derive(Debug, Clone, Copy)]
@@ -144,18 +143,9 @@ impl Commands {
         self.from_topic.iter().filter_map(entry).collect::<serde_json::Value>().to_string()
     }
 
-    /// Reads a JSON-RPC reply. Returns the id of its command, and the reason if that failed.
+    /// Reads a JSON-RPC reply, if any command expects one.
     pub(crate) fn read_reply(&self, payload: Value<'_>) -> Option<(u64, Option<String>)> {
-        if !self.expects_replies || !payload.fields().all(|(key, _)| REPLY_FIELDS.contains(&&*key)) {
-            return None;
-        }
-        let id = payload.field("id")?.text().parse().ok()?;
-        let Some(error) = payload.field("error").filter(|error| error.kind() != Kind::Null) else {
-            return payload.field("result").map(|_| (id, None));
-        };
-        let message = error.field("message").unwrap_or(error).text();
-        let message = &message[..message.floor_char_boundary(200)];
-        Some((id, Some(format!("the device replied: {message}"))))
+        if self.expects_replies { json_rpc::read_reply(payload) } else { None }
     }
 
     /// Returns the command that sets the value with these names.

@@ -1,12 +1,14 @@
-//! The setting `family`: which topics and fields of widespread devices are readings, and whose they are.
+//! Which topics and fields of widespread devices are readings, and whose they are.
 
 use std::borrow::Cow;
 
-use readings::text::is_one_of;
+use crate::document::Value;
+use crate::text::is_one_of;
 
 /// A family of devices that share a protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Family {
+#[allow(missing_docs, reason = "the names of products")]
+pub enum Family {
     Tasmota,
     Shelly,
     Zigbee2Mqtt,
@@ -24,25 +26,28 @@ const NAMES: [(&str, Family); 5] = [
 
 /// What a topic means to a family.
 #[derive(Debug)]
-pub(crate) enum TopicKind<'a> {
+pub enum TopicKind<'a> {
+    /// A device's readings.
     Readings(Layout<'a>),
     /// Commands, availability, logs, discovery and the like.
     NoReadings,
+    /// Not a topic of this family.
     Foreign,
 }
 
 /// Where the readings of a topic are, and what they are called.
 #[derive(Debug)]
-pub(crate) struct Layout<'a> {
-    pub(crate) device: &'a str,
+pub struct Layout<'a> {
+    /// The device that the topic names.
+    pub device: &'a str,
     /// The field of the payload that has the readings.
-    pub(crate) root: Option<&'static str>,
+    pub root: Option<&'static str>,
     /// The fragment, if the topic names it rather than the payload.
-    pub(crate) fragment: Option<Cow<'a, str>>,
+    pub fragment: Option<Cow<'a, str>>,
     /// The first keys of the series, separated by slashes.
-    pub(crate) path: &'a str,
+    pub path: &'a str,
     /// Whether the field with this key, in or as this fragment, can have readings.
-    pub(crate) has_readings: fn(fragment: &str, key: &str) -> bool,
+    pub has_readings: fn(fragment: &str, key: &str) -> bool,
 }
 
 impl<'a> Layout<'a> {
@@ -56,19 +61,24 @@ impl<'a> Layout<'a> {
 }
 
 impl Family {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    /// Parses the setting `family`.
+    ///
+    /// # Errors
+    /// Lists the known families.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let known = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
         known
             .map(|(_, family)| *family)
             .ok_or_else(|| format!("must be one of {}", NAMES.map(|(name, _)| name).join(", ")))
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    /// Returns the name in the setting `family`.
+    pub fn name(self) -> &'static str {
         NAMES.iter().find(|(_, family)| *family == self).map_or("", |(name, _)| name)
     }
 
     /// Guesses the family of a topic on which the decoder would do better with the setting.
-    pub(crate) fn guess(topic: &str) -> Option<Self> {
+    pub fn guess(topic: &str) -> Option<Self> {
         let (first, rest) = topic.split_once('/')?;
         match first {
             "tele" if rest.ends_with("/SENSOR") => None,
@@ -81,7 +91,8 @@ impl Family {
         }
     }
 
-    pub(crate) fn classify(self, topic: &str) -> TopicKind<'_> {
+    /// Returns what a topic means to this family.
+    pub fn classify(self, topic: &str) -> TopicKind<'_> {
         let kind = match self {
             Self::Tasmota => tasmota(topic),
             Self::Shelly => shelly_gen1(topic).or_else(|| shelly_gen2(topic)),
@@ -93,7 +104,7 @@ impl Family {
     }
 
     /// Returns the device whose availability a topic without readings has.
-    pub(crate) fn availability_of(self, topic: &str) -> Option<&str> {
+    pub fn availability_of(self, topic: &str) -> Option<&str> {
         let (path, last) = topic.rsplit_once('/')?;
         match (self, last) {
             (Self::Tasmota, "LWT") => tasmota_device(path).map(|(_, device)| device),
@@ -109,7 +120,7 @@ impl Family {
     }
 
     /// Returns the unit that the protocol fixes for a value.
-    pub(crate) fn unit(self, fragment: &str, series: &str, key: &str) -> Option<&'static str> {
+    pub fn unit(self, fragment: &str, series: &str, key: &str) -> Option<&'static str> {
         Some(match (self, key) {
             (Self::Tasmota, "Power") | (Self::Shelly, "apower" | "act_power" | "power") => "W",
             (Self::Tasmota, "Voltage") | (Self::Shelly, "voltage") => "V",
@@ -211,6 +222,15 @@ fn is_shelly_reading(fragment: &str, key: &str) -> bool {
                 )
         }
     }
+}
+
+/// Reads an entry of `NotifyEvent`, such as the press of a button. The firmware's own events are left out.
+#[must_use]
+pub fn shelly_event(entry: Value<'_>) -> Option<(String, Cow<'_, str>)> {
+    let component = entry.field("component").map_or(Cow::Borrowed("event"), Value::text);
+    let text = entry.field("event")?.text();
+    let is_wanted = !component.is_empty() && component != "sys" && !matches!(&*text, "" | "config_changed");
+    is_wanted.then(|| (component.into_owned(), text))
 }
 
 /// `zigbee2mqtt/DEVICE`, where the device can have several levels.

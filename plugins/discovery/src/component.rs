@@ -1,0 +1,69 @@
+//! Exports the plugin for the `codec` world.
+#![allow(unsafe_code, reason = "generated bindings")]
+
+use std::cell::RefCell;
+
+use crate::wit::exports::tidegate::plugin::decoding::{self, Decoded, DecodedObject, Interest, RawMessage};
+use crate::wit::exports::tidegate::plugin::encoding::{self, Command, Encoded};
+use crate::wit::tidegate::plugin::{commands, discovery, notices, values};
+use crate::{DeviceValues, Discovery, wit};
+
+thread_local! {
+    static PLUGIN: RefCell<Option<Discovery>> = const { RefCell::new(None) };
+}
+
+struct Component;
+
+impl decoding::Guest for Component {
+    fn configure(settings: String) -> Result<Interest, String> {
+        let plugin = Discovery::parse(&settings)?;
+        for filter in plugin.filters() {
+            discovery::watch(&filter);
+        }
+        PLUGIN.set(Some(plugin));
+        Ok(Interest { source_key: None })
+    }
+
+    fn decode(message: RawMessage, _state: Vec<u8>) -> Result<Decoded, String> {
+        let outcome = PLUGIN.with_borrow(|plugin| {
+            let plugin = plugin.as_ref().expect("invariant: the host configures before it decodes");
+            plugin.decode(&message.topic, &message.payload, &discovery::bindings())
+        });
+        outcome.announcements.iter().for_each(discovery::announce);
+        for (subject, text) in &outcome.notices {
+            notices::report(subject, text);
+        }
+        if let Some(reply) = &outcome.reply {
+            commands::acknowledge(&reply.device, None, reply.id, reply.failure.as_deref());
+        }
+        let mut objects = Vec::new();
+        for (device, values) in outcome.devices {
+            report(&device, &values);
+            objects.extend(values.measurement(device).map(to_decoded));
+        }
+        Ok(Decoded { objects, state: Vec::new() })
+    }
+}
+
+fn report(device: &str, values: &DeviceValues) {
+    if !values.discrete.is_empty() {
+        values::report(device, None, None, &values.discrete);
+    }
+    if !values.descriptions.is_empty() {
+        discovery::describe(device, &values.descriptions);
+    }
+}
+
+fn to_decoded(readings::Object { api, device, body }: readings::Object) -> DecodedObject {
+    DecodedObject { api: api.to_owned(), external_id: device, external_id_type: None, body }
+}
+
+impl encoding::Guest for Component {
+    fn encode(command: Command) -> Result<Encoded, String> {
+        let context = command.context.unwrap_or_default();
+        let (topic, payload) = crate::encode(&context, command.id, command.value.as_ref())?;
+        Ok(Encoded { topic, payload: payload.into_bytes() })
+    }
+}
+
+wit::export!(Component with_types_in wit);

@@ -1,0 +1,102 @@
+//! Collects the results of one message.
+
+use std::collections::BTreeMap;
+
+use readings::Object;
+use readings::measurement::{Budget, Measurement};
+
+use crate::state::Reading;
+use crate::wit::{AnnouncedValue, Announcement, DiscreteValue, NamedValue};
+
+/// The gateway's limit for one message.
+const MAX_NOTICES: usize = 16;
+const MAX_DESCRIBED_VALUES: usize = 512;
+/// The default of the decoder `json`.
+const MEASUREMENT_TYPE: &str = "telemetry";
+
+/// The results of one message.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// What it announces.
+    pub announcements: Vec<Announcement>,
+    /// Its values, by the external id of their device.
+    pub devices: BTreeMap<String, DeviceValues>,
+    /// The subject and the text of each notice.
+    pub notices: Vec<(String, String)>,
+    /// Set if the message answers a command.
+    pub reply: Option<Reply>,
+    budget: Budget,
+}
+
+/// The values of one device in a message.
+#[derive(Debug, Default)]
+pub struct DeviceValues {
+    numbers: Measurement,
+    /// The on/off and text values.
+    pub discrete: Vec<NamedValue>,
+    /// Describes the values that no announcement has described.
+    pub descriptions: Vec<AnnouncedValue>,
+}
+
+/// A device's answer to a command.
+#[derive(Debug)]
+pub struct Reply {
+    /// The external id of the device.
+    pub device: String,
+    /// The id of the command.
+    pub id: u64,
+    /// Why the device refused the command.
+    pub failure: Option<String>,
+}
+
+impl Outcome {
+    pub(crate) fn add(&mut self, device: &str, name: &str, reading: Reading, unit: Option<&str>) -> Result<(), String> {
+        let values = self.devices.entry(device.to_owned()).or_default();
+        let value = match reading {
+            Reading::OnOff(is_on) => DiscreteValue::OnOff(is_on),
+            Reading::Text(text) => DiscreteValue::Text(text),
+            Reading::Number(json) => {
+                if values.numbers.is_empty() {
+                    self.budget.count_object(device.len())?;
+                }
+                let names = name.split_once('.').unwrap_or((name, name));
+                return values.numbers.add(names, &json, unit, &mut self.budget);
+            }
+        };
+        values.discrete.push(NamedValue { name: name.to_owned(), value });
+        Ok(())
+    }
+
+    pub(crate) fn add_described(
+        &mut self,
+        device: &str,
+        value: AnnouncedValue,
+        reading: Reading,
+    ) -> Result<(), String> {
+        let descriptions = &mut self.devices.entry(device.to_owned()).or_default().descriptions;
+        if descriptions.len() == MAX_DESCRIBED_VALUES {
+            return Err(format!("only its first {MAX_DESCRIBED_VALUES} values are read"));
+        }
+        let name = value.name.clone();
+        let unit = value.unit.clone();
+        descriptions.push(value);
+        self.add(device, &name, reading, unit.as_deref())
+    }
+
+    /// Reports that a value or a topic cannot be read.
+    pub(crate) fn leave_out(&mut self, subject: &str, reason: &str) {
+        let text = format!("`{subject}` is left out: {reason}");
+        let notice = (format!("state:{subject}"), text);
+        if self.notices.len() < MAX_NOTICES && !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
+    }
+}
+
+impl DeviceValues {
+    /// Returns the numbers as a measurement, if there are any.
+    #[must_use]
+    pub fn measurement(&self, device: String) -> Option<Object> {
+        (!self.numbers.is_empty()).then(|| self.numbers.finish(device, MEASUREMENT_TYPE, None))
+    }
+}

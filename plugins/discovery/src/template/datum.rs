@@ -1,0 +1,61 @@
+//! The values that templates work with.
+
+use readings::document::{Kind, Value};
+use readings::text::push_number;
+
+/// The limit on a text in an announcement. Longer texts in a state are cut.
+pub(crate) const MAX_TEXT_BYTES: usize = 2048;
+
+/// A value, with the text that Jinja prints for it. Objects and arrays stay JSON.
+#[derive(Clone)]
+pub(crate) struct Datum {
+    pub(crate) kind: Kind,
+    pub(crate) text: String,
+}
+
+impl Datum {
+    pub(crate) fn new(kind: Kind, text: &str) -> Self {
+        Self { kind, text: text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned() }
+    }
+
+    pub(crate) fn from_json(value: Value<'_>) -> Self {
+        match value.kind() {
+            Kind::Null => Self::new(Kind::Null, "None"),
+            Kind::Boolean => Self::boolean(value.raw() == "true"),
+            kind => Self::new(kind, &value.text()),
+        }
+    }
+
+    pub(super) fn boolean(is_true: bool) -> Self {
+        Self::new(Kind::Boolean, if is_true { "True" } else { "False" })
+    }
+
+    /// A whole number has no decimal point.
+    pub(crate) fn number(number: f64) -> Self {
+        let mut text = String::new();
+        // The sum turns -0 into 0.
+        push_number(number + 0.0, &mut text);
+        Self { kind: Kind::Number, text }
+    }
+
+    pub(super) fn float(number: f64) -> Self {
+        Self { kind: Kind::Number, text: format!("{number:?}") }
+    }
+
+    pub(crate) fn to_number(&self) -> Option<f64> {
+        if self.kind == Kind::Boolean {
+            return Some(self.is_true().into());
+        }
+        self.text.trim().parse().ok().filter(|number: &f64| number.is_finite())
+    }
+
+    pub(super) fn is_true(&self) -> bool {
+        match self.kind {
+            Kind::Null => false,
+            Kind::Boolean => self.text == "True",
+            Kind::Number => self.to_number() != Some(0.0),
+            Kind::String | Kind::Unquoted => !self.text.is_empty(),
+            Kind::Array | Kind::Object => self.text[1..].trim_start().len() > 1,
+        }
+    }
+}
