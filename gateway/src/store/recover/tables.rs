@@ -268,7 +268,8 @@ pub(super) const TABLES: [TableSpec; 64] = [
 pub(super) const UNREPORTED: [TableSpec; 3] = [
     // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
     TableSpec { recognizes: |_| false, ..table("meta", "", ANY) },
-    table("ngsi_tenant", "", ANY),
+    // `allowed_destination` has the same column type.
+    TableSpec { recognizes: |values| !is_uri(&values[0]), ..table("ngsi_tenant", "", ANY) },
     // The next start writes it again.
     TableSpec { recognizes: |_| false, ..table("installation", "", ANY) },
 ];
