@@ -2,6 +2,7 @@
 
 mod built_in;
 mod commands;
+mod discovery;
 mod expressions;
 mod limits;
 mod named_plugins;
