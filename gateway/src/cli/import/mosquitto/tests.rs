@@ -165,7 +165,8 @@ fn rights_of_one_listener_do_not_spread_to_another() {
     assert_eq!(rights(&read_files(&config(""), &[], &options)), restricted);
 
     let plugins = "global_plugin mosquitto_password_file.so\nplugin_opt_password_file passwords\n\
-                   plugin_load rights /lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\nlistener 1883\nplugin_use rights";
+                   plugin_load rights /lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\n\
+                   listener 1883\nplugin_use rights";
     assert_eq!(rights(&read_config(plugins)), restricted);
 }
 
