@@ -66,6 +66,13 @@ async fn retained_messages_catch_up_and_incoming_ones_wait_for_a_full_input() {
     edit_bridge(&gateway, "office", json!({})).await;
     gateway.delete(&format!("{INPUTS}/in/held")).await.expect(200);
     assert_eq!(wait_for_values(&gateway, "pump", 1).await, [7]);
+
+    let client_id = get_bridge(&gateway, "office").await["status"]["clientId"].take();
+    let session = format!("/tidegate/v1/mqtt/sessions/{}", client_id.as_str().unwrap());
+    gateway.delete(&session).user(&user, PASSWORD).await.expect(204);
+    wait_for_text(&gateway, "office", "lastDrop", "has lost the bridge's session").await;
+    // The other broker may have lost its retained messages too.
+    while remote.receive().await.payload != b"once" {}
 }
 
 #[tokio::test]

@@ -25,7 +25,8 @@ pub(super) struct MissingRetained {
 impl MissingRetained {
     /// A new bridge sends all retained messages anyway.
     pub(super) fn new(local: &LocalSession) -> Self {
-        Self { qos_0_after: Some(if local.will_send_all_retained() { local.retained_change() } else { 0 }) }
+        let is_new = local.will_send_all_retained() && !local.has_backlog();
+        Self { qos_0_after: Some(if is_new { local.retained_change() } else { 0 }) }
     }
 }
 

@@ -50,6 +50,15 @@ impl BridgeStatus {
         self.subscribed = false;
     }
 
+    /// The number of lost messages is unknown.
+    pub(super) fn record_lost_session(&mut self) {
+        let text = "the other broker has lost the bridge's session, so incoming messages may be missing; turn on its \
+                    persistence";
+        tracing::warn!(client = self.client_id, "{text}");
+        self.last_drop = Some(text.to_owned());
+        self.last_drop_at = Some(Instant::now());
+    }
+
     pub(super) fn record_drop(&mut self, topic: &str, reason: &str) {
         let topic = shorten(topic, MAX_QUOTED_TOPIC_CHARS);
         if self.dropped == 0 {

@@ -87,11 +87,9 @@ impl BridgeTask {
             client.close().await;
             return Err(PushFailure::new(PushFailureKind::Refused, reason));
         }
-        if known_dialect.is_some() && !has_session && !self.definition.has_clean_session {
-            tracing::warn!(
-                tenant = %self.local.tenant, bridge = self.definition.name,
-                "the other broker has lost a bridge's session; incoming messages may be missing"
-            );
+        let needs_session = !self.definition.has_clean_session && !self.definition.routes.incoming.is_empty();
+        if known_dialect.is_some() && needs_session && !has_session {
+            self.status.lock().record_lost_session();
         }
         *known_dialect = Some(dialect);
         self.status.lock().protocol = Some(dialect.description());
