@@ -65,7 +65,7 @@ impl Broker {
     }
 }
 
-fn refusal(reason: Reason) -> Problem {
-    let kind = if reason.code == ReasonCode::NotAuthorized { ProblemKind::Forbidden } else { ProblemKind::Invalid };
-    Problem::new(kind, format!("The message was not published: {}", reason.text))
+fn refusal(Reason { code, text, .. }: Reason) -> Problem {
+    let kind = if code == ReasonCode::NotAuthorized { ProblemKind::Forbidden } else { ProblemKind::Invalid };
+    Problem::new(kind, format!("The message was not published: {text}"))
 }
