@@ -197,7 +197,7 @@ fn submit(arrival: &Arrival, ack: Option<RemoteAck>, link: &mut BridgeLink<'_>) 
     };
     let mut published = link.session.publish(publication.clone());
     if published.is_err() && publication.retained {
-        // The limit on retained messages would block the bridge until a person acts. The broker has counted the refusal.
+        // The limit on retained messages would block the bridge until a person acts. The broker counts the refusal.
         published = link.session.publish(IncomingPublication { retained: false, ..publication.clone() });
     }
     match published {

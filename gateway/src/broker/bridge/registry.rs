@@ -98,7 +98,7 @@ impl Bridges {
             match BridgeDefinition::parse(&name, serde_json::from_str(&fields).unwrap_or_default(), None) {
                 Ok(definition) => bridges.start(local, Arc::new(definition), record, Arc::default()),
                 Err(error) => {
-                    tracing::error!(%error, tenant, name, "a bridge is damaged; create it again to send its queue")
+                    tracing::error!(%error, tenant, name, "a bridge is damaged; create it again to send its queue");
                 }
             }
         }

@@ -162,7 +162,7 @@ impl MqttClient {
         }
     }
 
-    /// Reads even while a write is blocked. Otherwise two brokers that both have much to send would wait for each other.
+    /// Reads even while a write is blocked. Otherwise two busy brokers would wait for each other.
     fn poll_socket(&mut self, context: &mut Context<'_>, may_read: bool) -> Poll<Result<(), BrokerRefusal>> {
         let mut has_progressed = false;
         if self.error.is_none()

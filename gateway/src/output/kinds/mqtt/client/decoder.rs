@@ -31,7 +31,7 @@ impl RemotePacketDecoder {
 
     /// Returns `None` if more bytes are needed.
     ///
-    /// A PUBLISH that is too large or malformed is no error, because the broker would send it again after each reconnect.
+    /// A PUBLISH that is too large or malformed is no error, because the broker would repeat it after each reconnect.
     pub(crate) fn next_packet(&mut self) -> Result<Option<RemotePacket>, PushFailure> {
         let skipped = self.skip_bytes.min(self.buffer.len());
         self.buffer.advance(skipped);

@@ -3,8 +3,8 @@
 //! It owns the socket, the login and keep-alive. Packet ids and acknowledgements are left to its user, because a bridge
 //! keeps them on disk, and an input acknowledges only what it has committed.
 //!
-//! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, skip an oversized
-//! packet, set Mosquitto's bridge flag, or continue the handshakes of an earlier process.
+//! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, skip an
+//! oversized packet, set Mosquitto's bridge flag, or continue the handshakes of an earlier process.
 
 mod connection;
 mod decoder;
