@@ -1,6 +1,7 @@
 //! How the messages of a state topic are read. The gateway stores readers as JSON, so that form must stay readable.
 
 use readings::document::{Kind, Value, is_number};
+use readings::measurement::MAX_NAME_BYTES;
 use readings::number::{self, DecimalSeparator};
 use readings::text::{boolean, excerpt, is_no_reading, is_one_of};
 use serde::{Deserialize, Serialize};
@@ -101,6 +102,9 @@ type Visitor<'a> = dyn FnMut(&[&str], Reading) -> Result<(), String> + 'a;
 
 /// Visits all values in `value`, which is at `keys`. The parser has limited the depth.
 pub(crate) fn walk(keys: &[&str], value: Value<'_>, visit: &mut Visitor<'_>) -> Result<(), String> {
+    if keys.iter().map(|key| key.len()).sum::<usize>() > MAX_NAME_BYTES {
+        return Err(format!("the name of a value has more than {MAX_NAME_BYTES} bytes"));
+    }
     let mut descend = |key: &str, child| walk(&[keys, &[key]].concat(), child, visit);
     match value.kind() {
         Kind::Object => value.fields().try_for_each(|(key, child)| descend(&key, child)),

@@ -58,12 +58,17 @@ impl<'a> Template<'a> {
     /// Returns the payload of a command.
     pub(crate) fn write(&self, value: &Datum) -> Result<String, String> {
         // Jinja does not escape, so such a text could add fields to a JSON payload.
-        let is_quoted = matches!(self, Self::Sequence(parts, _) if parts.iter().any(|(text, _)| text.ends_with('"')));
-        if is_quoted && value.text.contains(|char: char| matches!(char, '"' | '\\') || char.is_control()) {
+        if self.has_quoted_expression()
+            && value.text.contains(|char: char| matches!(char, '"' | '\\') || char.is_control())
+        {
             return Err("the device's template cannot take quotes, backslashes or control characters".to_owned());
         }
         let payload = self.render(Variables { value: (value.kind, &value.text), json: None })?;
         Ok(payload.ok_or("the template of a command cannot use `value_json`")?.text)
+    }
+
+    fn has_quoted_expression(&self) -> bool {
+        matches!(self, Self::Sequence(parts, _) if parts.iter().any(|(text, _)| text.matches('"').count() % 2 == 1))
     }
 
     fn render(&self, variables: Variables<'_>) -> Result<Option<Datum>, String> {

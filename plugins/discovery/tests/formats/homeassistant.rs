@@ -1,0 +1,138 @@
+use discovery::wit::Confirmation;
+
+use super::*;
+
+fn announce_zigbee(site: &mut Site, kind: &str, object: &str, mut options: Value) {
+    let availability = |topic| json!({"topic": topic, "value_template": "{{ value_json.state }}"});
+    options["availability"] = ["z/bridge/state", "z/inside/availability"].map(availability).into();
+    options["availability_mode"] = json!("all");
+    options["device"] = json!({"identifiers": ["zigbee2mqtt_0x01"], "name": "inside"});
+    options["state_topic"] = json!("z/inside");
+    options["command_topic"] = json!("z/inside/set");
+    options["value_template"] = json!(format!("{{{{ value_json[\"{object}\"] }}}}"));
+    assert_eq!(site.publish(&format!("homeassistant/{kind}/0x01/{object}/config"), options), json!({}));
+}
+
+#[test]
+fn zigbee_entities_share_one_state() {
+    let mut site = Site::new("homeassistant");
+    announce_zigbee(&mut site, "sensor", "temperature", json!({"unit_of_measurement": "°C"}));
+    announce_zigbee(&mut site, "binary_sensor", "contact", json!({"payload_on": false, "payload_off": true}));
+    announce_zigbee(&mut site, "select", "mode", json!({"options": ["none", "off"], "entity_category": "config"}));
+    announce_zigbee(&mut site, "number", "time", json!({"name": "Run time"}));
+    assert_eq!(
+        site.publish("z/inside", json!({"temperature": 21.5, "contact": false, "mode": "none", "time": 3})),
+        json!({"inside/temperature": [21.5, "°C"], "inside/contact": true, "inside/mode": "none", "inside/time_": 3})
+    );
+    assert_eq!(site.publish("z/inside", json!({"temperature": null, "contact": null, "mode": null})), json!({}));
+    assert_eq!(
+        site.publish("z/inside", json!({"temperature": "hot", "mode": "off"})),
+        json!({"inside/mode": "off", "notice": "`inside/temperature` is left out: `hot` is not a number"})
+    );
+    assert_mentions(&site.publish("z/inside", r#"{"temperature":2"#), "is not valid JSON");
+    assert_mentions(&site.publish("z/inside", "1".repeat(65 << 10)), "more than 64 KiB");
+    assert_eq!(site.description("mode"), ("Mode", true));
+    assert_eq!(site.description("time_"), ("Run time", false));
+    assert_eq!(site.set("time_", &FIFTY), "z/inside/set 50");
+    assert_eq!(site.set("mode", &Some(DeviceValue::Text("off".into()))), "z/inside/set off");
+}
+
+#[test]
+fn hub_takes_a_device_offline_but_does_not_bring_it_back() {
+    let mut site = Site::new("homeassistant");
+    announce_zigbee(&mut site, "sensor", "action", json!({}));
+    assert_eq!(site.publish("z/bridge/state", json!({"state": "offline"})), json!({"inside/online": false}));
+    assert_eq!(site.publish("z/bridge/state", json!({"state": "online"})), json!({}));
+    assert_eq!(site.publish("z/inside/availability", json!({"state": "online"})), json!({"inside/online": true}));
+}
+
+#[test]
+fn lights_switch_and_dim() {
+    let mut site = Site::new("homeassistant");
+    announce_zigbee(&mut site, "light", "light", json!({"schema": "json", "supported_color_modes": ["xy"]}));
+    let state = json!({"state": "ON", "brightness": 254});
+    assert_eq!(site.publish("z/inside", state), json!({"inside/light": true, "inside/brightness": 254}));
+    assert_eq!(site.set("light", &OFF), r#"z/inside/set {"state":"OFF"}"#);
+    assert_eq!(site.set("brightness", &FIFTY), r#"z/inside/set {"state":"ON","brightness":50}"#);
+    announce_zigbee(&mut site, "light", "light", json!({"schema": "json", "supported_color_modes": ["onoff"]}));
+    assert!(site.entity("brightness").is_none());
+
+    let basic = json!({"~": "desk", "cmd_t": "~/set", "pl_on": 1, "bri_cmd_t": "dim/~", "bri_stat_t": "~/level"});
+    site.publish("homeassistant/light/desk/lamp/config", basic);
+    assert_eq!(site.publish("desk/level", 9), json!({"desk/lamp_brightness": 9}));
+    assert_eq!(site.set("lamp", &ON), "desk/set 1");
+    assert_eq!(site.set("lamp_brightness", &FIFTY), "dim/desk 50");
+    let confirmation = |name| site.entity(name).unwrap().command.as_ref().unwrap().settable.confirmation;
+    assert_eq!(["lamp", "lamp_brightness"].map(confirmation), [Confirmation::Sending, Confirmation::Report]);
+}
+
+#[test]
+fn esphome_node_names_the_device() {
+    let mut site = Site::new("homeassistant");
+    let topic = "homeassistant/sensor/bed/soil/config";
+    let state = "bed/sensor/soil/state";
+    let device = json!({"ids": "a4cf12", "name": "Raised bed", "mdl": "esp32dev"});
+    site.publish(
+        topic,
+        json!({"name": "", "unit_of_meas": "%", "stat_t": state, "avty_t": "bed/status", "dev": device}),
+    );
+    assert_eq!(site.publish(state, "41.5"), json!({"bed/soil": [41.5, "%"]}));
+    assert_eq!(site.publish(state, "nan"), json!({}));
+    assert_eq!(site.publish("bed/status", "offline"), json!({"bed/online": false}));
+    let device = site.announcements[topic].device.as_ref().unwrap();
+    assert_eq!((&*device.id, device.model.as_deref()), ("a4cf12", Some("esp32dev")));
+    for removal in ["", r#"{"migrate_discovery":true}"#] {
+        assert_eq!(site.publish(topic, removal), json!({}));
+        assert!(site.announcements[topic].device.is_none());
+    }
+}
+
+#[test]
+fn components_share_topics_and_fail_alone() {
+    let mut site = Site::new("homeassistant");
+    let components = json!({
+        "boiler_pump": {"p": "switch", "stat_on": "running", "cmd_tpl": "pump={{ value | lower }}"},
+        "reset": {"p": "button", "cmd_t": "~/reset"},
+        "horn": {"p": "switch", "stat_t": "", "pl_on": "TOGGLE", "pl_off": "TOGGLE"},
+        "removed": {"p": "sensor"},
+        "broken": 5,
+    });
+    let device = json!({"dev": {"ids": "boiler"}, "~": "b", "stat_t": "~/state", "cmd_t": "~/set", "cmps": components});
+    assert_eq!(
+        site.publish("homeassistant/device/1/config", device),
+        json!({"unusable broken": "it has no `platform`"})
+    );
+    assert_eq!(site.publish("b/state", "running"), json!({"boiler/pump": true}));
+    assert_mentions(&site.publish("b/state", "ON"), "`ON` is neither `running` nor `OFF`");
+    assert_eq!(site.set("pump", &ON), "b/set pump=on");
+    assert_eq!(site.set("reset", &None), "b/reset PRESS");
+    assert!(site.entity("horn").unwrap().command.as_ref().unwrap().settable.at_most_once);
+}
+
+#[test]
+fn unusable_announcement_gives_its_reason() {
+    let fields = |count: u32| Value::from_iter((0..count).map(|index| (index.to_string(), 1)));
+    let cases = [
+        ("climate", json!({}), "kind `climate`"),
+        ("sensor", json!([]), "not a JSON object"),
+        ("sensor", json!({}), "no `state_topic`"),
+        ("sensor", json!({"stat_t": ["t"]}), "must be a text"),
+        ("sensor", json!({"stat_t": "t".repeat(1025)}), "more than 1024 bytes"),
+        ("sensor", json!({"stat_t": "t", "val_tpl": "t".repeat(2049)}), "at most 2048 bytes"),
+        ("sensor", json!({"name": "t".repeat(256 << 10)}), "more than 256 KiB"),
+        ("sensor", json!({"stat_t": "t", "avty": vec![json!({"t": "a"}); 17]}), "more than 16 topics"),
+        ("sensor", fields(257), "more than 256 options"),
+        ("device", json!({"cmps": fields(513)}), "1 to 512 entries"),
+        ("switch", json!({"stat_t": "t"}), "no `command_topic`"),
+        ("number", json!({"min": "low"}), "`min` must be a number"),
+        ("binary_sensor", json!({"off_dly": 5}), "`off_delay`"),
+        ("text", json!({"mode": "password"}), "is a password"),
+        ("light", json!({"schema": "template"}), "schema `template`"),
+        ("light", json!({"on_cmd_type": "brightness"}), "`on_command_type`"),
+    ];
+    let mut site = Site::new("homeassistant");
+    for (kind, options, reason) in cases {
+        assert_mentions(&site.publish(&format!("homeassistant/{kind}/x/config"), options), reason);
+    }
+    assert_mentions(&site.publish("homeassistant/sensor/x/config", "{")["unusable x"], "not valid JSON");
+}

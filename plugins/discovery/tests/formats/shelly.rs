@@ -1,0 +1,56 @@
+use super::*;
+
+#[test]
+fn gen1_is_found_by_its_readings() {
+    let mut site = Site::new("shelly");
+    assert_eq!(site.publish("shellies/plug/relay/0", "on"), json!({"plug/relay.0": true}));
+    assert_eq!(site.publish("shellies/plug/relay/0", "overpower"), json!({"plug/relay.0": false}));
+    assert_eq!(site.publish("shellies/plug/relay/0/power", 5.5), json!({"plug/relay.0_power": [5.5, "W"]}));
+    assert_eq!(site.publish("shellies/plug/temperature", 31), json!({"plug/temperature": [31, "°C"]}));
+    assert_eq!(site.publish("shellies/plug/relay/0/command", "on"), json!({}));
+    assert_eq!(site.publish("shellies/plug/online", false), json!({"plug/online": false}));
+    assert_eq!(site.description("relay.0"), ("Switch", false));
+    assert_eq!(site.description("temperature"), ("Temperature", true));
+    assert_eq!(site.set("relay.0", &OFF), "shellies/plug/relay/0/command off");
+
+    site.publish("shellies/announce", json!({"id": "plug", "model": "SHPLG-S"}));
+    let device = site.announcements["shellies/plug/announce"].device.as_ref().unwrap();
+    assert_eq!((&*device.id, device.model.as_deref()), ("plug", Some("SHPLG-S")));
+
+    let status = site.publish("shellies/lamp/light/0/status", json!({"ison": true, "brightness": 9}));
+    assert_eq!(status, json!({"lamp/light.0_status_brightness": [9, "%"]}));
+    assert_eq!(site.set("light.0_status_brightness", &FIFTY), r#"shellies/lamp/light/0/set {"brightness":50}"#);
+}
+
+#[test]
+fn gen2_is_asked_for_its_state_and_answers_commands() {
+    let mut site = Site::new("shelly");
+    assert_eq!(site.publish("shelly1-a8/online", true), json!({"shelly1-a8/online": true}));
+    assert_eq!(site.requests("shelly1-a8/online"), ["shelly1-a8/command status_update"]);
+    let status = json!({"switch:1": {"id": 1, "output": false}, "sys": {"ram_free": 9}});
+    assert_eq!(site.publish("shelly1-a8/status", status), json!({"shelly1-a8/switch:1.output": false}));
+    assert_eq!(
+        site.set("switch:1.output", &ON),
+        r#"shelly1-a8/rpc {"id":7,"method":"Switch.Set","params":{"id":1,"on":true},"src":"shelly1-a8/events"}"#
+    );
+    let refusal = br#"{"id":7,"src":"shelly1-a8","error":{"message":"overheated"}}"#;
+    let reply = site.plugin.decode("shelly1-a8/events/rpc", refusal, &[]).reply.unwrap();
+    assert_eq!((reply.id, reply.failure.as_deref()), (7, Some("the device replied: overheated")));
+    let press = json!({"params": {"events": [{"component": "input:0", "event": "single_push"}]}});
+    assert_eq!(site.publish("shelly1-a8/events/rpc", press), json!({"shelly1-a8/input:0": "single_push"}));
+    let huge = Value::from_iter((0..257).map(|index| (index.to_string(), 1)));
+    assert_mentions(&site.publish("shelly1-a8/status", huge), "more than 256 components");
+}
+
+#[test]
+fn own_prefix_counts_once_a_notification_shows_a_shelly() {
+    let mut site = Site::new("shelly");
+    assert_eq!(site.publish("pump/online", true), json!({}));
+    assert_eq!(site.publish("pump/status", json!({"level": 1})), json!({}));
+    assert!(site.announcements.is_empty());
+    let params = json!({"ts": 1.5, "switch:0": {"aenergy": {"total": 5, "by_minute": [1], "minute_ts": 1}}});
+    let values = site.publish("pump/events/rpc", json!({"src": "shellyplus1pm-a8", "params": params}));
+    assert_eq!(values, json!({"pump/switch:0.aenergy_total": [5, "Wh"]}));
+    assert!(site.entity("switch:0.output").is_some());
+    assert_eq!(site.publish("pump/online", true), json!({"pump/online": true}));
+}
