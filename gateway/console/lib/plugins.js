@@ -47,13 +47,13 @@ export function pluginLink(use) {
 }
 
 /**
- * The plugins of these kinds that a user can choose. Fields of a subscription configure the implied ones.
+ * The plugins of these kinds that a user can choose. Fields of a subscription or an input imply the others.
  * @param {any[]} plugins
  * @param {string[]} worlds
  * @param {string} [chosen] Is never left out.
  */
 export function choicesOf(plugins, worlds, chosen) {
-  const implied = ["type-filter", "fragments-to-copy"];
+  const implied = ["type-filter", "fragments-to-copy", "discovery"];
   return plugins.filter((plugin) =>
     worlds.includes(worldOf(plugin)) && (plugin.name === chosen || !implied.includes(plugin.name)));
 }
