@@ -96,7 +96,7 @@ pub(crate) async fn list_entities(
     Ok(page_response(&url, &query, "entities", page, entities().count(), rendered))
 }
 
-/// POST `/{name}/approve`: approves all waiting entities. The caller vouches for any topic, so it needs all MQTT rights.
+/// POST `/{name}/approve`: approves all waiting entities. They can have any topic, so this needs all MQTT rights.
 pub(crate) async fn approve(
     State(app): AdminStateExtractor,
     caller: Caller,

@@ -129,7 +129,7 @@ impl CatalogUpdater {
         Ok(())
     }
 
-    /// Asks devices for the states that they would otherwise report only minutes later. It needs the rights of a command.
+    /// Asks devices for the states that they would report only minutes later. It needs the rights of a command.
     fn request_states(&self, active: &ActiveInput, entries: &[Arc<CatalogEntry>]) {
         let app = &self.input.context.app;
         let tenant = &self.input.queue.tenant;
