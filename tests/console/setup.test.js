@@ -18,7 +18,7 @@ const RETAINED = {
     name: "Temperature", state_topic: "zigbee2mqtt/inside", value_template: "{{ value_json.temperature }}",
     unit_of_measurement: "°C", device: { identifiers: ["inside"], name: "inside" },
   },
-  "homeassistant/vacuum/robot/config": { name: AWKWARD_TEXT, state_topic: "robot/state" },
+  "homeassistant/vacuum/robot/config": { name: "Robot", state_topic: "robot/state" },
   "zigbee2mqtt/inside": { temperature: 21.5 },
   "tasmota/discovery/0200000000AA/config": {
     dn: "fan", fn: ["fan"], hn: "fan", mac: "0200000000AA", md: "Plug", t: "fan", ft: "%prefix%/%topic%/",
@@ -63,8 +63,7 @@ test("setting up a site", async (t) => {
     await see("Add Shelly devices");
     await checkPage(page, "discovery-offers");
     await click("Add all");
-    await see("Review tasmota");
-    await see("Review homeassistant");
+    for (const name of ["homeassistant", "tasmota", "shelly"]) await see(`Review ${name}`);
     await checkPage(page, "discovery-approval");
     await click("Approve all");
     await see("21.5");
@@ -128,7 +127,7 @@ test("setting up a site", async (t) => {
     const plug = await gateway.mqtt(login);
     await plug.publishAsync("tele/plug/STATE", "{}", { qos: 1 });
     await assert.rejects(plug.publishAsync("tele/fan/STATE", "{}", { qos: 1 }), /Not authorized/);
-    const announcement = JSON.stringify({ name: "Foreign", state_topic: "tele/fan/STATE" });
+    const announcement = JSON.stringify({ name: AWKWARD_TEXT, state_topic: "tele/fan/STATE" });
     await plug.publishAsync("homeassistant/sensor/foreign/config", announcement, { qos: 1, retain: true });
   });
 
@@ -247,10 +246,16 @@ test("setting up a site", async (t) => {
     await click(`Remove the address ${office.addresses.mqtt}`);
     await confirm("Remove");
     await row(office.addresses.mqtt).waitFor({ state: "detached" });
+    await client.publishAsync("notes/door", "open", { qos: 1 });
     await open("Bridges");
     await see("Failing");
     await click("Delete the bridge office");
     await confirm("Delete");
     await see("No bridges yet");
+  });
+
+  await t.test("none of these changes has brought back the older, retained reading", async () => {
+    const { status } = await gateway.api("GET", "/tidegate/v1/rules/ventilate");
+    assert.deepEqual(status.instances[0].values, { inside_temperature: 20 });
   });
 });

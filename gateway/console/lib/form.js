@@ -208,6 +208,7 @@ export function form({ submitText, submit, update, draftName, original, cancel, 
       } catch (error) {
         if (edits) stored?.save(edits);
         fill(message, error instanceof ConflictError ? conflictNotice(stored) : refusalNotice(error, element));
+        buttons.scrollIntoView({ block: "nearest" });
       }
     });
   });

@@ -24,7 +24,7 @@ async function destinationsCard({ signal, reload }) {
   const removeButton = (/** @type {string} */ destination) => deleteButton({
     verb: ["Remove", "Removed"],
     what: `the address ${destination}`,
-    consequence: "The gateway disconnects from it. Messages for it wait in their queues.",
+    consequence: "The gateway stops using it. Messages for it wait in their queues.",
     target: DESTINATIONS + path`/${destination}`,
     onDeleted: reload,
     inRow: true,

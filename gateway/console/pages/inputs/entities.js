@@ -33,7 +33,7 @@ export function entitiesCard(target, { query, signal }) {
   });
   filter.addEventListener("input", () => list.refresh(1).catch(showError));
   return {
-    element: card({ title: "Announced values", actions: filter }, list.element),
+    element: card({ title: "Announced values", class: "inputs-entities", actions: filter }, list.element),
     /** @param {Record<string, number>} counts By state. */
     update(counts) {
       for (const option of [...filter.options].slice(1)) {

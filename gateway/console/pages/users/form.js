@@ -95,7 +95,7 @@ export async function renderUserForm({ root, query, signal }, name) {
   const roles = rolesCard(catalog.roles, opened.roles);
   const userName = input("userName", name ?? query.get("name"), { required: true, readonly: Boolean(name) });
   const password = passwordInput("password");
-  const ownPassword = passwordInput("ownPassword", "", { autocomplete: "current-password" });
+  const ownPassword = passwordInput("ownPassword");
   const original = { opened, read };
 
   /** @param {Values} values */
