@@ -171,6 +171,8 @@ impl LiveRules {
     pub(super) async fn add_reports(&mut self, reports: Vec<ValueReport>) -> Result<(), ApiError> {
         for report in reports {
             let origin = match report.arrival {
+                // Discovery reads old retained states again at each scan, so they only fill gaps.
+                Arrival { skips_history: true, .. } => Freshness::Stored,
                 Arrival { is_retained: true, .. } => Freshness::Retained,
                 Arrival { is_late: true, .. } => Freshness::Late,
                 _ => Freshness::Live,
