@@ -96,8 +96,10 @@ test("the first page", async (t) => {
   });
 
   await t.test("keeps pins and problems on top of 1,000 devices", async () => {
-    const managedObjects = Array.from({ length: 995 }, (_, index) => ({ name: `Meter ${index}`, c8y_IsDevice: {} }));
-    await gateway.api("POST", "/inventory/managedObjects", { managedObjects });
+    const meters = Array.from({ length: 995 }, (_, index) => ({ name: `Meter ${index}`, c8y_IsDevice: {} }));
+    while (meters.length > 0) {
+      await gateway.api("POST", "/inventory/managedObjects", { managedObjects: meters.splice(0, 50) });
+    }
     const source = { id: (await gateway.api("GET", "/tidegate/v1/devices/inside")).objectId };
     const earlier = (minutes) => ({ source, type: `t${minutes}`, time: new Date(Date.now() - minutes * 60_000) });
     const alarms = [1, 2, 3].map((minutes) => ({ ...earlier(minutes), severity: "WARNING", text: AWKWARD_TEXT }));

@@ -10,7 +10,7 @@ import { card, emptyState, linkButton, pageHeader } from "../lib/ui.js";
 import { loadDeviceProblems } from "./home/attention.js";
 import { REFRESH_MS, deviceSections } from "./home/devices.js";
 import { createGuide } from "./home/guide.js";
-import { problemsCard } from "./overview/health.js";
+import { awaitsApproval, problemsCard } from "./overview/health.js";
 
 /** @param {import("../lib/page.js").Page} page */
 export async function render(page) {
@@ -20,6 +20,9 @@ export async function render(page) {
   async function refreshAttention() {
     const [overview, ofDevices] =
       await Promise.all([get("/tidegate/v1/overview", {}, signal), loadDeviceProblems(signal)]);
+    // Approvals have their own notice.
+    const { health } = /** @type {import("./overview/types.js").Overview} */ (overview);
+    if (health) health.parts = health.parts.filter((check) => !awaitsApproval(check));
     patch(attention, problemsCard(overview, ofDevices));
     return overview;
   }

@@ -17,6 +17,8 @@ import { switchControl } from "../devices/controls.js";
 
 const PENDING_REFRESH_MS = 700;
 const MAX_TEXT_CHARS = 40;
+/** A longer value takes both columns of its card, so that it does not break inside a word or number. */
+const COLUMN_CHARS = 8;
 /** Inputs with a `family` store these states as 1 and 0. */
 const STATE = /(^|\.)(state|contact|occupancy|output|POWER\d*)$/;
 const formatNumber = valueFormat(3, 1);
@@ -82,10 +84,10 @@ export function readingView(signal, redraw) {
     }) : null;
     control?.show(value);
     const kind = isSwitch ? "switch" : typeof value;
-    return h("div", { class: `home-value home-${kind}`, "data-key": name },
+    const text = shorten(readingText(reading, formatNumber), MAX_TEXT_CHARS);
+    return h("div", { class: `home-value home-${kind}`, "data-key": name, "data-wide": text.length > COLUMN_CHARS },
       h("span", { class: "muted", title: name }, label),
       control && h("small", { role: "status" }, pending.has(key) && "Waiting…"),
-      control?.element ??
-        h("strong", null, shorten(readingText(reading, formatNumber), MAX_TEXT_CHARS), " ", h("small", null, unit)));
+      control?.element ?? h("strong", null, text, " ", h("small", null, unit)));
   };
 }

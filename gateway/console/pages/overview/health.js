@@ -64,6 +64,11 @@ export function toneOf(state) {
   return SEVERE_STATES.includes(state) ? "bad" : "warning";
 }
 
+/** @param {Check} check */
+export function awaitsApproval({ about }) {
+  return about.includes("`tidegate input approve ");
+}
+
 /** @param {Health} health */
 function problemsOf({ parts }) {
   const withTone = (/** @type {string} */ tone) => parts.filter(({ state }) => toneOf(state) === tone);
@@ -118,7 +123,7 @@ function problemItem(problem, overview) {
   const part = problem.part === "consumers" && /^output \w+:/.test(about) ? "endpoints" : problem.part;
   const [title, ...list] = PARTS[part] ?? [part];
   const action = subjectOf(problem, overview) ?? list;
-  const advice = !/^and \d+ more$/.test(about) && ADVICE[`${part} ${state}`];
+  const advice = !/^and \d+ more$/.test(about) && !awaitsApproval(problem) && ADVICE[`${part} ${state}`];
   return attentionItem({ key: part, symbol: "warning", tone: toneOf(state), title, state: capitalize(state), action },
     h("p", null, withCode(about)), advice && h("p", { class: "muted" }, advice));
 }
