@@ -8,7 +8,7 @@ const SECRET: &str = "hunter2hunter2hunter2";
 
 #[tokio::test]
 async fn a_reader_sees_the_site_without_its_secrets() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::with_config("[push]\nallowed_networks = ['127.0.0.0/8']").await;
     gateway.add_user("edge", "viewer", "ROLE_TIDEGATE_CONFIG_READ").await;
     let endpoint = MockEndpoint::start().await;
     let uri = endpoint.url(&format!("/bot{SECRET}/send"));
