@@ -52,6 +52,11 @@ pub trait DurableSubscriber: Send + Sync {
     /// Whether it takes a message that matches its filter. Called under the broker's lock.
     fn wants(&self, message: &ApplicationMessage, publisher: &Publisher) -> bool;
 
+    /// Like [`DurableSubscriber::wants`], for a retained message that a client only repeats after reconnecting.
+    fn wants_repetition(&self, _topic: &str) -> bool {
+        false
+    }
+
     /// Reports that retained messages were imported, or that a user's rights changed. Called under the broker's lock.
     fn on_broker_changed(&self);
 

@@ -68,7 +68,7 @@ impl BrokerState {
         if routed.message.retain {
             self.retain(id, &mut routed)?;
         } else {
-            self.find_durable_subscribers(id, &mut routed)?;
+            self.find_durable_subscribers(id, &mut routed, false)?;
         }
         let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
         let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
@@ -88,7 +88,12 @@ impl BrokerState {
     }
 
     /// Adds the inputs that match, unless one of them refuses the message.
-    fn find_durable_subscribers(&self, id: SessionId, routed: &mut RoutedMessage) -> Result<(), Reason> {
+    fn find_durable_subscribers(
+        &self,
+        id: SessionId,
+        routed: &mut RoutedMessage,
+        is_repetition: bool,
+    ) -> Result<(), Reason> {
         let RoutedMessage { tenant, message, durable_subscribers, publisher, .. } = routed;
         let subscribers = &self.tenants.get(tenant).ok_or_else(session_removed)?.durable_subscribers;
         subscribers.for_each_match(&message.topic, &mut |found| durable_subscribers.extend_from_slice(found));
@@ -96,7 +101,13 @@ impl BrokerState {
             return Ok(());
         }
         publisher.arrival_ms = self.wall_clock.now_ms();
-        durable_subscribers.retain(|subscriber| subscriber.wants(message, publisher));
+        durable_subscribers.retain(|subscriber| {
+            if is_repetition {
+                subscriber.wants_repetition(&message.topic)
+            } else {
+                subscriber.wants(message, publisher)
+            }
+        });
         let refusal = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message, publisher));
         let Some(text) = refusal else { return Ok(()) };
         Err(self.refuse(id, message, RefusalReason::TopicFull, Reason::new(ReasonCode::QuotaExceeded, text)))
@@ -118,9 +129,9 @@ impl BrokerState {
             let reason = Reason::new(ReasonCode::QuotaExceeded, text);
             return Err(self.refuse(id, &message, RefusalReason::LatestFull, reason));
         }
+        routed.publisher.is_replaying = class.may_be_old;
+        self.find_durable_subscribers(id, routed, class.is_replay)?;
         if !class.is_replay {
-            routed.publisher.is_replaying = class.may_be_old;
-            self.find_durable_subscribers(id, routed)?;
             awaits_inputs = !routed.durable_subscribers.is_empty();
         }
         let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
