@@ -200,6 +200,27 @@ async fn bridged_announcements_wait_for_one_approval() {
 }
 
 #[tokio::test]
+async fn device_is_online_again_after_its_hub_has_reconnected() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
+    let availability = json!([{"t": "hub/state"}, {"t": "tank/state"}]);
+    let level = json!({"stat_t": "tank/level", "avty": availability, "avty_mode": "all", "dev": device("tank")});
+    let mut hub = connect(&gateway, USER).await;
+    hub.retain(LEVEL, level.to_string()).await;
+    // The second message shows the broker that this client stays connected, so the third counts as a repetition.
+    hub.retain("tank/state", "online").await;
+    hub.retain("tank/state", "online").await;
+    hub.retain("hub/state", "offline").await;
+    wait_for_counts(&gateway, json!({"active": 1})).await;
+    wait_for_device(&gateway, "tank", json!({"online": false})).await;
+
+    let mut hub = connect(&gateway, USER).await;
+    hub.retain("hub/state", "online").await;
+    hub.retain("tank/state", "online").await;
+    wait_for_device(&gateway, "tank", json!({"online": true})).await;
+}
+
+#[tokio::test]
 async fn site_file_needs_only_the_format() {
     let gateway = Gateway::start().await;
     let site = "[inputs.plugs]\ndiscovery = \"tasmota\"\n[inputs.relays]\ndiscovery = \"shelly\"\n";

@@ -244,7 +244,7 @@ impl DecodedBatch<'_> {
             sequence: claimed.seq,
             is_retained: message.is_replay,
             is_late: claimed.held.is_some(),
-            skips_history: message.is_replay && decoder.queue.discovery.is_some(),
+            skips_history: false,
         };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
         for reported in &outcome.values {

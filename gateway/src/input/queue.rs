@@ -550,6 +550,10 @@ impl DurableSubscriber for InputQueue {
         discovery.select(&message.topic, self.user_of(publisher), publisher.arrival_ms)
     }
 
+    fn wants_repetition(&self, topic: &str) -> bool {
+        self.discovery.as_ref().is_some_and(|discovery| discovery.needs_repetition(topic))
+    }
+
     fn on_broker_changed(&self) {
         if let Some(discovery) = &self.discovery {
             discovery.request_scan();

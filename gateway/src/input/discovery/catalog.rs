@@ -137,6 +137,13 @@ impl Catalog {
         self.table(EntryState::Active).by_state_topic.0.contains_key(topic)
     }
 
+    /// Whether the topic is read, but has the state of no entity.
+    pub(super) fn is_only_for_whole_devices(&self, topic: &str) -> bool {
+        let table = self.table(EntryState::Active);
+        let entities = table.find(&table.by_state_topic, topic).flat_map(|entry| &entry.announcement.entities);
+        self.has_state_topic(topic) && entities.flat_map(|entity| &entity.reads).all(|read| read.topic != topic)
+    }
+
     pub(super) fn has_command_topic(&self, topic: &str) -> bool {
         self.table(EntryState::Active).by_command_topic.0.contains_key(topic)
     }

@@ -108,6 +108,12 @@ impl Discovery {
         is_pending || self.catalog.read().has_state_topic(topic)
     }
 
+    /// Whether an unchanged message can change a value. Only Home Assistant's format gives a device several
+    /// availability topics: Zigbee2MQTT's will takes all devices offline, and their repeated `online` brings them back.
+    pub(in crate::input) fn needs_repetition(&self, topic: &str) -> bool {
+        self.format == DiscoveryFormat::HomeAssistant && self.catalog.read().is_only_for_whole_devices(topic)
+    }
+
     /// Call this once the catalog has what the message announces.
     pub(super) fn mark_decoded(&self, message: &RawMessage) {
         let user = message.user.as_deref().unwrap_or_default();
