@@ -12,7 +12,7 @@ use crate::harness::{Gateway, TEST_TIMEOUT, TestRequest};
 use crate::inputs::{has_fields, with_fields};
 
 const BRIDGES: &str = "/tidegate/v1/bridges";
-pub(crate) const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n";
+pub(crate) const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\n";
 
 pub(crate) fn put_bridge(gateway: &Gateway, name: &str, bridge: &Value) -> TestRequest {
     gateway.put(&format!("{BRIDGES}/{name}"), bridge)

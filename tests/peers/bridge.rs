@@ -76,8 +76,9 @@ async fn relay(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, budget: &AtomicIsi
 
 async fn start_mosquitto(gateway: &Gateway, addr: SocketAddr) -> ChildProcess {
     let config = format!(
-        "user root\nallow_anonymous true\npersistence true\nset_tcp_nodelay true\nlistener {} 127.0.0.1\n",
-        addr.port()
+        "user root\nallow_anonymous true\npersistence true\nset_tcp_nodelay true\nlistener {} {}\n",
+        addr.port(),
+        addr.ip()
     );
     fs::write(gateway.path("mosquitto.conf"), config).unwrap();
     let program = spawn_shell(gateway, "mosquitto", "mosquitto -c mosquitto.conf");
