@@ -1,7 +1,10 @@
 //! Tells the topics of the gateway's other APIs from ordinary ones.
 
+use crate::base::text::shorten;
 use crate::mqtt::topics::{SYS_PREFIX, check_name};
 
+/// Error messages shorten longer topics.
+pub(super) const MAX_QUOTED_TOPIC_CHARS: usize = 100;
 pub(super) const SHARE_PREFIX: &str = "$share/";
 const PREFIXES: [&str; 8] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", SYS_PREFIX, SHARE_PREFIX];
 const TOPICS: [&str; 3] = ["error", "devicecontrol/notifications", "notification/operations"];
@@ -22,10 +25,14 @@ pub fn is_reserved(name: &str) -> bool {
 /// Checks a topic that the gateway is about to publish to.
 pub(crate) fn check_ordinary_topic(topic: &str) -> Result<(), String> {
     check_name(topic).map_err(|reason| format!("the topic is invalid: {reason}"))?;
-    if topic.is_empty() || topic.contains(['+', '#']) || is_reserved(topic) {
-        return Err(format!("the topic '{topic}' is empty, reserved, or has a wildcard"));
-    }
-    Ok(())
+    let reason = if topic.is_empty() || topic.contains(['+', '#']) {
+        "must not be empty, or have the wildcards + and #"
+    } else if is_reserved(topic) {
+        "is reserved for the gateway's own APIs; choose another first level"
+    } else {
+        return Ok(());
+    };
+    Err(format!("the topic '{}' {reason}", shorten(topic, MAX_QUOTED_TOPIC_CHARS)))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::link::BridgeLink;
 use super::properties;
 use super::routes::rename;
-use crate::mqtt::codec::{IncomingPublication, MessageProperties, Reason, ReasonCode};
+use crate::mqtt::codec::{IncomingPublication, MessageProperties, Reason};
 use crate::mqtt::session::Session as _;
 use crate::output::mqtt::client::{AckKind, RemoteAck, RemoteMessage};
 
@@ -200,12 +200,5 @@ fn submit(arrival: &Arrival, ack: Option<RemoteAck>, link: &mut BridgeLink<'_>) 
         // The limit on retained messages would block the bridge until a person acts. The broker counts the refusal.
         published = link.session.publish(IncomingPublication { retained: false, ..publication.clone() });
     }
-    match published {
-        Ok(()) => Ok(PendingAck { ack, topic: Some(publication.topic.clone()), is_complete: false }),
-        Err(reason) if reason.code == ReasonCode::QuotaExceeded => Err(reason),
-        Err(reason) => {
-            link.status.lock().record_drop(&publication.topic, &reason.text);
-            Ok(complete)
-        }
-    }
+    published.map(|()| PendingAck { ack, topic: Some(publication.topic.clone()), is_complete: false })
 }

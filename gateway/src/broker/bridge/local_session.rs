@@ -1,24 +1,18 @@
 //! A bridge's session in the gateway's broker.
 
 use std::collections::BTreeMap;
-use std::future::{pending, ready};
 use std::sync::Arc;
-
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 
 use super::definition::BridgeDefinition;
 use super::status::BridgeStatus;
 use crate::base::message::Tenant;
 use crate::broker::client::BrokerSession;
+use crate::broker::refusing_session::RefusingSession;
 use crate::broker::service::Broker;
 use crate::broker::session_state::{RetainedScan, SessionState};
 use crate::broker::state::session_removed;
 use crate::broker::subscriptions::{BRIDGE_USER_PREFIX, FilterKind, SessionId};
-use crate::mqtt::codec::{IncomingPublication, Reason, RetainHandling, SubscribeRequest, SubscriptionOptions};
-use crate::mqtt::session::{DeliveryTag, SendQuota, Session, SessionEvent, SubscribeError};
-
-const RESERVED: &str = "the topic is reserved on the gateway; set a localPrefix";
+use crate::mqtt::codec::{Reason, RetainHandling, SubscriptionOptions};
 
 #[derive(Clone)]
 pub(super) struct LocalSession {
@@ -85,7 +79,8 @@ impl LocalSession {
     pub(super) async fn connect(&self) -> Result<BrokerSession, Reason> {
         // The commits of the previous connection may still be adding QoS 2 packet ids.
         self.flush().await;
-        BrokerSession::open_bridge(self.broker.clone(), self.id, Box::new(NoReservedTopics))
+        let reserved = RefusingSession::new(self.tenant.clone(), self.read(|session| session.client_id.to_string()));
+        BrokerSession::open_bridge(self.broker.clone(), self.id, Box::new(reserved))
     }
 
     fn read<T: Default>(&self, read: impl FnOnce(&SessionState) -> T) -> T {
@@ -148,38 +143,5 @@ impl LocalSession {
         self.broker.state.lock().sessions_of(&self.tenant).any(|(_, session)| {
             *session.client_id == *client_id && session.connection.is_some() && session.since_ms >= since_ms
         })
-    }
-}
-
-/// The topics of the gateway's other APIs need a user, which a bridge does not have.
-struct NoReservedTopics;
-
-impl Session for NoReservedTopics {
-    fn max_payload_bytes(&self) -> usize {
-        0
-    }
-
-    fn publish(&mut self, _publication: IncomingPublication) -> Result<(), Reason> {
-        Err(RESERVED.into())
-    }
-
-    fn subscribe<'a>(&'a mut self, _request: &'a SubscribeRequest) -> BoxFuture<'a, Result<u8, SubscribeError>> {
-        ready(Err(RESERVED.into())).boxed()
-    }
-
-    fn unsubscribe(&mut self, _filter: &str) -> bool {
-        false
-    }
-
-    fn acknowledge(&mut self, _tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
-        ready(()).boxed()
-    }
-
-    fn ready(&mut self, _send_quota: SendQuota) -> BoxFuture<'_, ()> {
-        pending().boxed()
-    }
-
-    fn take_events(&mut self, _send_quota: SendQuota) -> BoxFuture<'_, Vec<SessionEvent>> {
-        ready(Vec::new()).boxed()
     }
 }

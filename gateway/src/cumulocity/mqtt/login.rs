@@ -12,14 +12,13 @@ use futures_util::future::BoxFuture;
 
 use super::consumer_session::ClientSession;
 use super::device_identity::serial_from_client_id;
-use super::refusing_session::RefusingSession;
 use super::rest_client::RestClient;
 use crate::access::accounts::device_user_name;
 use crate::access::limits::ConnectionOwner;
 use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, DEFAULT_TENANT, Principal, SessionLogin};
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
-use crate::broker::BrokerSession;
+use crate::broker::{BrokerSession, RefusingSession};
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::cumulocity::notifications::token_handlers::count_refused_login;

@@ -10,7 +10,6 @@ mod login;
 mod object_batch;
 mod operation_delivery;
 mod publication_queue;
-mod refusing_session;
 mod rest_client;
 mod smartrest;
 mod smartrest_topics;

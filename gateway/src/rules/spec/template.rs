@@ -6,8 +6,7 @@ use serde::de::IgnoredAny;
 
 use super::values::{ValueSource, is_identifier, is_identifier_char};
 use crate::base::text::{shorten, suggestion};
-use crate::broker::is_reserved;
-use crate::mqtt::topics;
+use crate::broker::check_ordinary_topic;
 use crate::output::placeholders::escape_for_topic;
 use crate::plugin::DeviceValue;
 
@@ -78,7 +77,7 @@ impl TextTemplate {
     }
 
     pub(super) fn topic(text: &str, sources: &[ValueSource]) -> Result<Self, String> {
-        check_topic(text)?;
+        check_ordinary_topic(text)?;
         let mut template = Self::text(text, sources)?;
         for placeholder in &mut template.placeholders {
             placeholder.escaping = Escaping::Topic;
@@ -132,7 +131,7 @@ impl TextTemplate {
     /// Fails if the values complete a topic on which a rule cannot publish.
     pub(crate) fn render_topic(&self, device: &str, values: &[Option<DeviceValue>]) -> Result<String, String> {
         let topic = self.render(device, values);
-        check_topic(&topic).map_err(|reason| format!("the topic '{}' {reason}", shorten(&topic, 100)))?;
+        check_ordinary_topic(&topic)?;
         Ok(topic)
     }
 
@@ -168,15 +167,4 @@ fn write_value(value: Option<&DeviceValue>, placeholder: &Placeholder, out: &mut
             out.push_str(&quoted[1..quoted.len() - 1]);
         }
     }
-}
-
-fn check_topic(topic: &str) -> Result<(), String> {
-    topics::check_name(topic).map_err(|reason| format!("is not valid: {reason}"))?;
-    if topic.is_empty() || topic.contains(['+', '#']) {
-        return Err("must be a topic without the wildcards + and #".to_owned());
-    }
-    if is_reserved(topic) {
-        return Err("is reserved for the gateway's own APIs; choose another first level".to_owned());
-    }
-    Ok(())
 }

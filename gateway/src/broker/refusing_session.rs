@@ -1,4 +1,4 @@
-//! Serves the reserved topics for an MQTT-only user, by refusing them.
+//! Serves the reserved topics for an MQTT-only user or a bridge, by refusing them.
 //!
 //! Having no roles is not enough. Objects are owned by name, so an imported user could otherwise act on the devices of
 //! an earlier user with its name.
@@ -13,9 +13,9 @@ use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::mqtt::codec::{IncomingPublication, Reason, ReasonCode, SubscribeRequest};
 use crate::mqtt::session::{DeliveryTag, SendQuota, Session, SessionEvent, SubscribeError};
 
-const EXPLANATION: &str = "the topic is reserved for another API, which an MQTT-only user cannot use";
+const EXPLANATION: &str = "the topic is reserved for another API, which an MQTT-only user or a bridge cannot use";
 
-pub(super) struct RefusingSession {
+pub(crate) struct RefusingSession {
     tenant: Tenant,
     client_id: String,
     /// The connection limits their number.
@@ -23,7 +23,7 @@ pub(super) struct RefusingSession {
 }
 
 impl RefusingSession {
-    pub(super) fn new(tenant: Tenant, client_id: String) -> Self {
+    pub(crate) fn new(tenant: Tenant, client_id: String) -> Self {
         Self { tenant, client_id, refusals: Vec::new() }
     }
 }
