@@ -61,4 +61,5 @@ cp -r "$compiled" "$made/compiled"
 
 # cargo deb leaves a copy of the binary behind.
 trap 'rm -rf "$stage/tidegate"' EXIT
-CARGO_TARGET_DIR=$stage cargo deb --no-build --locked --quiet --output "$target_dir/debian/" ${target:+--target "$target"} "$@"
+CARGO_TARGET_DIR=$stage cargo deb --no-build --locked --quiet --output "$target_dir/debian/" \
+  ${target:+--target "$target"} "$@"

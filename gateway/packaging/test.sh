@@ -122,7 +122,8 @@ END
   printf '%s\n' '[Service]' Type=oneshot Environment=HOME=/root ExecStart=/check 'ExecStopPost=systemctl poweroff --force' \
     StandardOutput=file:/said StandardError=inherit >"$root/etc/systemd/system/check.service"
   umount "$root/proc"
-  timeout 120 systemd-nspawn --quiet --register=no --keep-unit --directory "$root" --boot \
+  # On a real machine, systemd has CAP_NET_ADMIN. Without it, new kernels hide the addresses from a sandboxed service.
+  timeout 240 systemd-nspawn --capability=CAP_NET_ADMIN --quiet --register=no --keep-unit --directory "$root" --boot \
     systemd.unit=check.service >"$root/console" 2>&1 || fail "$(cat "$root/console")"
   cat "$root/said"
   [[ $(tail --lines 1 "$root/said") == 'all checks passed' ]] || fail "the checks under systemd failed"
