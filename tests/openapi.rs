@@ -31,6 +31,7 @@ fn operations(document: &Value) -> Vec<Operation> {
         let path = path.split('/').map(|segment| match segment {
             "{id}" if is_uri => "urn:a:999",
             "{name}" | "{type}" if is_uri => "a999",
+            "{destination}" => "127.0.0.1:999",
             // No user may manage the users of another tenant.
             "{tenant}" => "edge",
             _ if segment.starts_with('{') => "999",

@@ -152,7 +152,7 @@ async fn write_files(gateway: &Gateway, port: u16, acl: &str) {
 
 async fn start_mosquitto(gateway: &Gateway, log_name: &str) -> ChildProcess {
     let broker = spawn_shell(gateway, log_name, "mosquitto -c mosquitto.conf");
-    eventually("Mosquitto listens", async || broker.stderr().contains(" running").then_some(())).await;
+    eventually("Mosquitto listens", async || broker.stderr().contains(" running\n").then_some(())).await;
     broker
 }
 
