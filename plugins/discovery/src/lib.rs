@@ -87,10 +87,12 @@ impl Discovery {
             shelly::decode(topic, document.root(), !bindings.is_empty(), &mut outcome);
             return outcome;
         }
-        for binding in bindings {
-            if let Err(reason) = read_state(binding, &text, document.root(), &mut outcome) {
-                let subject = format!("{}/{}", binding.device, binding.name);
-                outcome.leave_out(if binding.name.is_empty() { topic } else { &subject }, &reason);
+        // All devices behind a hub read its availability in the same way, so it is evaluated once.
+        for alike in bindings.chunk_by(|left, right| left.data == right.data) {
+            if let Err(reason) = read_state(alike, &text, document.root(), &mut outcome) {
+                let Binding { device, name, .. } = &alike[0];
+                let subject = if name.is_empty() { topic } else { &format!("{device}/{name}") };
+                outcome.leave_out(subject, &reason);
             }
         }
         outcome
@@ -120,15 +122,21 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     Ok(format!("{levels}/"))
 }
 
-fn read_state(binding: &Binding, text: &str, root: Value<'_>, outcome: &mut Outcome) -> Result<(), String> {
-    let reader = serde_json::from_str(&binding.data).map_err(|_| "another plugin has read its announcement")?;
+/// The bindings have the same `data`.
+fn read_state(bindings: &[Binding], text: &str, root: Value<'_>, outcome: &mut Outcome) -> Result<(), String> {
+    let reader = serde_json::from_str(&bindings[0].data).map_err(|_| "another plugin has read its announcement")?;
     let (kind, datum) = match reader {
         StateReader::Template(source, kind) => (kind, template::Template::parse(&source)?.read(text, root)?),
         StateReader::Field(keys, kind) => (kind, state::find_field(&keys, root)),
-        StateReader::TasmotaSensors => return tasmota::read_sensors(&binding.device, root, outcome),
+        StateReader::TasmotaSensors => {
+            return bindings.iter().try_for_each(|binding| tasmota::read_sensors(&binding.device, root, outcome));
+        }
     };
     let Some(datum) = datum else { return Ok(()) };
     let Some(reading) = kind.interpret(&datum)? else { return Ok(()) };
-    let name = if binding.name.is_empty() { names::AVAILABILITY } else { &binding.name };
-    outcome.add(&binding.device, name, reading, kind.unit())
+    for binding in bindings {
+        let name = if binding.name.is_empty() { names::AVAILABILITY } else { &binding.name };
+        outcome.add(&binding.device, name, reading.clone(), kind.unit())?;
+    }
+    Ok(())
 }

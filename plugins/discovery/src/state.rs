@@ -33,6 +33,7 @@ pub(crate) enum ValueKind {
 }
 
 /// A value of a device.
+#[derive(Clone)]
 pub(crate) enum Reading {
     /// As JSON, with the digits that the device sent.
     Number(String),

@@ -34,10 +34,10 @@ pub(super) fn read(platform: &str, name: &str, options: &Options<'_>) -> Result<
 fn describe(name: &str, options: &Options<'_>) -> AnnouncedValue {
     let field = |name| display_text(options.get(name));
     let label = field("name").unwrap_or_else(|| label(name));
-    let decimals = field("suggested_display_precision").and_then(|text| text.parse().ok());
+    let decimals = options.number("suggested_display_precision").unwrap_or_default();
     AnnouncedValue {
         is_diagnostic: field("entity_category").is_some() || options.is("enabled_by_default", "false"),
-        decimals: decimals.filter(|decimals| *decimals <= MAX_DECIMALS),
+        decimals: decimals.map(|decimals| (decimals as u8).min(MAX_DECIMALS)),
         ..AnnouncedValue::new(name, &label, field("unit_of_measurement").as_deref())
     }
 }

@@ -16,7 +16,8 @@ fn announce_zigbee(site: &mut Site, kind: &str, object: &str, mut options: Value
 #[test]
 fn zigbee_entities_share_one_state() {
     let mut site = Site::new("homeassistant");
-    announce_zigbee(&mut site, "sensor", "temperature", json!({"unit_of_measurement": "°C"}));
+    announce_zigbee(&mut site, "sensor", "temperature", json!({"unit_of_measurement": "°C", "sug_dsp_prc": 1.0}));
+    assert_eq!(site.entity("temperature").unwrap().value.decimals, Some(1));
     announce_zigbee(&mut site, "binary_sensor", "contact", json!({"payload_on": false, "payload_off": true}));
     announce_zigbee(&mut site, "select", "mode", json!({"options": ["none", "off"], "entity_category": "config"}));
     announce_zigbee(&mut site, "number", "time", json!({"name": "Run time"}));
