@@ -31,6 +31,13 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of log lines to show if the gateway fails.
 const LOG_TAIL_LINES: usize = 5;
 
+/// The precompiled plugins of the Debian package or the archive. A Raspberry Pi needs minutes to compile them.
+fn installed_plugins() -> Option<PathBuf> {
+    let program = executable_path().ok()?.canonicalize().ok()?;
+    let candidates = ["../lib/tidegate/compiled", "compiled"].map(|relative| program.with_file_name(relative));
+    candidates.into_iter().find(|dir| dir.is_dir())
+}
+
 /// A gateway on a free loopback port. Dropping it kills the process and removes the directory.
 pub(super) struct GatewayProcess {
     process: Option<Child>,
@@ -73,6 +80,7 @@ impl GatewayProcess {
         }
         command
             .env("TIDEGATE_ADMIN_PASSWORD", &self.password)
+            .envs(installed_plugins().map(|dir| ("TIDEGATE_PLUGINS__COMPILED_DIR", dir)))
             .envs(self.settings.iter().copied())
             .args(["serve", "--http", "127.0.0.1:0", "--data"])
             .arg(path("data"))
