@@ -19,9 +19,11 @@ const REDRAW_MS = 250;
 /** What devices are usually installed for, in the order in which they are shown. */
 const MAIN = [/temperature/i, /humidity|moisture/i, /(^|[._])(state|action|contact|occupancy|a?power\d*)$/i,
   /(^|[._])(co2|pressure|illuminance|brightness|energy|today|total)$/i];
-/** Values about the device itself, unless it says otherwise. Battery devices report the battery's `voltage`. */
+/** Values about the device itself, unless it says otherwise. */
 const DIAGNOSTIC =
-  /battery|link_?quality|rssi|snr$|signal|wifi|uptime|heap|^update|^voltage$|device_temp|^sys\.|calibration|outage/i;
+  /battery|link_?quality|rssi|snr$|signal|wifi|uptime|heap|^update|device_temp|^sys\.|calibration|outage/i;
+/** The voltage of a battery, or the mains at a plug, is diagnostic too. */
+const SUPPLY = /^(voltage|ENERGY\.Voltage)$/i;
 const { compare } = new Intl.Collator("en", { numeric: true });
 
 /**
@@ -81,7 +83,7 @@ export function breakable(name) {
  * @returns {Value}
  */
 export function describedValue(device, name, reported = device.values?.[name]) {
-  const { diagnostic = DIAGNOSTIC.test(name), ...description } = device.descriptions?.[name] ?? {};
+  const { diagnostic = DIAGNOSTIC.test(name) || SUPPLY.test(name), ...description } = device.descriptions?.[name] ?? {};
   return { name, label: name.replace(/^c8y_/, ""), isDiagnostic: diagnostic, ...description, ...reported };
 }
 
