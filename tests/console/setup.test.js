@@ -185,7 +185,7 @@ test("setting up a site", async (t) => {
     await checkPage(page, "bridge-form");
     await click("Save");
     await see("Connected");
-    await see("notes/# (there: site1/notes/#)");
+    await see("notes/# (remote: site1/notes/#)");
     await checkPage(page, "bridges");
 
     await open("MQTT explorer");

@@ -1,4 +1,4 @@
-// Offers an input for devices that announce themselves, and the approval of announcements whose publisher is unknown.
+// Offers an input for devices that announce themselves, and the approval of waiting announcements.
 
 import { get, path, request } from "./api.js";
 import { h } from "./dom.js";
@@ -45,8 +45,9 @@ export function approvalNotice(inputs, onChange) {
     await onChange();
   }
   return total > 0 && h("div", { "data-key": `approval:${names}` }, notice("warning",
-    h("p", null, `${count(total, "announced value needs", "announced values need")} an administrator's approval, `,
-      "because the publisher is unknown. That is usual after an import. Approving lets the gateway use their topics."),
+    h("p", null, `${count(total, "announced value needs", "announced values need")} an administrator's approval. `,
+      "Their publisher is unknown, as after an import, or their device already exists. ",
+      "Approving lets the gateway use their topics."),
     row(canChange(INPUTS) && hasRole("TIDEGATE_MQTT_ADMIN") && button("Approve all", approve, { kind: "primary" }),
       names.map((name) => linkButton(`Review ${name}`, path`#/inputs/${name}?state=waiting`)))));
 }

@@ -43,7 +43,7 @@ function filtersOf(bridge, direction) {
   for (const filter of bridge[direction] ?? []) topics.push({ filter, direction });
   const lines = topics.filter((topic) => ["both", direction].includes(topic.direction)).map((topic) => {
     const { filter, localPrefix = "", remotePrefix = "" } = { ...bridge, ...topic };
-    return h("div", null, localPrefix + filter, localPrefix !== remotePrefix && ` (there: ${remotePrefix + filter})`);
+    return h("div", null, localPrefix + filter, localPrefix !== remotePrefix && ` (remote: ${remotePrefix + filter})`);
   });
   return lines.length > 0 && lines;
 }

@@ -34,7 +34,7 @@ async function destinationsCard({ signal, reload }) {
     await request("PUT", DESTINATIONS + path`/${destination.trim()}`);
     await reload();
   }
-  return card({ title: "Allowed addresses" },
+  return card({ title: "Allowed destinations" },
     muted("Outputs, inputs and bridges connect to a private address only if it is allowed. ",
       configuredNetworks.length > 0 && `The configuration file allows ${configuredNetworks.join(", ")}.`),
     destinations.length > 0 && table([

@@ -55,10 +55,10 @@ struct BridgeOptions {
     /// The other broker, such as mqtts://broker.example.com
     #[arg(long)]
     uri: Option<String>,
-    /// Topics to send to the other broker. Can be repeated, and replaces the earlier ones
+    /// Topics to send to the other broker. Can be repeated; replaces the stored list
     #[arg(long, value_name = "FILTER")]
     out: Option<Vec<String>>,
-    /// Topics to receive from the other broker. Can be repeated, and replaces the earlier ones
+    /// Topics to receive from the other broker. Can be repeated; replaces the stored list
     #[arg(long = "in", value_name = "FILTER")]
     incoming: Option<Vec<String>>,
     /// What the topics begin with on the gateway

@@ -86,7 +86,7 @@ impl PushConnector {
                 let scheme = endpoint.scheme;
                 let remedy = how_to_allow(self.allowable(endpoint));
                 format!(
-                    "plain {scheme} is for push.allowed_networks only, and for allowed destinations: {remedy}; if the \
+                    "plain {scheme} is only for allowed destinations and push.allowed_networks: {remedy}; if the \
                      host is public, use TLS or set push.allow_plain"
                 )
             }),
@@ -292,7 +292,7 @@ mod tests {
                 "127.0.0.1 may not be reached over plain mqtt; it is not in",
             ),
             (plain, "http://10.0.0.1", "push.allowed_networks"),
-            (config::PushConfig::default(), "mqtt://a.example/t", "plain mqtt is for push.allowed_networks only"),
+            (config::PushConfig::default(), "mqtt://a.example/t", "plain mqtt is only for allowed destinations"),
             (config::PushConfig::default(), "mqtts://u:p@[::1]:1/t", "push.allowed_networks"),
             (networks("10.0.0.0/8"), "http://1.1.1.1", "push.allowed_networks"),
             (networks("10.0.0.0/8"), "https://192.168.0.1", "push.allowed_networks"),

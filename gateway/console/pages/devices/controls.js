@@ -18,7 +18,7 @@ import { breakable, describedValue, valueText } from "../../lib/values.js";
 /** @import { Settable } from "../../lib/commands.js" */
 /** @typedef {(value: unknown) => Promise<void>} SetValue */
 
-const PENDING_REFRESH_MS = 700;
+export const PENDING_REFRESH_MS = 700;
 const RECENT_COMMANDS = 100;
 const MAX_VALUE_CHARS = 40;
 

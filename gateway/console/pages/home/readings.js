@@ -1,4 +1,4 @@
-// Shows a value for a glance: with a plain label, rounded, and as a switch if it can be switched.
+// Shows a value on Home: with a plain label, rounded, and as a switch if it can be switched.
 
 import { get, path, request } from "../../lib/api.js";
 import { deviceName } from "../../lib/devices.js";
@@ -9,13 +9,12 @@ import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { toast } from "../../lib/ui.js";
 import { describedValue, orderedValues, readingText, valueFormat } from "../../lib/values.js";
-import { switchControl } from "../devices/controls.js";
+import { PENDING_REFRESH_MS, switchControl } from "../devices/controls.js";
 
 /** @import { Value } from "../../lib/values.js" */
 /** @typedef {Value & {isSwitch: boolean}} Reading */
 /** @typedef {(device: any, reading: Reading) => HTMLElement} ShowReading */
 
-const PENDING_REFRESH_MS = 700;
 const MAX_TEXT_CHARS = 40;
 /** A longer value takes both columns of its card, so that it does not break inside a word or number. */
 const COLUMN_CHARS = 8;

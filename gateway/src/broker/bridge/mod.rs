@@ -15,7 +15,7 @@
 //! - The session is connected only while the other broker is. It never expires, and is never evicted.
 //! - The row in `mqtt_bridge` is committed first. Startup creates, adjusts and deletes sessions to match the rows.
 //! - Queued messages have their local topics, so an edit also applies to the backlog.
-//! - Neither broker sends a message back over the bridge that brought it. If the other one cannot be told so, filters
+//! - Neither broker sends a message back over the bridge that brought it. If the other one cannot prevent it, filters
 //!   that overlap there are refused.
 
 mod catch_up;

@@ -1,9 +1,9 @@
-//! Tells a message that the other broker never accepts from an outage. This module does no I/O.
+//! Detects poison messages, which the other broker never accepts. This module does no I/O.
 //!
 //! Many brokers just close the connection for a forbidden topic or a large message, and also when their disk is full.
 //! So the messages that a failure has interrupted are sent one at a time. One that keeps failing is held back until the
 //! broker has accepted another, and only failures after that count towards dropping it. A broker that refuses
-//! everything therefore costs no message.
+//! everything therefore causes no drops.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The pinned values of a tenant: an ordered list that all its users share. A pin goes with its device.
+//! The pinned values of a tenant: an ordered list that all its users share. A pin is deleted with its device.
 
 use sqlx::SqlitePool;
 

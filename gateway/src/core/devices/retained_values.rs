@@ -1,6 +1,6 @@
 //! Current values without history, from the retained states that an input reads when it starts.
 //!
-//! Such a state can be months old. So it is no measurement and no sign of life, and it is current only while the device
+//! Such a state can be months old. So it changes neither history nor `lastSeen`, and is current only while the device
 //! has not reported that value. Reading the same state again writes nothing.
 
 use std::collections::BTreeMap;

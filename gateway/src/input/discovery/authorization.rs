@@ -1,4 +1,4 @@
-//! Decides whether an announcement counts.
+//! Decides whether an announcement is accepted.
 //!
 //! An announcement chooses the topics that the gateway reads and writes. So its publisher must be able to act as the
 //! device: publish its states, and receive its commands. To change or remove an entity, or to add one to a device, it

@@ -1,6 +1,6 @@
 //! Discovery: an input learns its devices, values, commands and topics from what the devices announce.
 //!
-//! The decoder understands the formats, and returns announcements. The host decides whether they count
+//! The decoder understands the formats, and returns announcements. The host decides whether to accept them
 //! (`authorization.rs`), keeps them (`catalog.rs`), and gives the decoder their bindings with each state message.
 //!
 //! # Invariants

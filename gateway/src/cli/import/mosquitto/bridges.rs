@@ -1,6 +1,6 @@
 //! Converts Mosquitto's `connection` sections to the definitions of bridges.
 //!
-//! A `topic` line that cannot be carried over costs only its topics. Any other broken option costs the bridge, which
+//! A `topic` line that cannot be carried over is skipped. Any other broken option skips the whole bridge, which
 //! might otherwise connect without its encryption.
 
 use std::fs;

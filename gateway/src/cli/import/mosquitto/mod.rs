@@ -1,6 +1,6 @@
 //! Reads the files of Mosquitto 1.6 to 2.1.
 //!
-//! What cannot be read must not widen a right. Skipping a line that grants something is safe. If a line or a file may
+//! A read error must not widen permissions. Skipping a line that grants something is safe. If a line or a file may
 //! restrict something, the users that it could concern are left out, and an import after the correction adds them.
 //!
 //! Findings name a line by its file and number, and do not quote its value, which may be a password.

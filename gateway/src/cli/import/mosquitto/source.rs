@@ -1,4 +1,4 @@
-//! Finds Mosquitto's files, splits them into lines, and collects what there is to say about them.
+//! Finds Mosquitto's files, splits them into lines, and collects findings for the report.
 
 use std::fmt::Display;
 use std::fs::{self, File};

@@ -60,7 +60,7 @@ impl RefusalAdvice {
             Self::SasKey => "check sasKey, that clientId is the device id, and this machine's clock",
             Self::ClientId => "set clientId to an id that the broker allows",
             Self::Version => "check mqttVersion",
-            Self::Will => "check the topic, qos and retained of the will",
+            Self::Will => "check the will's topic, QoS and retain flag",
             Self::UnansweredLogin => {
                 "the login was not answered, so check the port, and whether the broker needs mqtts://, webSocket, \
                  tls.alpn, or another tls.certificate or clientId"
