@@ -81,8 +81,19 @@ async fn input_reads_retained_announcements_and_follows_changes() {
     tank.publish("tank/pump", 1, "OFF").await;
     wait_for_device(&gateway, "tank", json!({"values": {"pump": {"value": false}}})).await;
 
+    // Outputs get each report as a number, but a repetition is no change, and the value stays on/off.
+    tank.publish("tank/pump", 1, "OFF").await;
+    eventually("the repetition is a measurement", async || {
+        let stored = gateway.get("/measurement/measurements").await.json();
+        (stored["measurements"][1]["pump"]["pump"]["value"] == 0).then_some(())
+    })
+    .await;
+    let history = gateway.get(&format!("{DEVICES}/tank/changes?value=pump")).await.json();
+    assert_eq!(history["changes"].as_array().unwrap().len(), 1);
+
     gateway.kill9();
     gateway.start_process().await;
+    wait_for_device(&gateway, "tank", json!({"values": {"pump": {"value": false}}})).await;
     let mut tank = connect(&gateway, USER).await;
     tank.subscribe("tank/pump/set", 1).await;
     let command = switch_on(&gateway, "tank", "pump").await.expect(202).json();

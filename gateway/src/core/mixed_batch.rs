@@ -50,8 +50,10 @@ pub(crate) async fn store_objects<'a>(
 
 /// Adds the values that skip the history to `change`, and removes their measurements from `objects`.
 fn stage_retained(objects: &mut Vec<(u64, ParsedObject)>, reports: &[(u64, DiscreteReport)], change: &mut Change) {
-    for (device, values) in reported(objects, reports).filter(|(_, values)| values.skips_history()) {
-        retained_values::write(device, values, &mut change.statements);
+    let retained = reported(objects, reports).filter(|(_, values)| values.skips_history());
+    let statements = retained_values::statements(retained);
+    if !statements.is_empty() {
+        change.statements.extend(statements);
         change.effect = WriteEffect::Grows;
         change.only_appends = false;
     }

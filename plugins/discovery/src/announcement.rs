@@ -88,7 +88,7 @@ pub(crate) fn display_text(field: Option<Value<'_>>) -> Option<String> {
     shorten(&field.text())
 }
 
-fn shorten(text: &str) -> Option<String> {
+pub(crate) fn shorten(text: &str) -> Option<String> {
     let text = text[..text.floor_char_boundary(MAX_TEXT_BYTES)].trim();
     (!text.is_empty()).then(|| text.replace(char::is_control, " "))
 }

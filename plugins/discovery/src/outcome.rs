@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use readings::Object;
 use readings::measurement::{Budget, Measurement};
 
+use crate::names::AVAILABILITY;
 use crate::state::Reading;
 use crate::wit::{AnnouncedValue, Announcement, DiscreteValue, NamedValue};
 
@@ -50,21 +51,25 @@ pub struct Reply {
 }
 
 impl Outcome {
+    /// An on/off value also becomes the number 1 or 0, because outputs get only measurements. The availability does
+    /// not, because a measurement is a sign of life.
     pub(crate) fn add(&mut self, device: &str, name: &str, reading: Reading, unit: Option<&str>) -> Result<(), String> {
-        let values = self.devices.entry(device.to_owned()).or_default();
-        let value = match reading {
-            Reading::OnOff(is_on) => DiscreteValue::OnOff(is_on),
-            Reading::Text(text) => DiscreteValue::Text(text),
-            Reading::Number(json) => {
-                if values.numbers.is_empty() {
-                    self.budget.count_object(device.len())?;
-                }
-                let names = name.split_once('.').unwrap_or((name, name));
-                return values.numbers.add(names, &json, unit, &mut self.budget);
+        let (discrete, number) = match reading {
+            Reading::OnOff(is_on) => {
+                let number = (name != AVAILABILITY).then(|| u8::from(is_on).to_string());
+                (Some(DiscreteValue::OnOff(is_on)), number)
             }
+            Reading::Text(text) => (Some(DiscreteValue::Text(text)), None),
+            Reading::Number(json) => (None, Some(json)),
         };
-        values.discrete.push(NamedValue { name: name.to_owned(), value });
-        Ok(())
+        let values = self.devices.entry(device.to_owned()).or_default();
+        values.discrete.extend(discrete.map(|value| NamedValue { name: name.to_owned(), value }));
+        let Some(number) = number else { return Ok(()) };
+        if values.numbers.is_empty() {
+            self.budget.count_object(device.len())?;
+        }
+        let names = name.split_once('.').unwrap_or((name, name));
+        values.numbers.add(names, &number, unit, &mut self.budget)
     }
 
     pub(crate) fn add_described(

@@ -17,23 +17,36 @@ use crate::core::paging::check_value_bytes;
 use crate::core::reported::ReportedValues;
 use crate::store::{Statement, Value};
 
-/// Adds the statements that store the values.
-pub(crate) fn write(device: u64, reported: ReportedValues<'_>, out: &mut Vec<Statement>) {
+/// Stores only the last value of each name. Otherwise an on/off value and its number would replace each other.
+pub(crate) fn statements<'a>(reported: impl Iterator<Item = (u64, ReportedValues<'a>)>) -> Vec<Statement> {
+    let mut latest = BTreeMap::new();
+    for (device, values) in reported {
+        for value in to_current(device, values) {
+            let name = value.name().to_string();
+            latest.insert((device, name), statement(device, value));
+        }
+    }
+    latest.into_values().collect()
+}
+
+fn to_current(device: u64, reported: ReportedValues<'_>) -> Vec<CurrentValue> {
+    let mut values = Vec::new();
     match reported {
         ReportedValues::Measurement(measurement) => {
             let body = format!("{{{}}}", String::from_utf8_lossy(&measurement.body));
             let parsed = for_each_reading(device, measurement.time_ms, &body, |reading| {
-                out.extend(CurrentValue::from_reading(&reading).map(|value| statement(device, value)));
+                values.extend(CurrentValue::from_reading(&reading));
                 Ok(())
             });
             parsed.expect("invariant: the measurement has been validated");
         }
         ReportedValues::Discrete(report) => {
             for (name, value) in report.values.iter().cloned() {
-                out.push(statement(device, CurrentValue::from_discrete(name, value, report.time_ms)));
+                values.push(CurrentValue::from_discrete(name, value, report.time_ms));
             }
         }
     }
+    values
 }
 
 fn statement(device: u64, value: CurrentValue) -> Statement {

@@ -6,7 +6,7 @@ use super::address::address_of;
 use super::availability::AvailabilityStatus;
 use super::descriptions::{self, DeviceDescription};
 use super::listing::DeviceEntry;
-use super::retained_values;
+use super::{retained_values, value_names};
 use crate::access::Role;
 use crate::base::message::Tenant;
 use crate::base::reading::DiscreteValue;
@@ -117,8 +117,10 @@ pub(crate) async fn current_values(app: &App, devices: &[u64]) -> Result<Vec<Dev
     let mut all_values = app.current_values.read(app, devices).await?;
     let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
     let mut all_retained = retained_values::load(&app.store, devices).await?;
+    let on_off = value_names::announced_on_off(&app.store, devices).await?;
     for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
         add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+        restore_on_off(*device, &on_off, values);
         let mut retained = all_retained.remove(device).unwrap_or_default();
         retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
         values.append(&mut retained);
@@ -133,6 +135,20 @@ fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
         if !values.iter().any(|other| has_same_name(other) && other.time_ms > state.time_ms) {
             values.retain(|other| !has_same_name(other));
             values.push(CurrentValue::from_discrete(state.name, state.value, state.time_ms));
+        }
+    }
+}
+
+/// Only the changes of an on/off value are stored, so after a restart its number can be newer.
+fn restore_on_off(device: u64, on_off: &BTreeSet<(u64, String)>, values: &mut [CurrentValue]) {
+    for value in values {
+        let is_on = match &value.data {
+            ValueData::Number(number) if number.as_u64() == Some(0) => false,
+            ValueData::Number(number) if number.as_u64() == Some(1) => true,
+            _ => continue,
+        };
+        if on_off.contains(&(device, value.name().to_string())) {
+            value.data = ValueData::Discrete(DiscreteValue::OnOff(is_on));
         }
     }
 }

@@ -91,7 +91,9 @@ impl ValueState {
             return if is_same { UpdateKind::Repeat } else { UpdateKind::BackDated };
         }
         if is_same {
-            let follows_number = self.written_ms < self.number_ms && self.number_ms <= update.time_ms;
+            // An on/off value can come with its own number, which does not supersede it.
+            let is_own_number = matches!(self.value, DiscreteValue::OnOff(_)) && self.number_ms == update.time_ms;
+            let follows_number = self.written_ms < self.number_ms && self.number_ms <= update.time_ms && !is_own_number;
             return if self.is_written && !follows_number { UpdateKind::Repeat } else { UpdateKind::Change };
         }
         let is_volatile = update.has_objects

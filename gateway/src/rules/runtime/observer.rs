@@ -107,8 +107,33 @@ fn merge_by_message(reports: &mut Vec<ValueReport>) {
     reports.dedup_by(|later, earlier| {
         let is_same_message = key(later) == key(earlier);
         if is_same_message {
+            // An on/off value can come with its number, which is meant for outputs.
+            for (name, _) in later.values.iter().filter(|(_, value)| matches!(value, DeviceValue::OnOff(_))) {
+                earlier.values.retain(|(other, value)| other != name || !matches!(value, DeviceValue::Number(_)));
+            }
             earlier.values.append(&mut later.values);
         }
         is_same_message
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn on_off_value_and_its_number_are_one_arrival() {
+        let report = |name: &str, value| {
+            let values = vec![(name.into(), value)];
+            ValueReport { device: 1, time_ms: 1, arrival: Arrival::default(), values }
+        };
+        let mut reports = vec![
+            report("relay", DeviceValue::Number(1.0)),
+            report("power", DeviceValue::Number(40.0)),
+            report("relay", DeviceValue::OnOff(true)),
+        ];
+        merge_by_message(&mut reports);
+        let values: Vec<_> = reports[0].values.iter().map(|(_, value)| value.clone()).collect();
+        assert_eq!(values, [DeviceValue::Number(40.0), DeviceValue::OnOff(true)]);
+    }
 }

@@ -55,6 +55,8 @@ type ValuesByDevice = BTreeMap<(u64, Name), BTreeSet<Name>>;
 pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period) -> Result<SampleSource, StoreError> {
     let mut warnings = Vec::new();
     let devices = find_devices(app, tenant, rule, &mut warnings).await?;
+    let ids: Vec<u64> = devices.keys().map(|(id, _)| *id).collect();
+    let on_off = value_names::announced_on_off(&app.store, &ids).await?;
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(app.store.connect_options().get_filename(), flags)?;
     let series_count: usize = devices.values().map(BTreeSet::len).sum();
@@ -62,9 +64,11 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
     let mut history = History { connection, period, page_rows, cursors: Vec::new(), heads: BinaryHeap::new() };
     let mut series = Vec::new();
     for ((id, address), names) in devices {
-        let numbered: Vec<_> = (series.len()..).zip(names).collect();
+        let mut numbered: Vec<_> = (series.len()..).zip(names).collect();
         series.extend(numbered.iter().map(|(_, name)| ValueRef { device: address.clone(), value: name.clone() }));
-        history.add_device(id.cast_signed(), numbered)?;
+        history.add_changes(id.cast_signed(), &numbered)?;
+        numbered.retain(|(_, name)| !on_off.contains(&(id, String::from(&**name))));
+        history.add_numbers(id.cast_signed(), numbered)?;
     }
     Ok(SampleSource { period, series, samples: Box::new(read_ahead(history)), warnings })
 }
@@ -119,9 +123,9 @@ struct History {
 }
 
 impl History {
-    fn add_device(&mut self, device: i64, series: Vec<(usize, Name)>) -> rusqlite::Result<()> {
+    fn add_changes(&mut self, device: i64, series: &[(usize, Name)]) -> rusqlite::Result<()> {
         let from_ms = self.period.from_ms;
-        for (index, name) in &series {
+        for (index, name) in series {
             let mut cursor = Cursor::new(device, Selection::Changes(*index, name.clone()), from_ms);
             if let Some(row) =
                 self.connection.prepare_cached(EARLIER_CHANGE)?.query((device, &**name, from_ms))?.next()?
@@ -130,6 +134,11 @@ impl History {
             }
             self.add_cursor(cursor)?;
         }
+        Ok(())
+    }
+
+    fn add_numbers(&mut self, device: i64, series: Vec<(usize, Name)>) -> rusqlite::Result<()> {
+        let from_ms = self.period.from_ms;
         let start_ms =
             self.connection.prepare_cached(MEASUREMENTS_START)?.query_row([device, from_ms], |row| row.get(0))?;
         self.add_cursor(Cursor::new(device, Selection::Measurements(series), start_ms))

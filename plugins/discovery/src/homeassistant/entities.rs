@@ -4,7 +4,7 @@ use readings::document::Kind;
 use readings::text::excerpt;
 
 use super::options::Options;
-use crate::announcement::display_text;
+use crate::announcement::{display_text, shorten};
 use crate::command::CommandWriter;
 use crate::names::{label, value_name};
 use crate::state::{StateReader, ValueKind};
@@ -80,7 +80,29 @@ fn binary_sensor(value: AnnouncedValue, options: &Options<'_>) -> Result<Announc
         return Err("`off_delay` is not supported, so the value would stay on".to_owned());
     }
     let kind = ValueKind::OnOff(options.text_or("payload_on", "ON")?, options.text_or("payload_off", "OFF")?);
-    read_only(value, options, kind)
+    let label = label_of_on(options).or(value.label);
+    read_only(AnnouncedValue { label, ..value }, options, kind)
+}
+
+/// Says what "on" means, because "Contact: off" reads as an open door, but is a closed one.
+fn label_of_on(options: &Options<'_>) -> Option<String> {
+    let class = display_text(options.get("device_class"))?;
+    let meaning = match class.as_str() {
+        "door" | "garage_door" | "opening" | "window" => "open",
+        "lock" => "unlocked",
+        "battery" => "low",
+        "battery_charging" => "charging",
+        "connectivity" | "plug" => "connected",
+        "safety" => "at risk",
+        "update" => "available",
+        "cold" | "moving" | "problem" | "running" => &class,
+        "carbon_monoxide" | "gas" | "heat" | "light" | "moisture" | "motion" | "occupancy" | "power" | "presence"
+        | "smoke" | "sound" | "tamper" | "vibration" => "detected",
+        _ => return None,
+    };
+    let subject = display_text(options.get("name")).unwrap_or_else(|| label(&class));
+    let is_clear = subject.split(' ').any(|word| word.eq_ignore_ascii_case(meaning));
+    if is_clear { Some(subject) } else { shorten(&format!("{subject} {meaning}")) }
 }
 
 fn switch(value: AnnouncedValue, options: &Options<'_>, template: String) -> Result<AnnouncedEntity, String> {

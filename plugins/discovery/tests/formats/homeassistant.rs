@@ -14,6 +14,21 @@ fn announce_zigbee(site: &mut Site, kind: &str, object: &str, mut options: Value
 }
 
 #[test]
+fn label_of_a_binary_sensor_says_what_on_means() {
+    let cases = [
+        (json!({"device_class": "door"}), "Door open"),
+        (json!({"dev_cla": "lock", "name": "Gate"}), "Gate unlocked"),
+        (json!({"device_class": "battery", "name": "Low battery"}), "Low battery"),
+        (json!({"device_class": "other"}), "Contact"),
+    ];
+    for (options, label) in cases {
+        let mut site = Site::new("homeassistant");
+        announce_zigbee(&mut site, "binary_sensor", "contact", options);
+        assert_eq!(site.description("contact").0, label);
+    }
+}
+
+#[test]
 fn zigbee_entities_share_one_state() {
     let mut site = Site::new("homeassistant");
     announce_zigbee(&mut site, "sensor", "temperature", json!({"unit_of_measurement": "°C", "sug_dsp_prc": 1.0}));

@@ -96,14 +96,23 @@ impl Site {
     }
 }
 
-/// A number with a unit becomes a pair.
+/// Also checks that each on/off value, but for the availability, comes with its number.
 fn add_values(device: &str, values: &DeviceValues, result: &mut Value) {
+    add_numbers(device, values, result);
     for named in &values.discrete {
-        result[format!("{device}/{}", named.name)] = match &named.value {
-            DiscreteValue::OnOff(is_on) => json!(is_on),
+        let shown = &mut result[format!("{device}/{}", named.name)];
+        *shown = match &named.value {
+            DiscreteValue::OnOff(is_on) => {
+                assert_eq!(shown.as_u64(), (named.name != "online").then_some(u64::from(*is_on)), "{}", named.name);
+                json!(is_on)
+            }
             DiscreteValue::Text(text) => json!(text),
         };
     }
+}
+
+/// A number with a unit becomes a pair.
+fn add_numbers(device: &str, values: &DeviceValues, result: &mut Value) {
     let Some(measurement) = values.measurement(device.to_owned()) else { return };
     for (fragment, series) in serde_json::from_str::<BTreeMap<String, Value>>(&measurement.body).unwrap() {
         for (name, number) in series.as_object().into_iter().flatten() {
