@@ -44,7 +44,7 @@ async fn home_setup_moves_in_with_its_bridge_and_a_device_named_admin() {
     let expected = [
         "create user plug: all topics",
         &format!("create bridge office: allows connections to {mqtt}"),
-        "mqtt.addr = \"0.0.0.0:1883\"",
+        "port 1883: needs no setting if the gateway runs with --lan",
         "mosquitto.conf:3: skipped 'max_queued_messages'",
         "user admin: an administrator of the gateway has this name",
     ];
@@ -60,7 +60,7 @@ async fn home_setup_moves_in_with_its_bridge_and_a_device_named_admin() {
     gateway.add_user("edge", "operator", "*").await;
     gateway.delete("/user/edge/users/admin").user("operator", PASSWORD).await.expect(204);
     let as_operator = ["--user", "operator"];
-    import(&gateway, &as_operator, true, &["create user admin", "users: 1 new, 1 unchanged"]);
+    import(&gateway, &as_operator, true, &["create user admin", "users: 1 new, 1 unchanged", "open the console"]);
     device("admin").connect(mqtt).await.publish("tele/admin", 1, "on").await;
     assert_eq!(office.receive().await.topic_name, "home/tele/admin");
     gateway.get("/user/currentUser").user("admin", DEVICE_PASSWORD).await.expect(401);

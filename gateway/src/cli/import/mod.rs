@@ -45,6 +45,7 @@ enum ImportCommand {
 pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::Result<()> {
     let ImportCommand::Mosquitto { file, dry_run, options } = command;
     let broker = mosquitto::read(&file, &options)?;
+    let gateway_url = gateway.url.clone();
     let uploader = Uploader { client: login::client(gateway)?, is_dry_run: dry_run };
     let mut report = ImportReport::new(broker.findings, dry_run);
 
@@ -56,7 +57,7 @@ pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::
     let results = uploader.send("bridges", &broker.bridges).await?;
     report.add_items("bridge", broker.bridges.iter().map(|bridge| &bridge.name), &results);
 
-    print(&report.lines(&broker.listener_settings))?;
+    print(&report.lines(&broker.listener_settings, &gateway_url))?;
     anyhow::ensure!(report.is_complete(), "the import is incomplete: see 'Not imported' above, and then run it again");
     Ok(())
 }

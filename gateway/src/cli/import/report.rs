@@ -72,7 +72,7 @@ impl ImportReport {
         self.totals.push(format!("{kind}s: {created} new, {unchanged} unchanged"));
     }
 
-    pub(super) fn lines(&self, listener_settings: &[String]) -> Vec<String> {
+    pub(super) fn lines(&self, listener_settings: &[String], gateway_url: &str) -> Vec<String> {
         let totals_heading = if self.is_dry_run { "Dry run, nothing was changed:" } else { "Imported:" };
         let sections: [(&str, &[String]); 5] = [
             ("Changes:", &self.changes),
@@ -89,6 +89,12 @@ impl ImportReport {
             lines.push(heading.to_owned());
             lines.extend(entries.iter().map(|entry| format!("  {entry}")));
         }
+        lines.push(String::new());
+        lines.push(if self.is_dry_run {
+            "Next, run the command without --dry-run.".to_owned()
+        } else {
+            format!("Next, open the console to add your devices: {gateway_url}")
+        });
         lines
     }
 }

@@ -74,11 +74,12 @@ pub(super) fn gateway_settings(listeners: &[MosquittoListener], findings: &mut F
             findings.note(&listener.origin, reason);
         }
     }
-    let mut lines: Vec<_> = settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
     if settings.get("mqtt.addr").and_then(toml::Value::as_str) == Some("0.0.0.0:1883") {
-        lines.push("# 'tidegate serve --lan' already sets mqtt.addr and mqtt.allow_plain like this.".to_owned());
+        settings.remove("mqtt.addr");
+        settings.remove("mqtt.allow_plain");
+        findings.note("port 1883", "needs no setting if the gateway runs with --lan or network.lan = true");
     }
-    lines
+    settings.iter().map(|(key, value)| format!("{key} = {value}")).collect()
 }
 
 fn add_settings(listener: &MosquittoListener, settings: &mut BTreeMap<&str, toml::Value>) -> Result<(), String> {
