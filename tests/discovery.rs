@@ -107,7 +107,11 @@ async fn input_reads_retained_announcements_and_follows_changes() {
     tank.publish("cistern/level", 1, "410").await;
     let level = json!({"value": 410, "unit": "mm"});
     wait_for_device(&gateway, "tank", json!({"name": "Cistern", "model": "T1", "values": {"level": level}})).await;
+    assert_eq!(tank.unsubscribe("tank/pump/set").await, 0);
+    let command = switch_on(&gateway, "tank", "pump").await.expect(202).json();
     tank.retain(PUMP, "").await;
+    let path = format!("{DEVICES}/tank/commands/{}?wait=20", command["id"].as_str().unwrap());
+    assert_eq!(gateway.get(&path).await.json()["state"], "failed");
     wait_for_counts(&gateway, json!({"active": 1, "unusable": 1})).await;
     switch_on(&gateway, "tank", "pump").await.expect_error(422, "cannot be set");
     let received = input_status(&gateway, "home").await["received"].take();

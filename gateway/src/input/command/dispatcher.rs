@@ -60,8 +60,8 @@ impl Commands {
         }
     }
 
-    /// The result of a command whose tenant, device or input was deleted.
-    fn outcome_of_orphan(&self, command: &Command) -> Option<CommandOutcome> {
+    /// The result of a command whose tenant, device, input or announcement was deleted.
+    fn outcome_of_orphan(&self, PendingCommand { command, encoding, .. }: &PendingCommand) -> Option<CommandOutcome> {
         if !self.app.auth.has_tenant(&command.tenant) {
             return Some(CommandOutcome::new(CommandState::Cancelled, TENANT_DELETED));
         }
@@ -69,8 +69,12 @@ impl Commands {
         if !self.app.inventory.exists(&command.tenant, device) {
             return Some(CommandOutcome::new(CommandState::Cancelled, "the device was deleted"));
         }
-        let input = self.inputs.get(&command.tenant, command.body.input.as_deref()?);
-        input.is_none().then(|| CommandOutcome::failed("its input was deleted"))
+        let Some(input) = self.inputs.get(&command.tenant, command.body.input.as_deref()?) else {
+            return Some(CommandOutcome::failed("its input was deleted"));
+        };
+        let Encoding::Done(message) = encoding else { return None };
+        let is_announced = input.queue.discovery.as_ref()?.has_command_topic(&message.topic);
+        (!is_announced).then(|| CommandOutcome::failed("the device no longer announces its topic"))
     }
 }
 
@@ -143,7 +147,7 @@ impl Dispatcher<'_> {
         let Some(pending) = outbox.get_mut(id) else { return };
         let step = match pending.progress().step(now) {
             NextStep::Finish(outcome) => NextStep::Finish(outcome),
-            step => self.commands.outcome_of_orphan(&pending.command).map_or(step, NextStep::Finish),
+            step => self.commands.outcome_of_orphan(pending).map_or(step, NextStep::Finish),
         };
         match step {
             NextStep::Finish(outcome) => {
