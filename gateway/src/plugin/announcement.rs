@@ -147,6 +147,7 @@ impl Announcement {
             let unusable = vec![UnusableEntity::new(&self.key, &reason)];
             return Self { key: self.key, unusable, ..Self::default() };
         }
+        let had_entities = !self.entities.is_empty();
         let mut names = HashSet::new();
         for entity in std::mem::take(&mut self.entities) {
             let name = &entity.value.name;
@@ -155,6 +156,9 @@ impl Announcement {
                 Ok(()) => self.unusable.push(UnusableEntity::new(name, "another entity has the same name")),
                 Err(reason) => self.unusable.push(UnusableEntity::new(name, &reason)),
             }
+        }
+        if had_entities && self.entities.is_empty() {
+            return Self { key: self.key, unusable: self.unusable, ..Self::default() };
         }
         self
     }

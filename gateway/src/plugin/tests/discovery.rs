@@ -46,6 +46,14 @@ async fn invalid_entity_is_listed_and_the_others_stay() {
         assert!(matches!(&entities[..], [entity] if entity.value.name == "mode"), "{name}: {entities:?}");
         assert!(unusable[0].reason.contains(reason), "{name}: {unusable:?}");
     }
+
+    // Without a usable entity, there is no device.
+    for component in [json!({"p": "sensor", "stat_t": "#"}), json!({"p": "vacuum", "stat_t": "a"})] {
+        let outcome = decoder.announce(&json!({"avty_t": "hub", "cmps": {"only": component}})).await;
+        let Announcement { device, unusable, .. } = &outcome.announcements[0];
+        assert!(device.is_none());
+        assert_eq!(unusable[0].name, "only");
+    }
 }
 
 #[tokio::test]

@@ -50,6 +50,9 @@ pub(crate) fn announce(address: Address<'_>, root: Value<'_>) -> Result<Announce
         let id = if address.node.is_some() { address.object } else { without_device(address.object, &device) };
         announcement.entities = entities::read(address.component, &value_name(&[id]), &options)?;
     }
+    if announcement.entities.is_empty() && !announcement.unusable.is_empty() {
+        return Ok(Announcement { unusable: announcement.unusable, ..Announcement::new(None) });
+    }
     Ok(Announcement { device: Some(device), ..announcement })
 }
 
