@@ -143,6 +143,8 @@ fn caveat(line: &SourceLine) -> Option<&'static str> {
         Some("the gateway reserves these topics, so the line grants nothing")
     } else if kind == "pattern" && filter.split('/').any(has_inner_placeholder) {
         Some("%u and %c are replaced inside a level, as up to Mosquitto 2.0; version 2.1 does not do that")
+    } else if access != DENY && line.text.contains('\t') {
+        Some("the line grants access here, but Mosquitto may have ignored it because of its tab")
     } else {
         None
     }

@@ -106,7 +106,7 @@ impl ConfigParser<'_> {
     fn parse_lines(&mut self, lines: &[SourceLine]) {
         for line in lines {
             let Err(reason) = self.parse_line(line) else { continue };
-            if resembles_access_option(&line.text) {
+            if line.text.split('\r').any(resembles_access_option) {
                 self.config.access.is_unsupported = true;
                 self.findings.problem(&line.origin, format!("{reason}; it may limit access, so no user is imported"));
             } else {
@@ -127,6 +127,7 @@ impl ConfigParser<'_> {
                 let index = self.scope.bridge.ok_or("a bridge's option must follow a 'connection' line")?;
                 self.config.bridges[index].options.push(line.clone());
             }
+            _ if line.text.contains('\r') => line.check_encoding()?,
             "persistence" | "retained_persistence" => self.config.persistence.is_enabled = parse_bool(value)?,
             "persistence_location" => self.config.persistence.location = value.to_owned(),
             "persistence_file" => self.config.persistence.file = Some(value.to_owned()),

@@ -41,6 +41,9 @@ impl SourceLine {
         if self.text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
             return Err("the line is not UTF-8 text".to_owned());
         }
+        if self.text.contains('\r') {
+            return Err("the line contains a carriage return; save the file with one kind of line ending".to_owned());
+        }
         Ok(())
     }
 }
@@ -95,7 +98,8 @@ pub(super) fn read_text(path: &Path) -> io::Result<String> {
         return Err(io::Error::other(format!("it is larger than {} MiB", MAX_TEXT_BYTES >> 20)));
     }
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    // For Mosquitto, a lone CR does not end a comment.
+    Ok(if text.contains('\n') { text.replace("\r\n", "\n") } else { text.replace('\r', "\n") })
 }
 
 pub(super) fn read_lines(path: &Path) -> io::Result<Vec<SourceLine>> {

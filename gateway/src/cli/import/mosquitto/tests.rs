@@ -48,11 +48,21 @@ fn assert_problem(broker: &BrokerContents, expected: &str) {
 #[test]
 fn files_are_read_as_people_save_them() {
     let acl =
-        b"\xef\xbb\xbfuser\tann \r\n  # K\xfcche\r\n\ttopic  read\tliving room/#\t\r\n\r\npattern %u/x\rtopic deny b";
+        b"\xef\xbb\xbfuser\tann \r\n  # K\xfcche\r\n\ttopic  read\tliving room/#\t\r\n\r\npattern %u/x\ntopic deny b";
     let broker = read_with("acl", acl);
     let expected = "ann: topic read living room/#, topic deny b, pattern readwrite %u/x; bob: pattern readwrite %u/x";
     assert_eq!(rights(&broker), expected);
     assert_eq!(broker.findings.problems, [""; 0]);
+    assert!(broker.findings.notes.iter().any(|note| note.contains("acl:3: the line grants access here")));
+}
+
+#[test]
+fn carriage_return_ends_a_line_only_in_a_file_without_line_feeds() {
+    let expected = rights(&read_config(WITH_FILES));
+    assert_eq!(rights(&read_with("acl", b"user ann\rtopic a\r")), expected);
+    let mixed = read_with("acl", b"user ann\ntopic a\n# old\rtopic sec/#\ntopic read b\rtopic c\n");
+    assert_eq!(rights(&mixed), expected);
+    assert_problem(&mixed, "acl:4: the line contains a carriage return");
 }
 
 #[test]
