@@ -18,7 +18,7 @@ const receives = (device, message) =>
 function ruleActionsOn(page) {
   const { click, follow, label, seePage } = actionsOn(page);
   const group = (name) => page.getByRole("group", { name, exact: true });
-  const pick = (device, name) => group(device).getByRole("button", { name }).click();
+  const pick = (device, name) => group(device).getByTitle(name, { exact: true }).click();
   const act = (action, name = "Then") => click(action, page.getByRole("region", { name }));
   return {
     act,

@@ -60,11 +60,16 @@ test("setting up a site", async (t) => {
 
   await t.test(`discovery, a switch, a rule and InfluxDB take at most ${MAX_CLICKS} clicks`, async (t) => {
     await page.evaluate(() => addEventListener("pointerdown", () => (window.clicks = (window.clicks ?? 0) + 1)));
+    await see("tidegate import mosquitto");
     await see("Add Shelly devices");
+    await see("Add Zigbee2MQTT / ESPHome devices");
     await checkPage(page, "discovery-offers");
     await click("Add all");
     for (const name of ["homeassistant", "tasmota", "shelly"]) await see(`Review ${name}`);
     await checkPage(page, "discovery-approval");
+    await visit(page, "#/");
+    await see("Approve all");
+    assert.equal(await page.getByText("tidegate input approve").count(), 0);
     await click("Approve all");
     await see("21.5");
     await page.getByRole("switch").click();
@@ -74,10 +79,10 @@ test("setting up a site", async (t) => {
     await follow("New rule");
     await type("Name", "ventilate");
     await click("Add a value");
-    await pick(/temperature/i);
+    await pick(/^Temperature/);
     await type("Second value", "30");
     await click("Set a value", label("Then"));
-    await pick(/power/i);
+    await pick(/^Switch/);
     await click("Switch back");
     await click("Create rule");
     await seePage("ventilate");

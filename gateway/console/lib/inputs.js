@@ -25,7 +25,7 @@ import { card, code, copyable, muted, notice } from "./ui.js";
 const OWN_BROKER = "mqtt";
 
 /** @type {Record<string, string>} */
-export const DISCOVERY_FORMATS = { homeassistant: "Home Assistant", tasmota: "Tasmota", shelly: "Shelly" };
+export const DISCOVERY_FORMATS = { homeassistant: "Zigbee2MQTT / ESPHome", tasmota: "Tasmota", shelly: "Shelly" };
 
 /** The values of an input's `onFault`, with the default first. @type {Record<string, string>} */
 export const INPUT_ON_FAULT = {
@@ -46,7 +46,7 @@ export const INPUT_KINDS = {
     describe: ({ discovery }) => `Discovery: ${DISCOVERY_FORMATS[discovery]}`,
     controls: ({ discovery }) => field("Format",
       select("discovery", Object.entries(DISCOVERY_FORMATS), discovery, { disabled: Boolean(discovery) }),
-      "Zigbee2MQTT and ESPHome use Home Assistant's format."),
+      "The first reads all devices with Home Assistant's format."),
     read: ({ discovery }) => discovery,
   },
   webhook: {

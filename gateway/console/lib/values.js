@@ -94,6 +94,12 @@ function rankOf({ name, isDiagnostic }) {
   return index < 0 ? MAIN.length : index;
 }
 
+/** @type {(a: Value, b: Value) => number} */
+export const byImportance = (a, b) => rankOf(a) - rankOf(b) || compare(a.label, b.label);
+
+/** @param {Value} value */
+export const isAvailability = ({ name, value }) => name === "online" && typeof value === "boolean";
+
 /**
  * The values of a device, the main ones first. `online` is shown as its status instead.
  * @param {any} device
@@ -103,9 +109,9 @@ export function orderedValues(device) {
   const { values = {}, ambiguousValues = [] } = device;
   const ambiguous = ambiguousValues.map((/** @type {any} */ one) => [valueName(one.fragment, one.series), one]);
   return [...Object.entries(values), ...ambiguous]
-    .filter(([name, { value }]) => name !== "online" || typeof value !== "boolean")
     .map(([name, value]) => describedValue(device, name, value))
-    .sort((a, b) => rankOf(a) - rankOf(b) || compare(a.label, b.label));
+    .filter((value) => !isAvailability(value))
+    .sort(byImportance);
 }
 
 /**

@@ -13,6 +13,7 @@ import { hasRole } from "../../lib/session.js";
 import { badge, button, card, emptyState, timeAgo } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
 import { modelOf } from "../devices/common.js";
+import { usersPath } from "../users/form.js";
 import { PINS, choosePins, pinnedSection } from "./pins.js";
 import { readingView, readingsOf } from "./readings.js";
 
@@ -53,14 +54,26 @@ function deviceCard(device, show, choose) {
         h("summary", null, "Diagnostics"), diagnostic.map((reading) => show(device, reading)))));
 }
 
-/** @param {string} search */
-function noDevices(search) {
+/**
+ * An import leaves users besides the first administrator.
+ * @param {AbortSignal} signal
+ */
+async function shouldSuggestImport(signal) {
+  return hasRole("USER_MANAGEMENT_ADMIN") && (await get(usersPath(), {}, signal)).users.length < 2;
+}
+
+/**
+ * @param {string} search
+ * @param {boolean} suggestsImport
+ */
+function noDevices(search, suggestsImport) {
   return card({}, search ? emptyState("search", "No device matches") : emptyState("device", "No devices yet", [
     "Devices appear here with their values and switches, once an input reads their messages. ",
     hasRole("TIDEGATE_INPUT_ADMIN")
-      ? ["Those that announce themselves need only one click. To take over the logins of a Mosquitto broker, run ",
-        h("code", { class: "nowrap" }, "tidegate import mosquitto"), "."]
+      ? "Those that announce themselves need only one click."
       : "An administrator can add one.",
+    suggestsImport && [" To take over the logins of a Mosquitto broker, run ",
+      h("code", { class: "nowrap" }, "tidegate import mosquitto"), "."],
   ]));
 }
 
@@ -78,7 +91,8 @@ async function loadSite(search, currentPage, signal) {
   ]);
   const ids = pins.map(({ objectId }) => objectId).filter((id) => !listed.some(({ objectId }) => objectId === id));
   const others = ids.length > 0 ? (await get(DEVICES, { ids: ids.join(), pageSize: ids.length }, signal)).devices : [];
-  return { pins, listed, devices: [...listed, ...others], total: statistics.totalElements };
+  const suggestsImport = listed.length === 0 && await shouldSuggestImport(signal);
+  return { pins, listed, devices: [...listed, ...others], total: statistics.totalElements, suggestsImport };
 }
 
 /** @param {import("../../lib/page.js").Page} page */
@@ -87,7 +101,7 @@ export async function deviceSections({ query, signal }) {
   let page = 1;
   let lastRequest = 0;
   /** @type {Awaited<ReturnType<typeof loadSite>>} */
-  let site = { pins: [], listed: [], devices: [], total: 0 };
+  let site = { pins: [], listed: [], devices: [], total: 0, suggestsImport: false };
   const show = readingView(signal, draw);
   const pinned = pinnedSection(signal, show, draw, refresh);
   const heading = h("h2");
@@ -122,7 +136,8 @@ export async function deviceSections({ query, signal }) {
     pinned.draw(site.pins, site.devices);
     toolbar.hidden = site.total === 0 && !search;
     patch(heading, count(site.total, "device"));
-    patch(list, cards.length > 0 ? h("ul", { class: "plain home-grid" }, cards) : noDevices(search),
+    patch(list,
+      cards.length > 0 ? h("ul", { class: "plain home-grid" }, cards) : noDevices(search, site.suggestsImport),
       pageCount > 1 && h("div", { class: "row end" }, `Page ${number(page)} of ${number(pageCount)}`,
         pageButton("Previous", -1, page === 1), pageButton("Next", 1, page >= pageCount)));
   }

@@ -7,7 +7,8 @@ import { number, shorten } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { DEVICES } from "../../lib/resources.js";
 import { button, dialog, errorNotice, muted, row } from "../../lib/ui.js";
-import { orderedValues, valueText } from "../../lib/values.js";
+import { byImportance, describedValue, isAvailability, orderedValues, valueText } from "../../lib/values.js";
+import { toReading } from "../home/readings.js";
 import { parseRef } from "./spec.js";
 
 /** @typedef {(ref: import("./spec.js").ValueRef, settable?: any) => void} Pick */
@@ -22,17 +23,20 @@ const MAX_READING_CHARS = 20;
  * @param {Pick} pick
  */
 function deviceChoices(device, isTarget, pick) {
-  const readable = new Set([...orderedValues(device).map(({ name }) => name), ...Object.keys(device.values ?? {})]);
-  const names = isTarget ? Object.keys(device.settable ?? {}) : [...readable];
-  const buttons = names.slice(0, MAX_VALUES).map((name) => {
-    const { value, unit = "" } = (!isTarget && device.values[name]) || {};
-    const choice = button(name, () => pick({ device: device.id, value: name }, device.settable?.[name]));
-    const reading = value !== undefined && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
+  const available = (isTarget ? device.settable : device.values) ?? {};
+  const all = Object.keys(available).map((name) => describedValue(device, name));
+  const values = isTarget ? all.sort(byImportance) : [...orderedValues(device), ...all.filter(isAvailability)];
+  const buttons = values.slice(0, MAX_VALUES).map((described) => {
+    const { name, value, unit = "" } = described;
+    const { label } = toReading(device, described);
+    const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name]));
+    choice.title = name;
+    const reading = !isTarget && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
     if (reading) choice.append(h("strong", null, reading));
     return choice;
   });
-  return names.length > 0 && h("fieldset", null, h("legend", null, device.name || device.id),
-    row(buttons, names.length > MAX_VALUES && `${number(names.length - MAX_VALUES)} more`));
+  return values.length > 0 && h("fieldset", null, h("legend", null, device.name || device.id),
+    row(buttons, values.length > MAX_VALUES && `${number(values.length - MAX_VALUES)} more`));
 }
 
 /**

@@ -35,7 +35,7 @@ function inWords(name) {
 /** @param {any} status Of a rule, or of one of its instances. */
 export function stateBadge({ state, instanceCount, activeCount }) {
   const share = state === "active" && instanceCount > 1 ? `: ${number(activeCount)} of ${number(instanceCount)}` : "";
-  return badge(inWords(state) + share, TONES[state]);
+  return badge(state === "inactive" ? "Watching" : inWords(state) + share, TONES[state]);
 }
 
 /** @param {{time: string, reason: string}} [timer] */
