@@ -37,6 +37,11 @@ async fn definitions_are_checked_and_limited() {
         put_bridge(&gateway, "bad", &with_fields(valid.clone(), &fields)).await.expect_error(422, error);
     }
 
+    let two_way = |host: &str| json!({"uri": format!("mqtt://{host}:{}", broker.addr.port()), "out": ["t"], "in": ["t"], "enabled": false});
+    put_bridge(&gateway, "near", &two_way("127.0.0.1")).await.expect(201);
+    put_bridge(&gateway, "bad", &two_way("LocalHost")).await.expect_error(422, "would loop through the bridge 'near'");
+    gateway.delete(&format!("{BRIDGES}/near")).await.expect(204);
+
     let other = gateway.tenant("other").await;
     gateway.get(&format!("{BRIDGES}/first")).user(&other, PASSWORD).await.expect(404);
     let enabled = json!({"uri": uri, "out": ["a"]});
@@ -92,6 +97,7 @@ async fn site_file_and_commands_manage_a_bridge_without_showing_its_secret() {
     assert!(run("bridge list").contains("connected"));
     assert!(run("bridge show office").contains("password: ***\n"));
 
+    run(&format!("destination remove {address}"));
     run("bridge set office --set enabled=false");
     publish(&mut device, "a/b", "2").await;
     fs::write(gateway.path("site.toml"), "[bridges]\n").unwrap();

@@ -46,6 +46,13 @@ async fn retained_messages_catch_up_and_incoming_ones_wait_for_a_full_input() {
 
     wait_for_bridge(&gateway, "office", json!({"queued": 0, "received": 2})).await;
     edit_bridge(&gateway, "office", json!({"enabled": false})).await;
+    remote.publish_packet(MqttPublish { retain: true, ..publication("site/both/window", 0, "open") }).await;
+    edit_bridge(&gateway, "office", json!({"enabled": true})).await;
+    // The unchanged retained messages would come first.
+    expect_messages(&mut local, &["both/window open"]).await;
+    wait_for_bridge(&gateway, "office", json!({"received": 3})).await;
+
+    edit_bridge(&gateway, "office", json!({"enabled": false})).await;
     local.retain("up/state", "offline").await;
     local.publish_packet(MqttPublish { retain: true, ..publication("up/state", 0, "online") }).await;
     local.publish("up/volatile", 0, "missed").await;

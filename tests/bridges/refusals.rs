@@ -9,6 +9,7 @@ use crate::harness::{BrokerAction, Gateway, MockBroker, PASSWORD, USER, eventual
 use crate::inputs::{connect, publish};
 
 const NOT_AUTHORIZED: u8 = 0x87;
+const TOPIC_NAME_INVALID: u8 = 0x90;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 #[tokio::test]
@@ -18,17 +19,38 @@ async fn other_broker_costs_only_the_messages_that_it_never_accepts() {
     let status = gateway.get("/tidegate/v1/status").await.expect(200).text();
     assert!(status.contains("closing (1 dropped)") && status.contains("leads back to this gateway"), "{status}");
     assert_eq!(gateway.metric("tidegate_bridge_messages_dropped_total").await, 3.0);
+    denials(&gateway).await;
+}
+
+async fn denials(gateway: &Gateway) {
+    let broker = MockBroker::start().await;
+    broker.set_default(BrokerAction::Refuse(NOT_AUTHORIZED));
+    broker.set_forbidden_action(BrokerAction::Refuse(NOT_AUTHORIZED));
+    let bridge = json!({"uri": format!("mqtt://{}", broker.addr), "out": ["#"], "localPrefix": "acl/"});
+    put_bridge(gateway, "denying", &bridge).await.expect(201);
+    let mut device = connect(gateway, "").await;
+    for topic in ["acl/forbidden/x", "acl/c", "acl/c"] {
+        publish(&mut device, topic, "1").await;
+    }
+    wait_for_text(gateway, "denying", "error", "does not accept").await;
+    wait_for_bridge(gateway, "denying", json!({"queued": 3, "dropped": 0})).await;
+    broker.set_default(BrokerAction::Ack);
+    wait_for_bridge(gateway, "denying", json!({"queued": 0, "sent": 2, "dropped": 1})).await;
+    // The topic is now known to be forbidden, so its messages no longer wait.
+    publish(&mut device, "acl/forbidden/x", "2").await;
+    wait_for_bridge(gateway, "denying", json!({"queued": 0, "dropped": 2, "error": null})).await;
+    wait_for_text(gateway, "denying", "lastDrop", "NotAuthorized").await;
 }
 
 async fn stated_refusals(gateway: &Gateway) {
     // At most QoS 1, no retained messages, and packets of 200 bytes.
     let mut broker = MockBroker::bind(loopback(), None, vec![0x24, 1, 0x25, 0, 0x27, 0, 0, 0, 200]).await;
-    broker.script([BrokerAction::Refuse(NOT_AUTHORIZED)]);
+    broker.script([BrokerAction::Refuse(TOPIC_NAME_INVALID)]);
     broker.set_default(BrokerAction::Refuse(QUOTA_EXCEEDED));
     put_bridge(gateway, "stating", &json!({"uri": format!("mqtt://{}", broker.addr), "out": ["a"]})).await.expect(201);
     let mut device = connect(gateway, "").await;
     publish(&mut device, "a", "1").await;
-    wait_for_text(gateway, "stating", "lastDrop", "NotAuthorized").await;
+    wait_for_text(gateway, "stating", "lastDrop", "TopicNameInvalid").await;
     publish(&mut device, "a", "2".repeat(200)).await;
     wait_for_text(gateway, "stating", "lastDrop", "too long").await;
     device.publish("a", 2, "3").await;

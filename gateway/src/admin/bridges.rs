@@ -76,7 +76,9 @@ pub(crate) async fn put(
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let previous = app.bridges.definition(tenant, &name);
     let definition = BridgeDefinition::parse(&name, fields, previous.as_deref())?;
-    app.bridges.check_address(&definition)?;
+    if definition.is_enabled {
+        app.bridges.check_address(&definition)?;
+    }
     store(&app, tenant, definition).await?;
     let response = bridge_response(&app, &caller.principal, &name)?;
     if previous.is_some() {

@@ -46,7 +46,9 @@ fn plan_item(
     if let Err(error) = definition.check_among(bridges) {
         return planner.errors.add_invalid(&path, error);
     }
-    if let Err(error) = app.bridges.check_address(&definition) {
+    if definition.is_enabled
+        && let Err(error) = app.bridges.check_address(&definition)
+    {
         planner.add_connection_error(&path, error);
     }
     bridges.retain(|bridge| bridge.name != name);

@@ -4,7 +4,7 @@
 //! 2. It sends the retained messages that the backlog did not have: those with QoS 0, or all if the other broker has
 //!    lost its state. Before the backlog, an old "offline" with QoS 1 would replace a newer "online" with QoS 0.
 //! 3. It subscribes to the two-way filters. Any earlier, the other broker's outdated copies would replace the gateway's
-//!    retained messages. A resumed session has these subscriptions all along.
+//!    retained messages. A resumed session has these subscriptions all along, but has missed messages with QoS 0.
 //!
 //! Each connection subscribes again, so nothing has to be known about the session at the other broker.
 
@@ -84,8 +84,7 @@ impl<'a> CatchUp<'a> {
             if routes.is_two_way(route) != is_two_way {
                 continue;
             }
-            let retained =
-                if is_two_way { RetainForwardRule::OnNewSubscribe } else { RetainForwardRule::OnEverySubscribe };
+            let retained = RetainForwardRule::OnEverySubscribe;
             let request = RemoteFilter { filter: &route.from.filter, qos: route.max_qos, retained };
             self.last_packet_id += 1;
             self.unanswered.insert(self.last_packet_id, index);

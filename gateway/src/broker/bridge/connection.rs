@@ -1,4 +1,8 @@
 //! The event loop of a connected bridge.
+//!
+//! A failed commit ends the connection, and the other broker repeats the message on the next one. The backlog that
+//! fills the store would then never leave. So that next connection pauses: it ignores incoming messages with QoS 1
+//! and 2, sends the backlog, and then ends, so that the other broker repeats them once more.
 
 use std::time::Duration;
 
@@ -9,6 +13,7 @@ use super::catch_up::CatchUp;
 use super::incoming::IncomingMessages;
 use super::link::{BridgeLink, local_failure};
 use super::outgoing::OutgoingMessages;
+use crate::mqtt::codec::Reason;
 use crate::mqtt::session::{SendQuota, Session as _, SessionEvent};
 use crate::output::mqtt::client::{AckKind, RemotePacket};
 use crate::output::transport::PushFailure;
@@ -19,12 +24,28 @@ const MAX_UNWRITTEN_BYTES: usize = 4 << 10;
 const MAX_UNWRITTEN_ACK_BYTES: usize = 1 << 20;
 /// How long a bridge that stops waits for open handshakes, so that their messages are not sent twice.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Under steady traffic, or behind a refused message, the queue never becomes empty.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) struct IncomingPause {
+    cause: Reason,
+    until: Instant,
+}
+
+impl IncomingPause {
+    pub(super) fn new(cause: Reason) -> Self {
+        Self { cause, until: Instant::now() + MAX_PAUSE }
+    }
+}
 
 pub(super) struct BridgeConnection<'a> {
     pub(super) link: BridgeLink<'a>,
     pub(super) incoming: IncomingMessages,
     pub(super) outgoing: OutgoingMessages<'a>,
     pub(super) catch_up: CatchUp<'a>,
+    pub(super) pause: Option<IncomingPause>,
+    /// Set if the gateway has ended the connection, so that no outgoing message is to blame.
+    pub(super) local_error: Option<Reason>,
 }
 
 impl BridgeConnection<'_> {
@@ -34,9 +55,10 @@ impl BridgeConnection<'_> {
             self.handle_packets()?;
             self.incoming.forward(&mut self.link);
             self.outgoing.run_timers(&mut self.link)?;
-            self.catch_up.advance(&mut self.link)?;
+            self.advance()?;
             self.update_status();
-            let deadline = self.incoming.retry_at().into_iter().chain(self.outgoing.deadline()).min();
+            let pause_end = self.pause.as_ref().map(|pause| pause.until);
+            let deadline = self.incoming.retry_at().into_iter().chain(self.outgoing.deadline()).chain(pause_end).min();
             let interruption = async {
                 match deadline {
                     Some(deadline) => stop.run_until_cancelled(sleep_until(deadline)).await.unwrap_or_default(),
@@ -53,6 +75,21 @@ impl BridgeConnection<'_> {
             self.handle_packets()?;
         }
         Ok(())
+    }
+
+    /// Continues to catch up, or fails at the end of a pause.
+    fn advance(&mut self) -> Result<(), PushFailure> {
+        let Some(pause) = &self.pause else { return self.catch_up.advance(&mut self.link) };
+        if self.link.local.has_unacknowledged() && Instant::now() < pause.until {
+            return Ok(());
+        }
+        let cause = pause.cause.clone();
+        Err(self.fail_locally(cause))
+    }
+
+    fn fail_locally(&mut self, reason: Reason) -> PushFailure {
+        self.local_error = Some(reason.clone());
+        local_failure(reason)
     }
 
     /// Waits for the socket or the session, and handles the session's events.
@@ -83,7 +120,7 @@ impl BridgeConnection<'_> {
             SessionEvent::Release(packet_id) => self.outgoing.release(packet_id, link)?,
             SessionEvent::Published | SessionEvent::Unmatched => self.incoming.complete(None, link),
             SessionEvent::Refused(reason) => self.incoming.complete(Some(&reason), link),
-            SessionEvent::End(reason) => return Err(local_failure(reason)),
+            SessionEvent::End(reason) => return Err(self.fail_locally(reason)),
             // Only reserved topics have these.
             SessionEvent::Message(_) | SessionEvent::Packets(_) => {}
         }
@@ -94,6 +131,8 @@ impl BridgeConnection<'_> {
         let link = &mut self.link;
         while let Some(packet) = link.client.decoder.next_packet()? {
             match packet {
+                RemotePacket::Message(message) | RemotePacket::Unusable(message, _)
+                    if self.pause.is_some() && message.qos > 0 => {}
                 RemotePacket::Message(message) => self.incoming.add_message(&message, link),
                 RemotePacket::Unusable(message, reason) => self.incoming.add_unusable(&message, &reason, link),
                 RemotePacket::Ack(ack, _) if ack.kind == AckKind::Released => self.incoming.add_release(ack.packet_id),
@@ -114,7 +153,10 @@ impl BridgeConnection<'_> {
     fn update_status(&self) {
         let mut status = self.link.status.lock();
         status.subscribed = self.catch_up.is_complete();
-        status.error =
-            self.incoming.problem().or_else(|| self.outgoing.problem()).or_else(|| self.catch_up.refusal.clone());
+        let pause_cause = self.pause.as_ref().map(|pause| pause.cause.to_string());
+        status.error = pause_cause
+            .or_else(|| self.incoming.problem())
+            .or_else(|| self.outgoing.problem())
+            .or_else(|| self.catch_up.refusal.clone());
     }
 }

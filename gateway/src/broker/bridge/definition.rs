@@ -1,5 +1,6 @@
 //! The fields of a bridge, and their validation.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, LazyLock};
 
 use schemars::JsonSchema;
@@ -103,7 +104,7 @@ pub(crate) struct BridgeDefinition {
     pub(super) dialects: Vec<Dialect>,
     pub(super) routes: Routes,
     pub(super) queues_qos_0: bool,
-    pub(super) is_enabled: bool,
+    pub(crate) is_enabled: bool,
     pub(super) has_clean_session: bool,
 }
 
@@ -158,7 +159,7 @@ impl BridgeDefinition {
             let reason = format!("a tenant can have at most {MAX_BRIDGES_PER_TENANT} bridges; delete one first");
             return Err(InvalidInput::new("name", reason));
         }
-        for other in others().filter(|other| other.endpoint() == self.endpoint()) {
+        for other in others().filter(|other| is_same_broker(other.endpoint(), self.endpoint())) {
             let name = &other.name;
             if self.login.client_id().is_some() && self.login.client_id() == other.login.client_id() {
                 return Err(InvalidInput::new("clientId", format!("is in use by the bridge '{name}'; choose another")));
@@ -170,6 +171,19 @@ impl BridgeDefinition {
             }
         }
         Ok(())
+    }
+}
+
+/// Resolves no names, because different brokers can share an address, and the network may be down.
+fn is_same_broker(one: &PushEndpoint, other: &PushEndpoint) -> bool {
+    one.port == other.port && canonical_host(&one.host) == canonical_host(&other.host)
+}
+
+fn canonical_host(host: &str) -> String {
+    match host.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(address) if address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST => "localhost".to_owned(),
+        Ok(address) => address.to_string(),
+        Err(_) => host.trim_end_matches('.').to_ascii_lowercase(),
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::link::BridgeLink;
+use super::local_session::RetainedOrigin;
 use super::properties;
 use super::routes::rename;
 use crate::mqtt::codec::{IncomingPublication, MessageProperties, Reason};
@@ -18,11 +19,13 @@ const MAX_WAITING_BYTES: usize = 512 << 10;
 const MAX_PENDING: usize = 2_048;
 /// The delay before a message is offered to a full input again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long after a subscription, or after the last echo, the gateway's own retained messages may come back.
+/// How long after a subscription, or after the last echo, retained messages that the gateway has may come back.
 const ECHO_PERIOD: Duration = Duration::from_secs(5);
 
 enum Arrival {
     Publication(IncomingPublication),
+    /// A retained message that is skipped if the gateway has it already.
+    PossibleEcho(IncomingPublication),
     /// The end of a QoS 2 handshake.
     Release(u16),
     /// A message that only needs its acknowledgement.
@@ -31,9 +34,8 @@ enum Arrival {
 
 impl Arrival {
     fn memory_bytes(&self) -> usize {
-        let Self::Publication(IncomingPublication { topic, payload, properties, .. }) = self else {
-            return size_of::<Self>();
-        };
+        let (Self::Publication(publication) | Self::PossibleEcho(publication)) = self else { return size_of::<Self>() };
+        let IncomingPublication { topic, payload, properties, .. } = publication;
         size_of::<Self>() + topic.len() + payload.as_ref().map_or(0, Vec::len) + properties.encoded.len()
     }
 }
@@ -56,6 +58,8 @@ pub(super) struct IncomingMessages {
     /// When to offer the first waiting message again, and why the gateway did not take it.
     blocked: Option<(Instant, Reason)>,
     echoes_until: Option<Instant>,
+    /// A subscription returns each topic once, so a further copy is a live message.
+    echoed_topics: BTreeSet<String>,
 }
 
 impl IncomingMessages {
@@ -91,6 +95,7 @@ impl IncomingMessages {
     /// A subscription returns the retained messages, even those that the subscriber has published.
     pub(super) fn expect_echoes(&mut self) {
         self.echoes_until = Some(Instant::now() + ECHO_PERIOD);
+        self.echoed_topics.clear();
     }
 
     fn push(&mut self, arrival: Arrival, ack: Option<RemoteAck>) {
@@ -109,9 +114,8 @@ impl IncomingMessages {
             Err(reason) => return self.add_unusable(message, reason, link),
         };
         let may_be_echo = message.retain && self.echoes_until.is_some_and(|until| Instant::now() < until);
-        if may_be_echo && link.local.is_own_retained(&publication.topic, &message.payload) {
-            self.expect_echoes();
-            return self.push(Arrival::Skipped, message.ack());
+        if may_be_echo && link.routes.is_two_way_topic(&message.topic) {
+            return self.push(Arrival::PossibleEcho(publication), message.ack());
         }
         self.push(Arrival::Publication(publication), message.ack());
     }
@@ -132,6 +136,7 @@ impl IncomingMessages {
         while self.blocked.is_none()
             && self.pending.len() < MAX_PENDING
             && !link.session.is_busy()
+            && self.resolve_echo(link)
             && let Some((arrival, ack)) = self.waiting.front()
         {
             match submit(arrival, *ack, link) {
@@ -145,6 +150,28 @@ impl IncomingMessages {
             }
         }
         link.session.end_batch();
+    }
+
+    /// Skips the next arrival if it is an echo. Returns `false` while an earlier message may still change the answer.
+    fn resolve_echo(&mut self, link: &BridgeLink<'_>) -> bool {
+        let Some((arrival, _)) = self.waiting.front_mut() else { return true };
+        let Arrival::PossibleEcho(IncomingPublication { topic, payload: Some(payload), .. }) = &*arrival else {
+            return true;
+        };
+        if self.pending.iter().any(|pending| pending.topic.as_ref() == Some(topic)) {
+            return false;
+        }
+        let is_echo = match link.local.retained_origin(topic, payload) {
+            Some(RetainedOrigin::Gateway) => true,
+            Some(RetainedOrigin::ThisBridge) => self.echoed_topics.insert(topic.clone()),
+            None => false,
+        };
+        if is_echo {
+            self.echoes_until = Some(Instant::now() + ECHO_PERIOD);
+            self.waiting_bytes -= arrival.memory_bytes() - Arrival::Skipped.memory_bytes();
+            *arrival = Arrival::Skipped;
+        }
+        true
     }
 
     /// Takes the session's result for the oldest pending arrival.
@@ -189,7 +216,7 @@ fn to_publication(message: &RemoteMessage, link: &BridgeLink<'_>) -> Result<Inco
 fn submit(arrival: &Arrival, ack: Option<RemoteAck>, link: &mut BridgeLink<'_>) -> Result<PendingAck, Reason> {
     let complete = PendingAck { ack, topic: None, is_complete: true };
     let publication = match arrival {
-        Arrival::Publication(publication) => publication,
+        Arrival::Publication(publication) | Arrival::PossibleEcho(publication) => publication,
         Arrival::Release(packet_id) => {
             return Ok(PendingAck { is_complete: !link.session.release(*packet_id), ..complete });
         }

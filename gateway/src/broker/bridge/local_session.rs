@@ -14,6 +14,11 @@ use crate::broker::state::session_removed;
 use crate::broker::subscriptions::{BRIDGE_USER_PREFIX, FilterKind, SessionId};
 use crate::mqtt::codec::{Reason, RetainHandling, SubscriptionOptions};
 
+pub(super) enum RetainedOrigin {
+    Gateway,
+    ThisBridge,
+}
+
 #[derive(Clone)]
 pub(super) struct LocalSession {
     pub(super) broker: Arc<Broker>,
@@ -95,6 +100,10 @@ impl LocalSession {
         });
     }
 
+    pub(super) fn has_unacknowledged(&self) -> bool {
+        self.read(|session| session.queue.waiting_count() + session.queue.in_flight_count() > 0)
+    }
+
     pub(super) fn has_backlog(&self) -> bool {
         self.read(|session| session.queue.waiting_count() > 0 || session.queue.has_resends())
     }
@@ -130,12 +139,13 @@ impl LocalSession {
         }
     }
 
-    /// Whether this is the topic's retained message, and did not come over this bridge.
-    pub(super) fn is_own_retained(&self, topic: &str, payload: &[u8]) -> bool {
+    /// Returns `None` unless this is the topic's retained message.
+    pub(super) fn retained_origin(&self, topic: &str, payload: &[u8]) -> Option<RetainedOrigin> {
         let state = self.broker.state.lock();
-        let found = state.retained_message(&self.tenant, topic).zip(state.sessions.get(&self.id));
-        found
-            .is_some_and(|(retained, session)| retained.message.payload == payload && *retained.user() != *session.user)
+        let (retained, session) = state.retained_message(&self.tenant, topic).zip(state.sessions.get(&self.id))?;
+        let origin =
+            if *retained.user() == *session.user { RetainedOrigin::ThisBridge } else { RetainedOrigin::Gateway };
+        (retained.message.payload == payload).then_some(origin)
     }
 
     /// Whether a client with this id has connected to the tenant since `since_ms`.

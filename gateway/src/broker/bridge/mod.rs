@@ -21,6 +21,7 @@
 mod catch_up;
 mod connection;
 mod definition;
+mod denials;
 mod incoming;
 mod link;
 mod local_session;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::denials::{Denials, ForbiddenTopics};
 use super::link::{BridgeLink, local_failure};
 use super::properties;
 use super::routes::rename;
@@ -13,23 +14,25 @@ use super::suspects::Suspects;
 use crate::mqtt::codec::{AckType, PacketAck};
 use crate::mqtt::message::MessageDelivery;
 use crate::mqtt::session::Session as _;
-use crate::output::mqtt::client::{AckKind, BrokerRefusal, RemoteAck, RemoteMessage};
+use crate::output::mqtt::client::{AckKind, BrokerRefusal, RefusalAdvice, RemoteAck, RemoteMessage};
 use crate::output::transport::{PushFailure, transfer_allowance};
 
 /// Long, because an acknowledgement can be behind many incoming messages. Pings detect a dead connection sooner.
 const ACK_TIMEOUT: Duration = Duration::from_secs(120);
-/// No further messages are tried while those that are held back have this size.
-const MAX_HELD_BACK_BYTES: usize = 4 << 20;
+/// No further messages are tried while those that are in flight, held back or denied have this size.
+const MAX_KEPT_BYTES: usize = 4 << 20;
 
 /// A PUBLISH that awaits its PUBACK or PUBREC.
 struct SentMessage {
-    topic: String,
-    /// The QoS in the session. The other broker may get a lower one.
-    qos: u8,
+    delivery: MessageDelivery,
+    /// Whether a denial makes its topic forbidden.
+    is_last_try: bool,
 }
 
 pub(super) struct OutgoingMessages<'a> {
     suspects: &'a mut Suspects,
+    forbidden: &'a mut ForbiddenTopics,
+    denials: Denials,
     /// The open handshakes by packet id. `None` awaits its PUBCOMP.
     in_flight: BTreeMap<u16, Option<SentMessage>>,
     /// Suspects that let later messages pass. For the session, they are in flight.
@@ -43,9 +46,11 @@ pub(super) struct OutgoingMessages<'a> {
 }
 
 impl<'a> OutgoingMessages<'a> {
-    pub(super) fn new(suspects: &'a mut Suspects, retry_delay: Duration) -> Self {
+    pub(super) fn new(suspects: &'a mut Suspects, forbidden: &'a mut ForbiddenTopics, retry_delay: Duration) -> Self {
         Self {
             suspects,
+            forbidden,
+            denials: Denials::default(),
             in_flight: BTreeMap::new(),
             held_back: VecDeque::new(),
             retry_delay,
@@ -61,38 +66,62 @@ impl<'a> OutgoingMessages<'a> {
 
     /// How many more messages the session may deliver.
     pub(super) fn quota(&self, link: &BridgeLink<'_>) -> usize {
-        let held_back_bytes: usize = self.held_back.iter().map(|delivery| delivery.message.bytes()).sum();
-        if held_back_bytes >= MAX_HELD_BACK_BYTES {
-            return 0;
-        }
+        let Denials { waiting, round, .. } = &self.denials;
+        let sent = self.in_flight.values().flatten().map(|sent| &sent.delivery);
+        let kept_bytes: usize = sent.chain(&self.held_back).chain(waiting).map(|kept| kept.message.bytes()).sum();
+        // A new message must not get ahead of an earlier one that may yet be denied.
+        let must_keep_order = !round.is_empty() || (!waiting.is_empty() && self.has_in_flight());
+        if must_keep_order || kept_bytes >= MAX_KEPT_BYTES { 0 } else { self.free_window(link) }
+    }
+
+    fn free_window(&self, link: &BridgeLink<'_>) -> usize {
         let window = if self.suspects.is_empty() { link.client.encoder.limits.max_in_flight } else { 1 };
         window.saturating_sub(self.in_flight.len())
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        let topic = &self.held_back.front()?.message.topic;
+        let topic = &self.held_back.front().or(self.denials.waiting.front())?.message.topic;
         Some(format!("the broker does not accept a message on {topic:?}; check its log, permissions and limits"))
     }
 
     /// When [`OutgoingMessages::run_timers`] has work.
     pub(super) fn deadline(&self) -> Option<Instant> {
+        let next_round = self.denials.next_round.filter(|_| !self.has_in_flight());
+        self.progress_deadline().into_iter().chain(next_round).min()
+    }
+
+    fn progress_deadline(&self) -> Option<Instant> {
         if self.has_in_flight() {
             return Some(self.last_progress + ACK_TIMEOUT + transfer_allowance(self.largest_bytes));
         }
         self.held_back.front().map(|_| self.last_progress + self.retry_delay)
     }
 
-    /// Fails if an acknowledgement is overdue, and retries a message that was held back.
+    /// Fails if an acknowledgement is overdue, and retries messages that were denied or held back.
     pub(super) fn run_timers(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
-        let is_due = self.deadline().is_some_and(|deadline| deadline <= Instant::now());
+        self.retry_denied(link)?;
+        let is_due = self.progress_deadline().is_some_and(|deadline| deadline <= Instant::now());
         if self.has_in_flight() {
             return if is_due { Err(PushFailure::timed_out(ACK_TIMEOUT)) } else { Ok(()) };
         }
         let next = self.held_back.iter().position(|held| is_due || !self.suspects.is_held_back(held.packet_id));
         match next.and_then(|index| self.held_back.remove(index)) {
-            Some(delivery) => self.send(&delivery, link),
+            Some(delivery) => self.send(delivery, false, link),
             None => Ok(()),
         }
+    }
+
+    fn retry_denied(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        if !self.has_in_flight() {
+            self.denials.start_round_if_due(Instant::now(), || link.local.has_backlog());
+        }
+        while self.free_window(link) > 0
+            && let Some(mut delivery) = self.denials.round.pop_front()
+        {
+            delivery.expiry_seconds = delivery.message.remaining_seconds(link.local.broker.now_ms());
+            self.send(delivery, self.denials.is_last_round, link)?;
+        }
+        Ok(())
     }
 
     pub(super) fn deliver(&mut self, delivery: MessageDelivery, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
@@ -101,8 +130,13 @@ impl<'a> OutgoingMessages<'a> {
             // The session has repeated all that it still has. Other suspects were withdrawn.
             self.suspects.retain(|suspect| self.held_back.iter().any(|held| held.packet_id == suspect));
         }
+        let follows_denied = self.denials.waiting.iter().any(|denied| denied.message.topic == delivery.message.topic);
+        if follows_denied && can_wait(&delivery) {
+            self.denials.waiting.push_back(delivery);
+            return Ok(());
+        }
         if !is_duplicate || !self.suspects.is_held_back(packet_id) {
-            return self.send(&delivery, link);
+            return self.send(delivery, false, link);
         }
         if delivery.options.ticket.is_some() {
             // A command that is held here could not be withdrawn. Its sender decides whether to repeat it.
@@ -113,14 +147,20 @@ impl<'a> OutgoingMessages<'a> {
         Ok(())
     }
 
-    fn send(&mut self, delivery: &MessageDelivery, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
-        let MessageDelivery { message, options, packet_id, .. } = delivery;
-        match publish(delivery, link) {
+    fn send(
+        &mut self,
+        delivery: MessageDelivery,
+        is_last_try: bool,
+        link: &mut BridgeLink<'_>,
+    ) -> Result<(), PushFailure> {
+        let MessageDelivery { message, options, packet_id, .. } = &delivery;
+        match publish(&delivery, link) {
             Err(reason) => link.status.lock().record_drop(&message.topic, &reason),
             Ok(0) => link.status.lock().sent += 1,
             Ok(_) => {
-                self.await_ack(*packet_id, Some(SentMessage { topic: message.topic.clone(), qos: options.qos }));
-                self.largest_bytes = self.largest_bytes.max(message.bytes());
+                let bytes = message.bytes();
+                self.await_ack(delivery.packet_id, Some(SentMessage { delivery, is_last_try }));
+                self.largest_bytes = self.largest_bytes.max(bytes);
                 return Ok(());
             }
         }
@@ -159,22 +199,46 @@ impl<'a> OutgoingMessages<'a> {
             // Mosquitto repeats its PUBRECs when a session is resumed, and answers our own repetitions as well.
             _ => return Ok(()),
         };
-        let qos = sent.qos;
-        if let Err(BrokerRefusal { failure, .. }) = result {
+        let qos = sent.delivery.options.qos;
+        if let Err(BrokerRefusal { failure, advice }) = result {
+            if advice == Some(RefusalAdvice::Permissions) {
+                return self.handle_denial(packet_id, &failure.reason, link);
+            }
             if !failure.kind.is_permanent() {
                 return Err(failure);
             }
-            link.status.lock().record_drop(&sent.topic, &failure.reason);
+            link.status.lock().record_drop(&sent.delivery.message.topic, &failure.reason);
             return self.finish(packet_id, qos, link);
         }
         link.status.lock().sent += 1;
         self.has_passed_suspect |= !self.held_back.is_empty();
         self.suspects.record_success();
+        self.denials.record_success(Instant::now());
+        self.forbidden.remove(&sent.delivery.message.topic);
         if kind == AckKind::Acknowledged {
             return self.finish(packet_id, qos, link);
         }
         self.in_flight.insert(packet_id, None);
         pass_ack(PacketAck { kind: AckType::PubRec, packet_id, is_error: false }, link)
+    }
+
+    fn handle_denial(&mut self, packet_id: u16, reason: &str, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        let Some(Some(SentMessage { delivery, is_last_try })) = self.in_flight.remove(&packet_id) else {
+            return Ok(());
+        };
+        let topic = &delivery.message.topic;
+        if is_last_try {
+            self.forbidden.insert(topic);
+        }
+        if self.forbidden.contains(topic) || !can_wait(&delivery) {
+            link.status.lock().record_drop(topic, reason);
+            return self.finish(packet_id, delivery.options.qos, link);
+        }
+        self.last_progress = Instant::now();
+        self.suspects.retain(|suspect| suspect != packet_id);
+        self.denials.record_denial(self.last_progress, self.retry_delay);
+        self.denials.waiting.push_back(delivery);
+        Ok(())
     }
 
     /// Ends a handshake in the session, whichever step it has reached.
@@ -197,11 +261,16 @@ impl<'a> OutgoingMessages<'a> {
             && let Some(Some(sent)) = self.in_flight.remove(&packet_id)
         {
             let reason = format!("the broker accepts other messages, but not this one ({})", failure.reason);
-            link.status.lock().record_drop(&sent.topic, &reason);
+            link.status.lock().record_drop(&sent.delivery.message.topic, &reason);
             // The connection has failed already.
-            let _ = self.finish(packet_id, sent.qos, link);
+            let _ = self.finish(packet_id, sent.delivery.options.qos, link);
         }
     }
+}
+
+/// A command that waited outside the session could not be withdrawn.
+fn can_wait(delivery: &MessageDelivery) -> bool {
+    delivery.options.qos > 0 && delivery.options.ticket.is_none()
 }
 
 /// Queues the PUBLISH, within what the other broker supports. Returns its QoS.

@@ -166,6 +166,11 @@ impl Routes {
         self.outgoing.iter().any(|outgoing| outgoing.feeds(incoming))
     }
 
+    /// Whether a two-way filter matches a topic of the other broker.
+    pub(super) fn is_two_way_topic(&self, topic: &str) -> bool {
+        self.incoming.iter().any(|route| filters_overlap(&route.from.filter, topic) && self.is_two_way(route))
+    }
+
     /// Fails if a broker that does not recognize the bridge would send its messages back.
     pub(super) fn check_one_way(&self) -> Result<(), String> {
         let Some(route) = self.incoming.iter().find(|route| self.is_two_way(route)) else { return Ok(()) };

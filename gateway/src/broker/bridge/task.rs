@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::catch_up::{CatchUp, MissingRetained};
-use super::connection::BridgeConnection;
+use super::connection::{BridgeConnection, IncomingPause};
 use super::definition::{BridgeDefinition, Dialect};
+use super::denials::ForbiddenTopics;
 use super::incoming::IncomingMessages;
 use super::link::{BridgeLink, local_failure};
 use super::local_session::LocalSession;
@@ -17,6 +18,7 @@ use super::outgoing::OutgoingMessages;
 use super::status::{BridgeState, BridgeStatus};
 use super::suspects::Suspects;
 use crate::base::config::PushConfig;
+use crate::mqtt::codec::Reason;
 use crate::mqtt::session::Session as _;
 use crate::output::connector::PushConnector;
 use crate::output::mqtt::client::{BrokerRefusal, ClientOptions, MqttClient, Reconnection};
@@ -44,6 +46,9 @@ pub(super) struct BridgeTask {
 struct ConnectionHistory {
     reconnection: Reconnection,
     suspects: Suspects,
+    forbidden: ForbiddenTopics,
+    /// Why the next connection should only send the backlog.
+    pause_cause: Option<Reason>,
     missing_retained: MissingRetained,
     /// The dialect that has worked. An unreliable network must not make the bridge fall back further.
     dialect: Option<Dialect>,
@@ -55,12 +60,15 @@ impl BridgeTask {
         let mut history = ConnectionHistory {
             reconnection: Reconnection::new(&self.services.settings),
             suspects: Suspects::default(),
+            forbidden: ForbiddenTopics::default(),
+            pause_cause: None,
             missing_retained: MissingRetained::new(&self.local),
             dialect: None,
         };
         while let Some(connected) = self.stop.run_until_cancelled(self.connect(&mut history.dialect)).await {
+            let pause = history.pause_cause.take().map(IncomingPause::new);
             let served = match connected {
-                Ok((client, has_session)) => self.serve(client, has_session, &mut history).await,
+                Ok((client, has_session)) => self.serve(client, has_session, pause, &mut history).await,
                 Err(failure) => Err(failure),
             };
             let Err(failure) = served else { return };
@@ -72,7 +80,9 @@ impl BridgeTask {
             }
             let backoff = history.reconnection.record_failure(&failure);
             self.status.lock().set_state(BridgeState::Failing, Some(failure.reason));
-            self.stop.run_until_cancelled(sleep(backoff)).await;
+            if history.pause_cause.is_none() {
+                self.stop.run_until_cancelled(sleep(backoff)).await;
+            }
         }
     }
 
@@ -134,16 +144,26 @@ impl BridgeTask {
         &self,
         client: MqttClient,
         has_session: bool,
+        pause: Option<IncomingPause>,
         history: &mut ConnectionHistory,
     ) -> Result<(), PushFailure> {
+        // Pauses begin without a backoff, so one must not follow another.
+        let may_pause_next = pause.is_none();
         let opened_at = Instant::now();
         let settings = &self.services.settings;
         let mut session = self.local.connect().await.map_err(local_failure)?;
         self.status.lock().set_state(BridgeState::Connected, None);
         let mut connection = BridgeConnection {
             incoming: IncomingMessages::new(session.start().awaiting_pubrel, has_session),
-            outgoing: OutgoingMessages::new(&mut history.suspects, Duration::from_secs(settings.retry_seconds)),
+            outgoing: OutgoingMessages::new(
+                &mut history.suspects,
+                &mut history.forbidden,
+                Duration::from_secs(settings.retry_seconds),
+            ),
             catch_up: CatchUp::new(&mut history.missing_retained, has_session, &self.local),
+            // A broker that keeps no session would not repeat the ignored messages.
+            pause: pause.filter(|_| has_session),
+            local_error: None,
             link: BridgeLink {
                 client,
                 session,
@@ -154,11 +174,12 @@ impl BridgeTask {
         };
         connection.catch_up.start(&self.earlier_filters, &mut connection.link)?;
         let served = connection.serve(&self.stop).await;
-        let BridgeConnection { mut link, mut outgoing, .. } = connection;
+        let BridgeConnection { mut link, mut outgoing, local_error, .. } = connection;
         match &served {
-            Ok(()) => link.client.close().await,
-            Err(failure) => outgoing.record_failure(failure, &mut link),
+            Err(failure) if local_error.is_none() => outgoing.record_failure(failure, &mut link),
+            _ => link.client.close().await,
         }
+        history.pause_cause = local_error.filter(|_| may_pause_next && self.local.has_unacknowledged());
         history.reconnection.record_connection(opened_at);
         if outgoing.has_passed_suspect {
             // The broker is up, and the good messages should not wait for a bad one.
