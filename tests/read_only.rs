@@ -28,6 +28,7 @@ async fn a_reader_sees_the_site_without_its_secrets() {
         let text = gateway.get(&path).user("viewer", PASSWORD).await.expect(200).text();
         assert!(text.contains(shown) && !text.contains(SECRET), "{text}");
     }
-    let role = gateway.get("/user/roles/ROLE_TIDEGATE_CONFIG_READ").await.expect(200).json();
+    let list = gateway.get("/user/roles?pageSize=100").await.expect(200).json();
+    let role = list["roles"].as_array().unwrap().iter().find(|role| role["id"] == "ROLE_TIDEGATE_CONFIG_READ").unwrap();
     assert!(role["description"].as_str().unwrap().contains("without their secrets"), "{role}");
 }

@@ -9,7 +9,7 @@ use hyper::header::LOCATION;
 use metrics::{counter, gauge};
 use serde_json::{Value, json};
 
-use super::rules::handlers::read_object;
+use super::request_body::read_object;
 use super::{AdminState, AdminStateExtractor};
 use crate::access::{Principal, Role};
 use crate::base::message::Tenant;

@@ -29,6 +29,7 @@ pub mod plugins;
 mod push_consumers;
 mod queue_policy;
 mod read_only;
+mod request_body;
 pub(crate) mod restore_check;
 pub mod retention;
 pub mod routes;

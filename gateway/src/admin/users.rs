@@ -251,7 +251,7 @@ pub(crate) async fn get_role(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let role = name.parse().map_err(|_| ApiError::not_found("user", "There is no such role."))?;
-    Ok(read_response(&headers, "role", describe_role(&caller, role).to_string().into_bytes()))
+    Ok(read_response(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
 }
 
 /// Checks that `tenant` is the caller's and that the caller may manage its users.

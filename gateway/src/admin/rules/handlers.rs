@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
-use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde::Serialize;
 use serde_json::json;
@@ -18,17 +17,17 @@ use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, no_such_rule};
 use crate::access::{Principal, Role};
 use crate::admin::pagination::{page_response, paginate};
 use crate::admin::read_only::visible_json;
+use crate::admin::request_body::read_object;
 use crate::admin::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::admin::site::handlers::parse_flag;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::{JsonFields, write_field};
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
-use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
+use crate::http::request::{PathParams, parameter, query};
 use crate::plugin::World;
 use crate::rules::runtime::RuleStatus;
 use crate::rules::spec::RuleSpec;
@@ -189,19 +188,4 @@ pub(crate) async fn put_settings(
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
     app.rules.set_site_settings(tenant, settings.clone()).await?;
     Ok(ok(&json!(settings)))
-}
-
-/// Returns the body as well-formed JSON, without the `ignored` fields.
-pub(in crate::admin) async fn read_object(
-    app: &AdminState,
-    request: Request,
-    ignored: &[&str],
-) -> Result<String, ApiError> {
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(app, &headers, body, app.body_limit()).await?;
-    let mut kept = Vec::new();
-    for field in &JsonFields::parse(&body, &json_limits(&app.config))?.without(ignored) {
-        write_field(&field.name, field.raw, &mut kept);
-    }
-    Ok(format!("{{{}}}", String::from_utf8_lossy(&kept)))
 }
