@@ -75,7 +75,10 @@ impl MqttServer {
             }
         }
         let reason = match (&login.user, &login.password) {
-            (None, None) => "the client sent no user name, password or certificate, and there is no user (anonymous)",
+            (None, None) => {
+                "the client sent no user name, password or certificate, and mqtt.anonymous_user is not set; create the \
+                 user '(anonymous)' to admit such clients"
+            }
             (None, Some(_)) => "the client sent no user name, and its password is not a token of this gateway",
             (Some(_), None) => "the client sent a user name but no password",
             (Some(_), Some(_)) => {
