@@ -202,7 +202,7 @@ test("the workbench", async (t) => {
     // Only the message that passes the filter reaches the transform.
     await addStep("transform", "Changed: 1");
     await see('"plug1"', results.locator("ins"));
-    await page.getByText("Settings", { exact: true }).click();
+    await page.getByRole("main").getByText("Settings", { exact: true }).click();
     await page.getByLabel("Settings as JSON").fill('{"serial": 8949020000012345678}');
     await checkPage(page, "workbench-transform");
     await click("Deploy");
