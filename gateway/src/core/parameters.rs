@@ -17,6 +17,12 @@ pub(crate) fn flag(query: &QueryParameters<'_>, name: &str) -> bool {
     flag_or(query, name, false)
 }
 
+/// Like [`flag`], but refuses other values than `true` and `false`.
+pub(crate) fn parse_flag(query: &QueryParameters<'_>, name: &str) -> Result<bool, InvalidInput> {
+    let parsed = parameter(query, name).map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
+    parsed.map_err(|_| InvalidInput::new(name, "must be true or false"))
+}
+
 /// Parses `true` or `false`, case-insensitively. Returns `default` for anything else.
 pub(crate) fn flag_or(query: &QueryParameters<'_>, name: &str, default: bool) -> bool {
     match parameter(query, name) {

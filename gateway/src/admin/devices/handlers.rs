@@ -19,7 +19,7 @@ use crate::core::devices::status;
 use crate::core::devices::update::update_object;
 use crate::core::error::ApiError;
 use crate::core::paging::{PageEnvelope, PageRequest};
-use crate::core::parameters::flag;
+use crate::core::parameters::{flag, parse_flag};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::cumulocity::inventory::search::parse_ids;
 use crate::http::caller::Caller;
@@ -33,7 +33,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let page = PageRequest::parse(&query)?;
     let search = parameter(&query, "search").unwrap_or_default();
     let mut ids = parameter(&query, "ids").map(parse_ids).transpose()?;
-    if flag(&query, "offline") {
+    if parse_flag(&query, "offline")? {
         let mut offline = status::offline_ids(&app, tenant).await?;
         offline.retain(|id| ids.as_ref().is_none_or(|ids| ids.contains(id)));
         ids = Some(offline);

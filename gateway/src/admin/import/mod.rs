@@ -15,12 +15,11 @@ use hyper::http::request::Parts;
 use serde_json::json;
 
 use self::document::{ImportRequest, MAX_ITEMS};
-use super::site::handlers::parse_flag;
 use crate::access::Role;
 use crate::admin::AdminStateExtractor;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::core::error::ApiError;
-use crate::core::parameters::reject_unknown_parameters;
+use crate::core::parameters::{parse_flag, reject_unknown_parameters};
 use crate::http::caller::{Caller, require_password_login};
 use crate::http::json_response::ok;
 use crate::http::request::{json_limits, query, read_body};

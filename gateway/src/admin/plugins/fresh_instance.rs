@@ -10,7 +10,7 @@ use super::samples::TrialOutcome;
 use crate::admin::AdminState;
 use crate::base::message::{Message, SourceId};
 use crate::core::error::ApiError;
-use crate::core::parameters::flag;
+use crate::core::parameters::parse_flag;
 use crate::engine::plugin_state::StateTable;
 use crate::http::request::query;
 use crate::plugin::{
@@ -40,7 +40,7 @@ pub(super) type ExplainedCall = (PluginStep, Result<Verdict, PluginFault>);
 
 /// The states with which the plugins of an input or subscription start: the stored ones with `withState`, or none.
 pub(super) async fn initial_states(app: &AdminState, uri: &Uri, owner: u64) -> Result<StateTable, ApiError> {
-    if flag(&query(uri), "withState") {
+    if parse_flag(&query(uri), "withState")? {
         return Ok(StateTable::load(&app.store, owner).await?);
     }
     Ok(StateTable::new(owner))

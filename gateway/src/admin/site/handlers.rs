@@ -1,7 +1,5 @@
 //! The handlers for `/tidegate/v1/site`.
 
-use std::borrow::Cow;
-
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use hyper::HeaderMap;
@@ -16,12 +14,12 @@ use super::export::export;
 use super::toml_writer::format_site;
 use crate::access::{AuthError, Role};
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::{self, InvalidInput, JsonFields, for_each_field};
+use crate::base::json::{self, JsonFields, for_each_field};
 use crate::core::error::ApiError;
-use crate::core::parameters::reject_unknown_parameters;
+use crate::core::parameters::{parse_flag, reject_unknown_parameters};
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
-use crate::http::request::{BodyLimit, accepts, json_limits, parameter, query, read_body, too_large};
+use crate::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
 
 const TOML: &str = "application/toml";
 
@@ -72,11 +70,6 @@ fn require_any_site_role(caller: &Caller) -> Result<(), AuthError> {
         return Ok(());
     }
     Err(AuthError::NotAllowed(Role::Notification2Admin))
-}
-
-pub(crate) fn parse_flag(query: &[(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Result<bool, InvalidInput> {
-    let parsed = parameter(query, name).map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
-    parsed.map_err(|_| InvalidInput::new(name, "must be true or false"))
 }
 
 /// The limit of a bulk request, plus the size of all plugins in Base64.
