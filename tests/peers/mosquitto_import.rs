@@ -31,7 +31,8 @@ fn random_topic(rng: &mut SeededRng, extra_levels: &[&'static str]) -> String {
     let choices = [&LEVELS[..], extra_levels].concat();
     let levels: Vec<_> = (0..=rng.below(2)).map(|_| *rng.choose(&choices)).collect();
     match levels.join("/") {
-        topic if topic.is_empty() => "$a".to_owned(),
+        // Two levels, because Mosquitto 2.0 wrongly omits a retained `$a` for `$a/#` unless a topic exists below it.
+        topic if topic.is_empty() => "$a/b".to_owned(),
         topic => topic,
     }
 }
