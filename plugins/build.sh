@@ -22,6 +22,7 @@ readonly guests=(
   threshold deadband rate-limit sampling geofence unit-conversion
   ngsi-metadata
   json senml window discovery
+  modbus sunspec p1
 )
 # Built by script-runner/build.sh. That build is not reproducible, so the committed file is copied unchanged.
 readonly prebuilt=script-runner.wasm

@@ -1,0 +1,1 @@
+//! The Modbus client that the drivers modbus and sunspec share.

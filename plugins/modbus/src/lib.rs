@@ -1,0 +1,1 @@
+//! A Tidegate driver that reads and writes Modbus registers.

@@ -1,0 +1,1 @@
+//! A Tidegate driver for DSMR smart meters.

@@ -1,0 +1,1 @@
+//! A Tidegate driver for SunSpec inverters, meters and batteries.
