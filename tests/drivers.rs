@@ -1,0 +1,7 @@
+//! Inputs that ask equipment for its data. See `docs/reference/drivers.md`.
+
+pub(crate) use self::modbus_mock::ModbusMock;
+pub(crate) use self::pseudo_terminal::PseudoTerminal;
+
+mod modbus_mock;
+mod pseudo_terminal;

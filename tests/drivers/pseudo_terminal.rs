@@ -1,0 +1,58 @@
+//! A serial port for the gateway, with the test as the equipment at its other end.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+
+use nix::fcntl::OFlag;
+use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
+use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::harness::eventually;
+
+/// Dropping it is like unplugging an adapter. The gateway discards what was written before it opened the port.
+pub(crate) struct PseudoTerminal {
+    pub(crate) path: PathBuf,
+    equipment: AsyncFd<PtyMaster>,
+    /// Without it, `equipment` would report a hang-up while the gateway has the port closed.
+    _port: File,
+}
+
+impl PseudoTerminal {
+    pub(crate) fn open() -> Self {
+        let equipment = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC).unwrap();
+        grantpt(&equipment).unwrap();
+        unlockpt(&equipment).unwrap();
+        let path = PathBuf::from(ptsname_r(&equipment).unwrap());
+        let port = File::options().read(true).custom_flags(OFlag::O_NOCTTY.bits()).open(&path).unwrap();
+        let mut settings = tcgetattr(&port).unwrap();
+        cfmakeraw(&mut settings);
+        tcsetattr(&port, SetArg::TCSANOW, &settings).unwrap();
+        Self { path, equipment: AsyncFd::new(equipment).unwrap(), _port: port }
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("serial://{}?baud=9600", self.path.display())
+    }
+
+    pub(crate) async fn write(&self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let written = self.equipment.async_io(Interest::WRITABLE, |mut end| end.write(bytes)).await.unwrap();
+            bytes = &bytes[written..];
+        }
+    }
+
+    pub(crate) async fn read(&self, count: usize) -> Vec<u8> {
+        let mut bytes = vec![0; count];
+        let mut filled = 0;
+        eventually("the gateway writes to the serial port", async || {
+            filled += self.equipment.get_ref().read(&mut bytes[filled..]).unwrap_or(0);
+            (filled == count).then_some(())
+        })
+        .await;
+        bytes
+    }
+}
