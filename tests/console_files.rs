@@ -31,29 +31,6 @@ fn files() -> Vec<String> {
     files
 }
 
-/// A served file has the lines of its source, and lacks only spaces and comments. `tests/console/shell.test.js` checks
-/// that none of the spaces mattered.
-fn assert_same_code(path: &str, served: &str, source: &str) {
-    assert_eq!(served.lines().count(), source.lines().count(), "{path}");
-    for (served, line) in served.lines().zip(source.lines()) {
-        let continues_comment = served.is_empty() && line.trim_start().starts_with('*');
-        assert!(continues_comment || lacks_only_spaces_and_comments(served, line), "{path} has {served} for {line}");
-    }
-}
-
-fn lacks_only_spaces_and_comments(served: &str, line: &str) -> bool {
-    let Some(first) = line.chars().next() else { return served.is_empty() };
-    let after_first = &line[first.len_utf8()..];
-    match served.strip_prefix(first) {
-        Some(served) => lacks_only_spaces_and_comments(served, after_first),
-        None if first == ' ' => lacks_only_spaces_and_comments(served, after_first),
-        None if line.starts_with("/*") => {
-            lacks_only_spaces_and_comments(served, line.split_once("*/").unwrap_or_default().1)
-        }
-        None => served.is_empty() && line.starts_with("//"),
-    }
-}
-
 #[test]
 fn embedded_list_matches_the_folder() {
     let source = fs::read_to_string(folder().join("../src/admin/console/files.rs")).unwrap();
@@ -68,6 +45,11 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
     let mut compressed_bytes = 0;
     for path in files() {
         let request = gateway.get(&format!("/console/{path}")).anonymous();
+        // The other modules are part of `app.js`. A browser cannot get them in a way that is not counted here.
+        if path.rsplit('.').next() == Some("js") && path != "app.js" {
+            request.await.expect(404);
+            continue;
+        }
         let response = request.header("Accept-Encoding", "deflate, gzip;q=0.5, br").await.expect(200);
         let content_type = match path.rsplit('.').next().unwrap() {
             "html" => "text/html; charset=utf-8",
@@ -91,11 +73,8 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
         let mut content = String::new();
         GzDecoder::new(&*response.body).read_to_string(&mut content).unwrap();
         let source = fs::read_to_string(folder().join(&path)).unwrap();
-        if content_type.contains("javascript") || content_type.contains("css") {
-            assert_same_code(&path, &content, &source);
-        } else {
-            assert!(content == source, "{path} differs from the embedded file");
-        }
+        // `tests/console/shell.test.js` compares the script with its sources.
+        assert!(path == "app.js" || content == source, "{path} differs from the embedded file");
         compressed_bytes += response.body.len();
     }
     assert!(compressed_bytes <= MAX_COMPRESSED_BYTES, "the console has {compressed_bytes} bytes compressed");

@@ -15,7 +15,7 @@ import { button, card, emptyState, errorText, linkButton, pageHeader } from "./l
 const PROBE_MS = 2000;
 const RENEWAL_CHECK_MS = 30_000;
 
-/** A page's own files did not load. Browsers remember a failed import, so only a reload can retry it. */
+/** A page's style sheet did not load. A reload retries it. */
 class LoadError extends Error {}
 
 /** @type {Map<string, Promise<unknown>>} */
@@ -32,10 +32,11 @@ async function loadModule(name) {
     }));
   }
   try {
-    return (await Promise.all([import(`./pages/${name}.js`), styleSheets.get(name)]))[0];
+    await styleSheets.get(name);
   } catch (cause) {
     throw new LoadError("The page's files could not be loaded from the gateway.", { cause });
   }
+  return import(`./pages/${name}.js`);
 }
 
 function parseAddress() {

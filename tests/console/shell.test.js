@@ -30,17 +30,27 @@ async function visitAll(page) {
   return problems;
 }
 
-/** The syntax tree, without positions. */
-function parseModule(text) {
-  const tree = require("acorn").parse(text, { ecmaVersion: "latest", sourceType: "module" });
-  return JSON.stringify(tree, (key, value) => (key === "start" || key === "end" ? undefined : value));
-}
+const parse = (text) => require("acorn").parse(text, { ecmaVersion: "latest", sourceType: "module" }).body;
+const withoutPositions = (tree) =>
+  JSON.stringify(tree, (key, value) => (key === "start" || key === "end" ? undefined : value));
 
-/** Runs in the page. Browsers keep the spaces after commas in values that use variables. */
-function parseStyleSheet(text) {
-  const sheet = new CSSStyleSheet();
-  sheet.replaceSync(text);
-  return [...sheet.cssRules].map((rule) => rule.cssText.replace(/,\s+/g, ",")).join();
+/** The statements that the bundle must have for a module. */
+function expectedStatements(source) {
+  const exported = [];
+  const statements = parse(source.replaceAll("import(`", "$import(`")).flatMap((node) => {
+    if (node.type === "ImportDeclaration") {
+      const names = node.specifiers.map(({ imported, local }) =>
+        (imported.name === local.name ? local.name : `${imported.name}: ${local.name}`));
+      return parse(`const { ${names} } = $import(${node.source.raw});`);
+    }
+    if (node.type !== "ExportNamedDeclaration") return node;
+    const { declaration, specifiers } = node;
+    assert.ok(specifiers.length === 0 && declaration?.kind !== "let", "export only functions, classes and constants");
+    if (declaration) exported.push(...(declaration.declarations ?? [declaration]).map(({ id }) => id.name));
+    return declaration ?? [];
+  });
+  const [returning] = parse(`function returning() { return { ${exported} }; }`);
+  return [...statements, ...returning.body.body];
 }
 
 test("the shell", async (t) => {
@@ -51,11 +61,12 @@ test("the shell", async (t) => {
   const statusWith = async (token) =>
     (await fetch(`${gateway.url}/user/currentUser`, { headers: { Authorization: `Bearer ${token}` } })).status;
 
-  await t.test("minifying changes the meaning of no file", async () => {
-    for (const name of fs.readdirSync(SOURCES, { recursive: true }).filter((name) => /\.(js|css)$/.test(name))) {
-      const parse = name.endsWith(".js") ? parseModule : (text) => page.evaluate(parseStyleSheet, text);
-      const served = await (await fetch(`${gateway.url}/console/${name}`)).text();
-      assert.ok(await parse(served) === await parse(fs.readFileSync(SOURCES + name, "utf8")), name);
+  await t.test("bundling changes the meaning of no module", async () => {
+    const [modules] = parse(await (await fetch(`${gateway.url}/console/app.js`)).text());
+    const served = new Map(modules.declarations[0].init.properties.map(({ key, value }) => [key.value, value.body]));
+    for (const name of fs.readdirSync(SOURCES, { recursive: true }).filter((name) => name.endsWith(".js"))) {
+      const expected = expectedStatements(fs.readFileSync(SOURCES + name, "utf8"));
+      assert.ok(withoutPositions(served.get(name).body) === withoutPositions(expected), name);
     }
   });
 

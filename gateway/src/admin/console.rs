@@ -2,10 +2,11 @@
 //!
 //! Redirects are relative, so that they also work behind a proxy that adds a path prefix.
 //!
-//! A file is minified and compressed at its first request, so an unused console costs no memory or startup time.
+//! The modules are served as one script. A file is prepared at its first request, so an unused console costs no memory
+//! or startup time.
 
+mod bundle;
 mod files;
-mod minify;
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -26,8 +27,8 @@ use hyper::header::{
 use hyper::{HeaderMap, Method, StatusCode, Uri};
 use siphasher::sip::SipHasher13;
 
+use self::bundle::{ENTRY, bundle};
 use self::files::FILES;
-use self::minify::{Language, minify};
 use super::routes::not_found;
 use super::{AdminState, AdminStateExtractor};
 use crate::http::request::{accepts, list_items};
@@ -48,7 +49,6 @@ const ALL_METHODS: MethodFilter = MethodFilter::GET
     .or(MethodFilter::TRACE);
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
-const CSS: &str = "text/css; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -66,9 +66,8 @@ struct PreparedFile {
 
 impl PreparedFile {
     fn new(path: &str, source: &str) -> Self {
-        let text = match content_type(path) {
-            JAVASCRIPT => minify(source, Language::JavaScript),
-            CSS => minify(source, Language::Css),
+        let text = match path {
+            ENTRY => bundle(FILES.iter().copied().filter(|(path, _)| content_type(path) == JAVASCRIPT)),
             _ => source.to_owned(),
         };
         let content = text.as_bytes();
@@ -91,8 +90,8 @@ async fn serve(State(app): AdminStateExtractor, method: Method, uri: Uri, header
         _ if !app.config.console.enabled || !matches!(method, Method::GET | Method::HEAD) => None,
         "/" => accepts(&headers, &ACCEPT, "text/html").then(|| redirect("console/")),
         "/console" => Some(redirect("console/")),
-        "/console/" => file("index.html", &headers),
-        path => path.strip_prefix("/console/").and_then(|path| file(path, &headers)),
+        "/console/" => file("/console/index.html", &headers).await,
+        path => file(path, &headers).await,
     };
     match response {
         Some(response) => response,
@@ -105,13 +104,25 @@ fn redirect(location: &'static str) -> Response {
     (StatusCode::FOUND, [(LOCATION, location)]).into_response()
 }
 
-fn file(path: &str, headers: &HeaderMap) -> Option<Response> {
+async fn prepared_file(path: &str) -> Option<&'static PreparedFile> {
+    if content_type(path) == JAVASCRIPT && path != ENTRY {
+        return None;
+    }
     let index = FILES.binary_search_by_key(&path, |(path, _)| path).ok()?;
-    let (_, source) = FILES[index];
-    let prepared = PREPARED[index].get_or_init(|| PreparedFile::new(path, source));
+    if let Some(prepared) = PREPARED[index].get() {
+        return Some(prepared);
+    }
+    let (path, source) = FILES[index];
+    // On a small box, compressing the script takes long enough to delay messages.
+    tokio::task::spawn_blocking(move || PREPARED[index].get_or_init(|| PreparedFile::new(path, source))).await.ok()
+}
+
+async fn file(request_path: &str, headers: &HeaderMap) -> Option<Response> {
+    let path = request_path.strip_prefix("/console/")?;
+    let prepared = prepared_file(path).await?;
     let common_headers = [
         (ETAG, &*format!("W/{}", prepared.etag)),
-        // Browsers must revalidate, or they would mix the modules of two versions after an upgrade.
+        // Browsers must revalidate, or they would mix the files of two versions after an upgrade.
         (CACHE_CONTROL, "no-cache"),
         (VARY, "accept-encoding"),
         (CONTENT_SECURITY_POLICY, POLICY),
@@ -134,7 +145,7 @@ fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("js") => JAVASCRIPT,
-        Some("css") => CSS,
+        Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "application/octet-stream",
     }
