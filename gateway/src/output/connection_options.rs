@@ -11,7 +11,7 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsConnector;
 
 use super::endpoint::PushEndpoint;
@@ -46,18 +46,18 @@ pub(super) struct ConnectionFields {
 }
 
 // Certificates and the key stay PEM text, so that options can be compared.
-#[derive(Clone, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct TlsOptions {
+pub(crate) struct TlsOptions {
     /// The client certificate, followed by its intermediate CAs, if any. Needs `key`.
     #[schemars(length(max = MAX_PEM_CHARS))]
-    certificate: Option<String>,
-    /// The certificate's private key: RSA, ECDSA or Ed25519, not encrypted. Responses show it as `***`.
+    pub(crate) certificate: Option<String>,
+    /// The certificate's private key: RSA, ECDSA or Ed25519, not encrypted. Responses hide it.
     #[schemars(length(max = MAX_PEM_CHARS), extend("writeOnly" = true))]
-    key: Option<String>,
+    pub(crate) key: Option<String>,
     /// The CAs to trust, instead of the gateway's setting `push.ca` or the system's trust store.
     #[schemars(length(max = MAX_PEM_CHARS))]
-    ca: Option<String>,
+    pub(crate) ca: Option<String>,
     /// Up to 8 ALPN protocol names of 1 to 255 bytes, such as `["x-amzn-mqtt-ca"]`. Only for `mqtts://`.
     #[serde(default)]
     #[schemars(length(max = MAX_ALPN_PROTOCOLS), extend("x-error" = alpn_rule()))]
@@ -94,15 +94,21 @@ impl ConnectionFields {
     /// # Errors
     /// The error names the invalid field, and never quotes a secret.
     pub(super) fn to_options(&self, endpoint: &PushEndpoint) -> Result<ConnectionOptions, InvalidInput> {
-        if let Some(tls) = &self.tls {
-            tls.check(endpoint).map_err(|error| error.within("tls"))?;
-        }
+        let direct = ConnectionOptions::direct(self.tls.as_ref(), endpoint)?;
         let proxy = self.proxy.as_ref().map(to_proxy).transpose().map_err(|error| error.within("proxy"))?;
-        Ok(ConnectionOptions { tls: self.tls.clone().map(Arc::new), proxy: proxy.map(Arc::new) })
+        Ok(ConnectionOptions { proxy: proxy.map(Arc::new), ..direct })
     }
 }
 
 impl ConnectionOptions {
+    /// Checks the field `tls`, and returns the options of a connection without a proxy.
+    pub(crate) fn direct(tls: Option<&TlsOptions>, endpoint: &PushEndpoint) -> Result<Self, InvalidInput> {
+        if let Some(tls) = tls {
+            tls.check(endpoint).map_err(|error| error.within("tls"))?;
+        }
+        Ok(Self { tls: tls.cloned().map(Arc::new), proxy: None })
+    }
+
     pub(super) fn has_client_certificate(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.certificate.is_some())
     }

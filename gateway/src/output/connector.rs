@@ -148,11 +148,13 @@ impl PushConnector {
         }
     }
 
-    /// Inputs and NGSI-LD subscriptions have no field `tls`, so the advice says that it belongs to push consumers.
+    /// Most inputs and all NGSI-LD subscriptions have no field `tls`, so the advice says where it belongs.
     fn tls_advice(&self, error: &(dyn Error + 'static)) -> Option<&'static str> {
         use AlertDescription as Alert;
         if let Some(Misconfiguration::UnknownIssuer | Misconfiguration::SelfSigned) = Misconfiguration::detect(error) {
-            return Some("put the CA into the setting push.ca, or into a push consumer's tls.ca");
+            return Some(
+                "put the CA into the setting push.ca, or into a push consumer's tls.ca or an input's poll.tls.ca",
+            );
         }
         let alert = match find_cause(error)? {
             rustls::Error::AlertReceived(alert) => *alert,

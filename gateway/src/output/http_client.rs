@@ -1,4 +1,4 @@
-//! The HTTP client of push consumers.
+//! The HTTP client of push consumers, and of inputs that poll.
 //!
 //! Consumers with the same endpoint share a limited number of connections.
 
@@ -19,7 +19,7 @@ use hyper::{HeaderMap, Request, Response, Uri};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tower_service::Service;
 use url::Url;
@@ -63,7 +63,7 @@ pub(super) struct HttpPushClient {
 
 /// What one consumer adds to its requests.
 #[derive(Default)]
-pub(super) struct RequestOptions {
+pub(crate) struct RequestOptions {
     pub headers: HeaderMap,
     pub connection: ConnectionOptions,
     pub secrets: SecretFilter,
@@ -179,34 +179,24 @@ impl EndpointClient {
     /// # Errors
     /// Fails if there is no complete response in time.
     pub(crate) async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
-        let EndpointState { permits, timeout: time_limit, .. } = &*self.0;
-        let _permit = permits.acquire().await;
-        let (parts, body) = self.send(request).await?.into_parts();
-        match timeout(*time_limit, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await {
+        let time_limit = self.0.timeout;
+        let (response, _permit) = self.send(request).await?;
+        let (parts, body) = response.into_parts();
+        match timeout(time_limit, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await {
             Ok(Ok(body)) => Ok(Response::from_parts(parts, body.to_bytes())),
             Ok(Err(error)) if error.is::<LengthLimitError>() => Err(PushFailure::new(
                 PushFailureKind::Unavailable,
                 format!("the response has more than {MAX_RESPONSE_BYTES} bytes; check the URI"),
             )),
             Ok(Err(error)) => Err(self.connection_failure(&*error).with_suspicion(Suspicion::Strong)),
-            Err(_) => Err(PushFailure::timed_out(*time_limit).with_suspicion(Suspicion::Strong)),
+            Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
         }
     }
 
     /// Like [`EndpointClient::request`], for a caller that needs only the status. The body may be incomplete.
     pub(super) async fn request_status(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
-        let _permit = self.0.permits.acquire().await;
-        let (parts, mut body) = self.send(request).await?.into_parts();
-        let mut received = BytesMut::new();
-        let drain = async {
-            while received.len() <= MAX_DRAIN_BYTES
-                && let Some(Ok(frame)) = body.frame().await
-            {
-                received.extend_from_slice(&frame.into_data().unwrap_or_default());
-            }
-        };
-        let _ = timeout(DRAIN_TIMEOUT, drain).await;
-        Ok(Response::from_parts(parts, received.freeze()))
+        let (response, _permit) = self.send(request).await?;
+        Ok(drain_response(response).await)
     }
 
     /// Describes a response whose status is not 2xx. The failure is message-specific for 400, 409, 413 and 422.
@@ -214,8 +204,13 @@ impl EndpointClient {
         response_failure(response, &self.0.secrets, self.0.clock.now_ms())
     }
 
-    async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, PushFailure> {
-        let EndpointState { pool, headers, has_own_timeout, .. } = &*self.0;
+    /// Returns once the response's head has arrived. The caller keeps the permit while it reads the body.
+    pub(crate) async fn send(
+        &self,
+        request: Request<Bytes>,
+    ) -> Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure> {
+        let EndpointState { pool, headers, permits, has_own_timeout, .. } = &*self.0;
+        let permit = permits.acquire().await.expect("invariant: the semaphore is never closed");
         let mut time_limit = self.0.timeout;
         if !has_own_timeout && request.extensions().get::<SplittableRequest>().is_none() {
             time_limit += transfer_allowance(request.body().len());
@@ -224,7 +219,7 @@ impl EndpointClient {
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT_VALUE));
         request.headers_mut().extend(headers.clone());
         match timeout(time_limit, pool.request(request)).await {
-            Ok(Ok(response)) => Ok(response),
+            Ok(Ok(response)) => Ok((response, permit)),
             Ok(Err(error)) if error.is_connect() => Err(self.connection_failure(&error)),
             Ok(Err(error)) => Err(self.connection_failure(&error).with_suspicion(Suspicion::Strong)),
             Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
@@ -234,6 +229,21 @@ impl EndpointClient {
     fn connection_failure(&self, error: &(dyn Error + 'static)) -> PushFailure {
         self.0.secrets.redact_failure(self.0.connector.to_failure(error, &self.0.endpoint))
     }
+}
+
+/// Reads the start of a body, for an error text or so that the connection can be reused.
+pub(crate) async fn drain_response(response: Response<Incoming>) -> Response<Bytes> {
+    let (parts, mut body) = response.into_parts();
+    let mut received = BytesMut::new();
+    let drain = async {
+        while received.len() <= MAX_DRAIN_BYTES
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            received.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+    };
+    let _ = timeout(DRAIN_TIMEOUT, drain).await;
+    Response::from_parts(parts, received.freeze())
 }
 
 fn create_pool(connector: &PushConnector, max_idle_connections: usize) -> ConnectionPool {

@@ -20,7 +20,7 @@ use super::delivery_attempts::{PushExit, PushSender};
 use super::endpoint::PushEndpoint;
 use super::formats::cumulocity::UplinkFactory;
 use super::formats::influx::points::InfluxPoints;
-use super::http_client::{HttpPushClient, RequestOptions};
+use super::http_client::{EndpointClient, HttpPushClient, RequestOptions};
 use super::kinds::http::transport::HttpTransport;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::stream::transport::StreamSink;
@@ -393,10 +393,15 @@ impl PushManager {
         &self.0.services.connector
     }
 
+    /// Creates a client that shares the outputs' connections and address rules.
+    pub(crate) fn http_client(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
+        self.0.services.http.client_for(endpoint, options)
+    }
+
     /// Creates a transport to an HTTP endpoint, with an optional response timeout.
     pub(crate) fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn PushTransport> {
         let options = RequestOptions { timeout, ..RequestOptions::default() };
-        let client = self.0.services.http.client_for(PushEndpoint::from_uri(&uri), options);
+        let client = self.http_client(PushEndpoint::from_uri(&uri), options);
         Arc::new(HttpTransport { client, uri, gzip: false, blames_message_for_client_errors: true })
     }
 

@@ -26,7 +26,7 @@ pub(crate) mod placeholders;
 mod rendering;
 pub(crate) mod secret_filter;
 mod services;
-mod shared_fields;
+pub(crate) mod shared_fields;
 mod status;
 pub(crate) mod target_options;
 pub(crate) mod target_secrets;

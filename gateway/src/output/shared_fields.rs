@@ -51,25 +51,23 @@ pub(super) struct InFlightLimit {
     pub max_in_flight: Option<usize>,
 }
 
-impl SharedFields {
-    /// Header names keep their case, because over MQTT they become JSON field names.
-    pub(super) fn checked_headers(&self) -> Result<Vec<(Box<str>, HeaderValue)>, InvalidInput> {
-        let bytes: usize = self.headers.iter().map(|(name, text)| name.len() + text.len()).sum();
-        if self.headers.len() > MAX_HEADERS || bytes > MAX_HEADER_BYTES {
-            let reason = format!("must be at most {MAX_HEADERS} headers of {MAX_HEADER_BYTES} bytes");
-            return Err(InvalidInput::new("headers", reason));
-        }
-        let mut headers: Vec<(Box<str>, HeaderValue)> = Vec::new();
-        for (name, text) in &self.headers {
-            let invalid = |reason: &str| InvalidInput::new(name, reason).within("headers");
-            let value = parse_header(name, text).map_err(invalid)?;
-            if headers.iter().any(|(existing, _)| existing.eq_ignore_ascii_case(name)) {
-                return Err(invalid("occurs twice"));
-            }
-            headers.push((name.as_str().into(), value));
-        }
-        Ok(headers)
+/// Header names keep their case, because over MQTT they become JSON field names.
+pub(crate) fn parse_headers(fields: &BTreeMap<String, String>) -> Result<Vec<(Box<str>, HeaderValue)>, InvalidInput> {
+    let bytes: usize = fields.iter().map(|(name, text)| name.len() + text.len()).sum();
+    if fields.len() > MAX_HEADERS || bytes > MAX_HEADER_BYTES {
+        let reason = format!("must be at most {MAX_HEADERS} headers of {MAX_HEADER_BYTES} bytes");
+        return Err(InvalidInput::new("headers", reason));
     }
+    let mut headers: Vec<(Box<str>, HeaderValue)> = Vec::new();
+    for (name, text) in fields {
+        let invalid = |reason: &str| InvalidInput::new(name, reason).within("headers");
+        let value = parse_header(name, text).map_err(invalid)?;
+        if headers.iter().any(|(existing, _)| existing.eq_ignore_ascii_case(name)) {
+            return Err(invalid("occurs twice"));
+        }
+        headers.push((name.as_str().into(), value));
+    }
+    Ok(headers)
 }
 
 fn parse_header(name: &str, text: &str) -> Result<HeaderValue, &'static str> {

@@ -13,6 +13,7 @@ use super::formats::{self, Format};
 use super::kinds::{Destination, OutputKind};
 use super::placeholders::Template;
 use super::secret_filter::SecretFilter;
+use super::shared_fields::parse_headers;
 use super::target_secrets;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 
@@ -101,7 +102,7 @@ impl PushTarget {
         let kind = OutputKind::select(&fields)?;
         let format = formats::parse(object, &fields, kind.is_http)?;
         let destination = (kind.parse)(object, &format)?;
-        let headers = destination.shared().checked_headers()?;
+        let headers = parse_headers(&destination.shared().headers)?;
         let template = destination.template(expands_placeholders)?;
         let mut stored = to_value(object)?;
         stored["headers"] = json!(destination.shared().headers);

@@ -36,7 +36,7 @@ pub(crate) fn redact(mut target: Value, schema: &Value) -> Value {
 }
 
 /// The secrets that an endpoint or its proxy gets to see, and could repeat in an error.
-pub(super) fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
+pub(crate) fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
     // A private key is never sent.
     let pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/tls/"));
     let mut secrets: Vec<_> =

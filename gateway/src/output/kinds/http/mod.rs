@@ -1,13 +1,12 @@
 //! Outputs to an HTTP endpoint.
 
 pub(crate) mod batch;
+pub(crate) mod credentials;
 pub(crate) mod transport;
 pub(crate) mod uri;
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use hyper::Uri;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use schemars::JsonSchema;
@@ -15,6 +14,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use self::batch::{BatchEncoding, BatchFields};
+use self::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
 use self::transport::{HttpBatchTransport, HttpTransport};
 use self::uri::parse_uri;
 use super::{Destination, KindConfig};
@@ -26,12 +26,11 @@ use crate::output::formats::{Format, HttpContext};
 use crate::output::http_client::RequestOptions;
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
-use crate::output::shared_fields::{MAX_HEADER_BYTES, SharedFields};
+use crate::output::shared_fields::SharedFields;
 use crate::output::transport::{BatchLimits, OutgoingMessage, Transport};
 
 /// Followed by the tenant and the name of an input.
 const WEBHOOK_PATH: &str = "/tidegate/v1/webhooks/";
-const TOKEN_PLACEHOLDER: &str = "{token}";
 
 /// Sends each message or batch as a POST request, one request at a time. A 2xx status confirms the delivery.
 #[derive(Deserialize, JsonSchema)]
@@ -70,7 +69,7 @@ impl KindConfig for HttpConfig {
         let uri = parse_uri(&self.uri)?;
         Ok(Arc::new(HttpDestination {
             connection: self.connection.to_options(&PushEndpoint::from_uri(&uri))?,
-            basic_auth: self.basic_auth()?,
+            basic_auth: basic_auth(self.user.as_deref(), self.password.as_deref(), &self.shared.headers)?,
             batch: self.batch_for(&**format)?,
             request_uri: format.request_uri(&self.uri_with_token(&**format)?),
             uri,
@@ -82,42 +81,10 @@ impl KindConfig for HttpConfig {
 
 impl HttpConfig {
     fn uri_with_token(&self, format: &dyn Format) -> Result<Uri, InvalidInput> {
-        let Some(token) = &self.token else { return parse_uri(&self.uri) };
-        let reason = if format.is_uplink() {
-            "is not available for the format cumulocity"
-        } else if !self.uri.contains(TOKEN_PLACEHOLDER) {
-            "needs {token} in the uri; for a bearer token, use the header Authorization"
-        } else if token.contains("://") {
-            "must be only the secret part of the URL, without the host"
-        } else if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:/@=+*%".contains(&byte)) {
-            "must have only letters, digits and -._~:/@=+*; percent-encode other characters"
-        } else {
-            return parse_uri(&self.uri.replace(TOKEN_PLACEHOLDER, token));
-        };
-        Err(InvalidInput::new("token", reason))
-    }
-
-    fn basic_auth(&self) -> Result<Option<HeaderValue>, InvalidInput> {
-        let (user, password) = match (&self.user, self.password.as_deref()) {
-            (None, None) => return Ok(None),
-            (None, Some(_)) => return Err(InvalidInput::new("user", "is required with a password")),
-            (Some(user), password) => (user, password.unwrap_or_default()),
-        };
-        if user.is_empty() || user.contains(':') {
-            return Err(InvalidInput::new("user", "must not be empty or contain a colon"));
+        if self.token.is_some() && format.is_uplink() {
+            return Err(InvalidInput::new("token", "is not available for the format cumulocity"));
         }
-        if user.len() + password.len() > MAX_HEADER_BYTES {
-            let reason = format!("must have at most {MAX_HEADER_BYTES} bytes with the user");
-            return Err(InvalidInput::new("password", reason));
-        }
-        if self.shared.headers.keys().any(|name| name.eq_ignore_ascii_case(AUTHORIZATION.as_str())) {
-            let reason = "cannot be combined with the header Authorization; remove one of them";
-            return Err(InvalidInput::new("user", reason));
-        }
-        let value = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
-        let mut value = HeaderValue::try_from(value).expect("invariant: Base64 is visible ASCII");
-        value.set_sensitive(true);
-        Ok(Some(value))
+        uri_with_token(&self.uri, self.token.as_deref())
     }
 
     fn batch_for(&self, format: &dyn Format) -> Result<Option<(BatchLimits, BatchEncoding)>, InvalidInput> {
