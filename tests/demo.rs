@@ -140,16 +140,24 @@ async fn keep_running_simulates_a_site_until_it_is_stopped() {
 
     let devices = site.get("/inventory/managedObjects?fragmentType=c8y_IsDevice&pageSize=100").await;
     let devices = devices["managedObjects"].as_array().unwrap();
-    assert_eq!(devices.len(), 8, "the greenhouses have no input: {devices:?}");
+    assert_eq!(devices.len(), 9, "the greenhouses have no input: {devices:?}");
     let long_ago = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(55);
     for device in devices {
         let path = format!("/measurement/measurements?source={}&dateTo={long_ago}", device["id"].as_str().unwrap());
         assert_ne!(site.get(&path).await["measurements"], json!([]), "no history of {device}");
     }
     let archive = site.get("/tidegate/v1/topics/persistent/archive").await;
-    assert!(archive["consumers"][0]["messages"].as_u64().unwrap() >= 8 * 60, "{archive}");
+    assert!(archive["consumers"][0]["messages"].as_u64().unwrap() >= 9 * 60, "{archive}");
     let input = json!({"topic": "tele/+/SENSOR", "decoder": {"plugin": "json", "settings": {"device": "{1}"}}});
     site.call(Method::PUT, "/tidegate/v1/inputs/greenhouses", input.to_string()).await;
+
+    // The history has only the power, so the voltage comes from the driver.
+    let meter = site.wait_for("/tidegate/v1/devices/main-meter", |meter| meter["values"]["voltage"].is_object()).await;
+    assert!((225.0..235.0).contains(&meter["values"]["voltage"]["value"].as_f64().unwrap()), "{meter}");
+    let test_read = json!({"unit": 1, "table": "input", "address": 6}).to_string();
+    let read = site.call(Method::POST, "/tidegate/v1/inputs/switchboard/query", test_read).await;
+    let frequency = json!({"type": "f32", "order": "abcd", "value": "49.98"});
+    assert!(read["values"].as_array().unwrap().contains(&frequency), "{read}");
 
     let compressor = "/tidegate/v1/devices/compressor";
     site.wait_for(compressor, |device| device["settable"]["POWER"].is_object()).await;

@@ -1,5 +1,6 @@
 //! `tidegate demo --keep-running`: a small simulated site to explore in the console.
 
+mod meter;
 mod pump;
 mod sensors;
 
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::pump::Pump;
 use super::gateway_process::{ADMIN_USER, GatewayProcess};
@@ -72,6 +74,11 @@ async fn simulate(gateway: &mut GatewayProcess) -> anyhow::Result<()> {
     let client = gateway.start().await?;
     let endpoint = TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the outputs' endpoint")?;
     create_outputs(&client, &format!("http://{}", endpoint.local_addr()?)).await?;
+    let modbus = TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the Modbus meter")?;
+    let meter_input = meter::input(modbus.local_addr()?);
+    // The meter must already answer when the gateway first polls it.
+    let meter = AbortOnDropHandle::new(tokio::spawn(meter::serve(modbus, clock.clone())));
+    apply_site(&client, &json!({"inputs": {"switchboard": meter_input}})).await?;
     arrange_first_page(&client).await?;
     print_instructions(gateway)?;
 
@@ -82,6 +89,7 @@ async fn simulate(gateway: &mut GatewayProcess) -> anyhow::Result<()> {
         result = try_join_all(sensors) => result.map(drop),
         result = reconnect(async || pump.run(client, clock).await) => result,
         result = axum::serve(endpoint, discard).into_future() => Ok(result?),
+        result = meter => result?.context("the Modbus meter has failed"),
         error = gateway.wait_for_exit() => Err(error),
     }
 }
@@ -102,6 +110,7 @@ async fn create_history(client: &GatewayClient, pump: &Pump, now_ms: i64) -> any
 
     let times: Vec<_> = (1..=HISTORY_MINUTES).rev().map(|minutes| now_ms - minutes * 60_000).collect();
     let mut expected = pump.send_history(client, &times).await?;
+    expected += meter::send_history(client, &times).await?;
     for sensors in sensors::CLIENTS {
         expected += sensors.send_history(client, &times).await?;
     }
@@ -167,6 +176,8 @@ Things to try:
   - Switch the compressor off on the first page, and watch its power drop.
   - No input decodes the greenhouses yet. Find tele/greenhouse1/SENSOR in the
     MQTT explorer, and create one.
+  - The input switchboard polls a Modbus meter. Find its frequency with a test
+    read of input register 6 of unit 1.
   - The cooling pump overheats every five minutes. Restart it to clear its alarm.
   - The consumer nightlyExport is offline, so the topic archive has a backlog.
 
