@@ -7,7 +7,7 @@ import { callEncode, declareExports, readSettables } from "./encoder.js";
 import { rememberText } from "./encoding.js";
 import { currentUser, report } from "./notices.js";
 import { chooseTime } from "./plausibility.js";
-import { asList, faultText, isObject, quote, refusePromise, toJson } from "./results.js";
+import { asList, faultText, invalidArgument, isObject, quote, refusePromise, toJson } from "./results.js";
 import { EngineDate, hostCommands, inspect, setClock } from "./runner.js";
 import { loadModule, parseSettings, stripExports } from "./script.js";
 
@@ -18,7 +18,7 @@ import { loadModule, parseSettings, stripExports } from "./script.js";
  * @typedef {object} Decoder
  * @property {(settings: string) => string | undefined} configure Returns the source key.
  * @property {(message: ScriptMessage, arrival: number, state: Uint8Array) => Decoded} decode
- * @property {(command: import("./encoder.js").HostCommand) => import("./encoder.js").Encoded} encode
+ * @property {(command: import("./encoder.js").HostCommand) => import("./encoder.js").Encoded} [encode]
  */
 
 const HINT =
@@ -145,6 +145,11 @@ export function loadDecoder(script) {
   decoder = isCodec ? loadCodec(script, HINT) : loadFunction(script);
 }
 
+/** @param {Decoder} loaded The decoding half of a driver. */
+export function setDecoder(loaded) {
+  decoder = loaded;
+}
+
 export const scriptDecoding = {
   /** @param {string} settings */
   configure: (settings) => decoder.configure(settings),
@@ -178,6 +183,7 @@ export const encoding = {
   encode(command) {
     setClock(command.now);
     try {
+      if (!decoder.encode) throw new TypeError("a driver sends its commands itself");
       return decoder.encode(command);
     } catch (error) {
       throw faultText(error);
@@ -271,13 +277,4 @@ function withPlausibleTime(payload, arrival) {
  */
 function invalid(index, field, expected, found) {
   return new TypeError(`result[${index}]${field} must be ${expected}, not ${quote(found)}`);
-}
-
-/**
- * @param {string} name
- * @param {string} expected
- * @param {unknown} found
- */
-function invalidArgument(name, expected, found) {
-  return new TypeError(`${name} must be ${expected}, not ${quote(found)}`);
 }

@@ -3,6 +3,7 @@
 import { encodeUtf8 } from "./encoding.js";
 import { isObject, quote, refusePromise, toJson } from "./results.js";
 import { EngineDate, hostCommands } from "./runner.js";
+import { resolveExports } from "./script.js";
 import { mapCommands, toSettable } from "./settables.js";
 import { readSetting } from "./settings.js";
 
@@ -32,8 +33,7 @@ export function declareExports(script, settings) {
     throw new Error('the script must say where it publishes; add `export const commandTopics = ["devices/+/set"]`');
   }
   if (typeof script.encode !== "function") throw new Error("add `export function encode(command, context)`");
-  const resolve = (/** @type {unknown} */ value) => (typeof value === "function" ? value(settings) : value);
-  const exported = { commandTopics: resolve(script.commandTopics), commands: resolve(script.commands) };
+  const exported = resolveExports(script, ["commandTopics", "commands"], settings);
   const filters = readSetting(exported, "commandTopics", "an array of strings", (texts) => texts) ?? [];
   for (const filter of filters) hostCommands.declareTopic(filter.toWellFormed());
   hostCommands.declareDefaults(readSettables(exported) ?? []);

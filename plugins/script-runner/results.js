@@ -22,6 +22,15 @@ export function quote(value) {
 }
 
 /**
+ * @param {string} name
+ * @param {string} expected
+ * @param {unknown} found
+ */
+export function invalidArgument(name, expected, found) {
+  return new TypeError(`${name} must be ${expected}, not ${quote(found)}`);
+}
+
+/**
  * A function may return nothing, one result or an array of results.
  * @param {unknown} returned
  * @returns {unknown[]}

@@ -1,4 +1,4 @@
-// Loads and configures the script of a decoder, processor or rule.
+// Loads and configures the script of a decoder, driver, processor or rule.
 //
 // The engine cannot load an ES module at run time, so the script becomes the body of a function. Its `export` keywords
 // are replaced with spaces, which keeps the positions in error messages correct.
@@ -76,9 +76,10 @@ export function loadError(error, script) {
  * @param {string} script
  * @param {string} main The function that it must export.
  * @param {string} hint What the script should look like.
+ * @param {string[]} [optional] Other functions that it can export, besides `configure`.
  * @returns {Record<string, any>}
  */
-export function loadModule(script, main, hint) {
+export function loadModule(script, main, hint, optional = ["onInterval"]) {
   const { body, exports } = stripExports(script);
   if (!exports.has(main)) throw `the script does not export ${main}; ${hint}`;
   // A comment can look like an export, so a name may be undeclared.
@@ -90,13 +91,24 @@ export function loadModule(script, main, hint) {
   } catch (error) {
     throw loadError(error, script);
   }
-  for (const name of [main, "onInterval", "configure"]) {
+  for (const name of [main, ...optional, "configure"]) {
     const value = exported[name];
     if (value === undefined && name !== main) continue;
     if (typeof value !== "function") throw `${name} must be a function; ${hint}`;
     if (value.constructor !== Function) throw `${name} must be an ordinary function; remove \`async\` or \`*\``;
   }
   return exported;
+}
+
+/**
+ * Returns exports that can be constants, or functions of the settings.
+ * @param {Record<string, any>} script
+ * @param {string[]} names
+ * @param {unknown} settings
+ */
+export function resolveExports(script, names, settings) {
+  const resolve = (/** @type {unknown} */ value) => (typeof value === "function" ? value(settings) : value);
+  return Object.fromEntries(names.map((name) => [name, resolve(script[name])]));
 }
 
 /**

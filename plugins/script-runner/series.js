@@ -253,7 +253,7 @@ function nameOfTopic(topic) {
 }
 
 /** The series of one measurement. */
-class Measurement {
+export class Measurement {
   /** @type {Map<string, Map<string, string>>} The JSON text of each series, by fragment and name. */
   #fragments = new Map();
   size = 0;
