@@ -4,11 +4,15 @@ import { field, input, select, textArea } from "./form.js";
 import { parseExactly } from "./json.js";
 
 /** @import { Attributes } from "./dom.js" */
+/** @typedef {Parameters<typeof select>[1]} Options */
+
+/** @type {Options} */
+const YES_OR_NO = [["", "Default"], ["true", "Yes"], ["false", "No"]];
 
 /**
  * @typedef {object} FieldSpec
  * @property {string} label
- * @property {"number" | "list" | [value: string, text: string][]} [type]
+ * @property {"number" | "list" | "boolean" | "literal" | Options} [type] A literal is JSON, or else plain text.
  * @property {string} [hint]
  * @property {string} [example]
  * @property {boolean} [required]
@@ -66,6 +70,25 @@ export function onEdit(write) {
   return { name: null, oninput: ({ target }) => write(target.value) };
 }
 
+/** @param {string} text */
+function parseLiteral(text) {
+  try {
+    return parseExactly(text);
+  } catch {
+    return text;
+  }
+}
+
+/**
+ * The gateway accepts more spellings than a list offers, so the list also gets the current one.
+ * @param {Options} options
+ * @param {string | undefined} current
+ */
+function withCurrent(options, current) {
+  const isListed = options.some((option) => [option].flat()[0] === current);
+  return isListed || !current ? options : [...options, current];
+}
+
 /**
  * @param {FieldSpec["type"]} type
  * @param {string} text
@@ -73,12 +96,13 @@ export function onEdit(write) {
 function parseField(type, text) {
   if (text === "") return undefined;
   if (type === "list") return text.split(",").map((item) => item.trim()).filter(Boolean);
+  if (type === "literal" || type === "boolean") return parseLiteral(text);
   return type === "number" ? Number(text) : text;
 }
 
 /**
  * The controls for some fields of an object in a model. A blank control removes its field.
- * @param {FormModel} model
+ * @param {FormModel | null} model `null` if the form keeps no draft.
  * @param {any} object
  * @param {Record<string, FieldSpec>} specs
  */
@@ -86,11 +110,13 @@ export function boundFields(model, object, specs) {
   return Object.entries(specs).map(([key, { label, type, hint, example, required }]) => {
     const attributes = onEdit((text) => {
       object[key] = parseField(type, text);
-      model.store();
+      model?.store();
     });
     const value = type === "list" ? object[key]?.join?.(", ") : object[key];
-    const text = typeof value === "string" ? value : JSON.stringify(value);
-    if (Array.isArray(type)) return field(label, select("", type, text, attributes), hint);
+    const needsQuotes = type === "literal" && parseField(type, value) !== value;
+    const text = typeof value === "string" && !needsQuotes ? value : JSON.stringify(value);
+    const options = type === "boolean" ? YES_OR_NO : type;
+    if (Array.isArray(options)) return field(label, select("", withCurrent(options, text), text, attributes), hint);
     if (text?.includes("\n")) return field(label, textArea("", text, attributes), hint);
     const numeric = type === "number" && { type, step: "any", max: null };
     return field(label, input("", text, { ...attributes, ...numeric, required, placeholder: example }), hint);

@@ -100,6 +100,15 @@ export function linesOf(text) {
   return text.split("\n").filter((line) => line.trim());
 }
 
+/** @param {string} text HTTP headers, one per line. */
+export function parseHeaders(text) {
+  return Object.fromEntries(linesOf(text).map((line, index) => {
+    const [, header, value] = /^([^:]+):(.*)$/.exec(line) ?? [];
+    if (!header) throw new Error(`Header ${index + 1} must have the form "Name: value".`);
+    return [header.trim(), value.trim()];
+  }));
+}
+
 /**
  * A search box that calls `search` when the user stops typing.
  * @param {string} label

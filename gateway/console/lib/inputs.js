@@ -4,6 +4,9 @@ import { ON_FULL } from "./consumers.js";
 import { h } from "./dom.js";
 import { checkbox, field, fields, input, passwordInput, select, urlInput } from "./form.js";
 import { MIB, number } from "./format.js";
+import { CONNECT } from "./inputs/connect.js";
+import { HOST, POLL } from "./inputs/polled.js";
+import { hasRole } from "./session.js";
 import { card, code, copyable, muted, notice } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
@@ -14,6 +17,9 @@ import { card, code, copyable, muted, notice } from "./ui.js";
  * @property {string} title
  * @property {string} choice Its entry in the list "Read from".
  * @property {boolean} [needsTopic]
+ * @property {boolean} [needsOperator]
+ * @property {boolean} [isWithoutTopic] Whether a topic filter is of no use.
+ * @property {boolean} [isWithoutDecoder] Whether the user chooses no decoder. Such an input keeps its kind.
  * @property {(input: any) => string} [describe] Says more than the title.
  * @property {(input: any) => Child} [controls] The input may be new, or of another kind.
  * @property {(values: Values, input: any, controls: HTMLElement) => void} [update] Called after each edit.
@@ -43,6 +49,8 @@ export const INPUT_KINDS = {
   discovery: {
     title: "Discovery",
     choice: "Devices that announce themselves",
+    isWithoutTopic: true,
+    isWithoutDecoder: true,
     describe: ({ discovery }) => `Discovery: ${DISCOVERY_FORMATS[discovery]}`,
     controls: ({ discovery }) => field("Format",
       select("discovery", Object.entries(DISCOVERY_FORMATS), discovery, { disabled: Boolean(discovery) }),
@@ -89,6 +97,9 @@ export const INPUT_KINDS = {
     }),
     facts: ({ broker }) => [["User", broker.user], ["Client ID", code(broker.clientId ?? broker.generatedClientId)]],
   },
+  connect: CONNECT,
+  poll: POLL,
+  host: HOST,
   stream: {
     title: "Stream",
     choice: "A stream",
@@ -102,6 +113,30 @@ export const INPUT_KINDS = {
 /** @param {any} input */
 export function kindOfInput(input) {
   return Object.keys(INPUT_KINDS).find((name) => input[name]) ?? OWN_BROKER;
+}
+
+/**
+ * Whether a user who may change inputs may also change those of this kind.
+ * @param {string} kind
+ */
+export function canUseKind(kind) {
+  return !INPUT_KINDS[kind].needsOperator || hasRole("TIDEGATE_OPERATOR");
+}
+
+/**
+ * @param {any} input
+ * @returns {import("./plugins.js").PluginUse}
+ */
+export function pluginOfInput({ driver, decoder }) {
+  return driver ?? decoder;
+}
+
+/**
+ * Whether the user has chosen the input's driver or decoder, as opposed to its kind implying one.
+ * @param {any} input
+ */
+export function hasChosenPlugin(input) {
+  return Boolean(input.driver) || !INPUT_KINDS[kindOfInput(input)].isWithoutDecoder;
 }
 
 /** @param {any} input */
@@ -143,7 +178,7 @@ export function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevi
 }
 
 /**
- * The body of the PUT, without the decoder. Fields that the form lacks are kept.
+ * The body of the PUT, without the decoder or driver. Fields that the form lacks are kept.
  * @param {Values} values
  * @param {any} current
  */
@@ -151,10 +186,12 @@ export function inputSpec(values, current) {
   const { kind, onFault, onFull, createDevices } = values;
   const sources = Object.entries(INPUT_KINDS).map(([name, { read }]) =>
     [name, name === kind ? read?.(values, current) : undefined]);
+  // A filter that the form hides must not be left over from another kind.
+  const keepsTopic = !INPUT_KINDS[kind].isWithoutTopic || (kind !== "discovery" && current[kind]);
   return {
     ...current,
     ...Object.fromEntries(sources),
-    topic: (kind !== "discovery" && values.topic) || undefined,
+    topic: (keepsTopic && values.topic) || undefined,
     sourceKey: values.sourceKey || undefined,
     maxDevices: Number(values.maxDevices),
     quotaBytes: values.quota ? Math.round(values.quota * MIB) : undefined,
@@ -167,10 +204,11 @@ export function inputSpec(values, current) {
  * @returns {[string, Child][]}
  */
 export function inputFacts(input) {
+  const { isWithoutTopic, facts } = INPUT_KINDS[kindOfInput(input)];
   return [
     ["Source", describeSource(input)],
-    ["Topic filter", !input.discovery && code(input.topic)],
-    ...INPUT_KINDS[kindOfInput(input)].facts?.(input) ?? [],
+    ["Topic filter", !isWithoutTopic && code(input.topic)],
+    ...facts?.(input) ?? [],
     ["Source key", code(input.sourceKey)],
     ["On a fault", INPUT_ON_FAULT[input.onFault]],
     ["When full", ON_FULL[input.onFull]],

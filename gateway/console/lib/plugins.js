@@ -25,6 +25,9 @@ export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
   json: "Reads the values in a JSON payload.",
   discovery: "Reads the announcements and states of discovered devices.",
   senml: "Reads SenML in JSON (RFC 8428).",
+  modbus: "Reads and sets the registers of Modbus equipment.",
+  sunspec: "Finds the values of SunSpec inverters, meters and batteries.",
+  p1: "Reads the P1 port of a DSMR smart meter.",
   "ngsi-metadata": "Changes the metadata that is sent with NGSI-LD notifications.",
 });
 

@@ -4,7 +4,7 @@ import { get, path } from "../lib/api.js";
 import { discoveryOffers } from "../lib/discovery.js";
 import { fill, h } from "../lib/dom.js";
 import { number } from "../lib/format.js";
-import { describeSource } from "../lib/inputs.js";
+import { canUseKind, describeSource, pluginOfInput } from "../lib/inputs.js";
 import { keepLoaded } from "../lib/live.js";
 import { describeUse } from "../lib/plugins.js";
 import { INPUTS, canChange } from "../lib/resources.js";
@@ -25,13 +25,17 @@ function stateCell({ status }) {
 /** @param {Page} page */
 async function renderList({ root, signal }) {
   const create = () => canChange(INPUTS) && linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" });
-  const actions = canChange(INPUTS) && [linkButton("Other source", "#/inputs?new=true", { icon: "plus" }), create()];
+  const actions = canChange(INPUTS) && [
+    canUseKind("connect") && linkButton("Connect equipment", "#/inputs?new=connect", { icon: "plus" }),
+    linkButton("Other source", "#/inputs?new=true", { icon: "plus" }),
+    create(),
+  ];
   const list = pagedTable({
     columns: [
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/inputs/${name}` }, name) },
       { title: "Source", cell: (input) =>
         [describeSource(input), input.topic !== "#" && h("code", { class: "detail" }, input.topic)] },
-      { title: "Decoder", cell: ({ decoder }) => describeUse(decoder) },
+      { title: "Plugin", cell: (input) => describeUse(pluginOfInput(input)) },
       { title: "State", cell: stateCell },
       { title: "Received", kind: "number", cell: ({ status }) => number(status.received) },
       { title: "Decoded", kind: "number", cell: ({ status }) => number(status.decoded) },
@@ -40,7 +44,7 @@ async function renderList({ root, signal }) {
     ],
     load: async (page) => pageFrom(await get(INPUTS, pageQuery(page), signal), "inputs"),
     empty: () => emptyState("input", "No inputs yet",
-      "An input takes raw messages from an MQTT topic or another source, such as a webhook, and decodes them.",
+      "An input reads an MQTT topic, Modbus equipment, a webhook or another source, and decodes its messages.",
       create()),
   });
   await keepLoaded(list, signal);

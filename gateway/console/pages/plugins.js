@@ -4,6 +4,7 @@ import { get, path, request } from "../lib/api.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, capitalize, count, number } from "../lib/format.js";
+import { pluginOfInput } from "../lib/inputs.js";
 import { navigate } from "../lib/page.js";
 import { BUILT_IN_DESCRIPTIONS, faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
 import {
@@ -96,7 +97,7 @@ async function findUses(plugin, signal) {
   ];
   return [
     ...inputs.map((input) =>
-      ({ ...input.decoder, kind: "Input", title: input.name, href: path`#/inputs/${input.name}` })),
+      ({ ...pluginOfInput(input), kind: "Input", title: input.name, href: path`#/inputs/${input.name}` })),
     ...rules.map((rule) => ({ ...rule.plugin, kind: "Rule", title: rule.name, href: path`#/rules/${rule.name}` })),
     ...selectors.flatMap((item) => {
       const { noun, name: title, address: href } = describeSelector(item);

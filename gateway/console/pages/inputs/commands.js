@@ -78,7 +78,7 @@ function toSetting(rows) {
 
 /** @param {any} input */
 function takesCommands(input) {
-  return input.decoder.plugin === "json" && !input.decoder.version && (readsOwnBroker(input) || Boolean(input.broker));
+  return (readsOwnBroker(input) || Boolean(input.broker)) && input.decoder.plugin === "json" && !input.decoder.version;
 }
 
 /** @param {any} input */

@@ -6,7 +6,7 @@ import { approvalNotice } from "../../lib/discovery.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { bytes, count, dateTime, number } from "../../lib/format.js";
 import { heldCard, messageButton, messageTable } from "../../lib/held-messages.js";
-import { INPUT_KINDS, inputFacts, kindOfInput } from "../../lib/inputs.js";
+import { INPUT_KINDS, canUseKind, hasChosenPlugin, inputFacts, kindOfInput, pluginOfInput } from "../../lib/inputs.js";
 import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { pluginLink } from "../../lib/plugins.js";
@@ -14,7 +14,9 @@ import { INPUTS, canChange } from "../../lib/resources.js";
 import { card, code, codeBlock, emptyState, facts, linkButton, muted, notice, pageHeader, stat } from "../../lib/ui.js";
 import { commandsCard } from "./commands.js";
 import { entitiesCard } from "./entities.js";
+import { framesCard } from "./frames.js";
 import { droppedMessages, justSaved, stateBadge } from "./summary.js";
+import { testReadCard } from "./test-read.js";
 
 /** @param {any} input */
 function counters({ status, quotaBytes }) {
@@ -44,6 +46,7 @@ function problems(status) {
   const { connectionError, storeError, lastFault, heldMessages, dropped, refused, notices, largestSender } = status;
   return [
     connectionError && notice("bad", "Cannot read the source, and keeps trying: ", isolate(connectionError)),
+    ...(status.problems ?? []).map((/** @type {string} */ text) => notice("warning", isolate(text))),
     storeError && notice("bad", "Cannot store decoded objects, and keeps trying: ", isolate(storeError)),
     dropped.quota + refused > 0 && notice("warning",
       `The input has been full: it evicted ${count(dropped.quota, "message")} and refused ${number(refused)}. `,
@@ -58,16 +61,27 @@ function problems(status) {
 }
 
 /** @param {any} input */
+function canEdit(input) {
+  return canChange(INPUTS) && canUseKind(kindOfInput(input));
+}
+
+/** @param {any} input */
 function settingsCards(input) {
-  const { name, decoder } = input;
-  const edit = canChange(INPUTS) && linkButton("Edit", path`#/inputs/${name}/edit`, { small: true });
-  return h("div", { class: "columns" },
+  const use = pluginOfInput(input);
+  const edit = canEdit(input) && linkButton("Edit", path`#/inputs/${input.name}/edit`, { small: true });
+  return [
     card({ title: "Source and limits", actions: edit }, facts(inputFacts(input))),
-    !input.discovery && card({ title: "Decoder" },
-      facts([["Plugin", pluginLink(decoder)]]),
-      Object.keys(decoder.settings ?? {}).length > 0
-        ? codeBlock(decoder.settings)
-        : muted("No settings.")));
+    hasChosenPlugin(input) && card({ title: input.driver ? "Driver" : "Decoder" },
+      facts([["Plugin", pluginLink(use)]]),
+      Object.keys(use.settings ?? {}).length > 0 ? codeBlock(use.settings) : muted("No settings.")),
+  ];
+}
+
+/** @param {any} input */
+function editPluginLink({ name, driver }) {
+  return driver
+    ? linkButton("Edit the driver", path`#/inputs/${name}/edit`, { kind: "primary" })
+    : linkButton("Edit the decoder", path`#/workbench?input=${name}`, { kind: "primary", icon: "code" });
 }
 
 /**
@@ -79,12 +93,14 @@ export async function renderInput(page, name) {
   const isAdmin = canChange(INPUTS);
   const target = INPUTS + path`/${name}`;
   const samples = messageTable(false, async () => (await get(`${target}/samples`, {}, signal)).messages.reverse(),
-    () => emptyState("input", "No messages yet", "The input starts with the next message that matches its filter."));
+    () => emptyState("input", "No messages yet", "The input starts with the next message from its source."));
   const held = heldCard(target, signal, refresh);
   const entities = entitiesCard(target, page);
   const state = h("span");
   const [stats, notices] = [h("div", { class: "stats" }), h("div", { class: "stack" })];
+  const settings = h("div", { class: "columns" });
   let shownProblems = "";
+  let shownSettings = "";
 
   async function refresh() {
     const input = await get(target, {}, signal);
@@ -105,6 +121,9 @@ export async function renderInput(page, name) {
     if (text !== shownProblems) fill(notices, current);
     shownProblems = text;
     notices.hidden = current.length === 0;
+    const currentSettings = JSON.stringify({ ...input, status: undefined });
+    if (currentSettings !== shownSettings) fill(settings, settingsCards(input));
+    shownSettings = currentSettings;
     return input;
   }
 
@@ -115,11 +134,11 @@ export async function renderInput(page, name) {
     onDeleted: () => navigate("#/inputs"),
   });
   const input = await refresh();
+  const frames = isAdmin && input.driver && await framesCard(target, input, signal);
   fill(root,
     pageHeader(name, { parent: ["Inputs", "#/inputs"], status: state, actions: isAdmin && [
       linkButton("Trace a message", path`#/trace?input=${name}`, { icon: "trace" }),
-      !input.discovery &&
-        linkButton("Edit the decoder", path`#/workbench?input=${name}`, { kind: "primary", icon: "code" }),
+      canEdit(input) && hasChosenPlugin(input) && editPluginLink(input),
       remove,
     ] }),
     notices,
@@ -127,7 +146,9 @@ export async function renderInput(page, name) {
     stats,
     isAdmin && held.element,
     input.discovery && entities.element,
-    settingsCards(input),
+    canEdit(input) && testReadCard(target, input),
+    settings,
+    frames,
     commandsCard(input),
     isAdmin && card({ title: "Last messages", class: "inputs-messages" }, samples.element));
   justSaved.delete(name);

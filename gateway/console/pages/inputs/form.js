@@ -1,21 +1,24 @@
-// Creates an input, or changes its source and limits.
+// Creates an input, or changes its source, driver and limits.
 
-import { get, getIfExists, path, request, requestExactly } from "../../lib/api.js";
+import { getIfExists, path, request, requestExactly } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, form, input, nameField, select, textArea } from "../../lib/form.js";
-import { INPUT_KINDS, inputSpec, kindOfInput, limitFields, prefilledInput, readsOwnBroker } from "../../lib/inputs.js";
+import {
+  INPUT_KINDS, canUseKind, inputSpec, kindOfInput, limitFields, prefilledInput, readsOwnBroker,
+} from "../../lib/inputs.js";
 import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
 import { choicesOf } from "../../lib/plugins.js";
-import { INPUTS, PLUGINS, checkIsNew, getAll, requireChange } from "../../lib/resources.js";
+import { INPUTS, PLUGINS, checkIsNew, getAll, missingRoleError, requireChange } from "../../lib/resources.js";
 import { card, pageHeader, toast } from "../../lib/ui.js";
+import { driverEditor } from "./driver-form.js";
 import { canaryNotice, justSaved } from "./summary.js";
 
 /** @typedef {Record<string, any>} Values */
 
-/** @param {AbortSignal} signal */
-async function decoderCard(signal) {
-  const decoders = choicesOf(await getAll(PLUGINS, signal), ["decoder"]).map(({ name }) => name);
+/** @param {any[]} plugins */
+function decoderCard(plugins) {
+  const decoders = choicesOf(plugins, ["decoder"]).map(({ name }) => name);
   return card({ title: "Decoder" },
     field("Plugin", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
     field("Settings", textArea("settings", "", { rows: 2, placeholder: '{"device": "{topic}"}' }),
@@ -28,24 +31,37 @@ function shownSettings(input) {
 }
 
 /**
+ * The kind that the form starts with, and those that it offers.
+ * @param {any} current A new input has no name.
+ * @param {URLSearchParams} query
+ */
+function kindsFor(current, query) {
+  const isBlank = !current.name && readsOwnBroker(current);
+  // Inputs that read the gateway's own broker usually start in the workbench.
+  const proposed = query.get("new") === "connect" ? "connect" : "webhook";
+  const kind = isBlank ? proposed : kindOfInput(current);
+  if (!canUseKind(kind)) throw missingRoleError(["TIDEGATE_OPERATOR"]);
+  const canBecome = (/** @type {string} */ other) =>
+    !current.name || other === kind || !(INPUT_KINDS[kind].isWithoutDecoder || INPUT_KINDS[other].isWithoutDecoder);
+  return { kind, kinds: Object.entries(INPUT_KINDS).filter(([key]) => canUseKind(key) && canBecome(key)) };
+}
+
+/**
  * @param {import("../../lib/page.js").Page} page
  * @param {string} [name] Of the input to change.
  */
 export async function renderInputForm({ root, query, signal }, name) {
   requireChange(INPUTS);
-  const [current, canary] = name ? await Promise.all([
-    get(INPUTS + path`/${name}`, {}, signal),
-    getIfExists(INPUTS + path`/${name}/canary`, signal),
-  ]) : [prefilledInput(query)];
-  // Inputs that read the gateway's own broker usually start in the workbench.
-  const kind = !name && readsOwnBroker(current) ? "webhook" : kindOfInput(current);
-  // An existing input cannot start or stop using discovery.
-  const kinds = Object.entries(INPUT_KINDS)
-    .filter(([key]) => !name || (key === "discovery") === (kind === "discovery"));
+  const load = () => requestExactly("GET", INPUTS + path`/${name ?? ""}`, { signal });
+  const current = name ? await load() : prefilledInput(query);
+  const canary = name && !current.driver && await getIfExists(INPUTS + path`/${name}/canary`, signal);
+  const { kind, kinds } = kindsFor(current, query);
+  const plugins = await getAll(PLUGINS, signal);
+  const driver = driverEditor(plugins, current.driver);
   const groups = kinds.map(([, { controls }]) => h("fieldset", { class: "stack" }, controls?.(current)));
   const topic = input("topic", current.topic);
   const topicField = field("Topic filter", topic, "+ matches one level, and # matches all remaining levels.");
-  const newDecoder = !name && await decoderCard(signal);
+  const newDecoder = !name && decoderCard(plugins);
   const back = name ? path`#/inputs/${name}` : "#/inputs";
 
   /** @param {Values} values */
@@ -55,27 +71,36 @@ export async function renderInputForm({ root, query, signal }, name) {
       group.hidden = group.disabled = key !== values.kind || !controls;
       update?.(values, current, group);
     });
-    topicField.hidden = values.kind === "discovery";
-    if (newDecoder) newDecoder.hidden = topicField.hidden;
-    topic.required = Boolean(INPUT_KINDS[values.kind].needsTopic);
+    const { needsTopic = false, isWithoutTopic = false, isWithoutDecoder = false } = INPUT_KINDS[values.kind];
+    if (newDecoder) newDecoder.hidden = isWithoutDecoder;
+    driver.element.hidden = driver.element.disabled = values.kind !== "connect";
+    driver.sync();
+    topicField.hidden = isWithoutTopic;
+    topic.required = needsTopic;
     topic.placeholder = topic.required ? "tele/+/SENSOR" : "#";
+  }
+
+  /** @param {Values} values */
+  async function readPlugin(values) {
+    if (values.kind === "connect") return { driver: driver.read() };
+    // A PUT replaces all fields, and the decoder may have changed in the workbench since this page was opened.
+    if (name) return { decoder: (await load()).decoder };
+    if (INPUT_KINDS[values.kind].isWithoutDecoder) return {};
+    return { decoder: { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) } };
   }
 
   /** @param {Values} values */
   async function submit(values) {
     const target = INPUTS + path`/${name ?? values.name}`;
     if (!name) await checkIsNew(INPUTS, "input", values.name);
-    // A PUT replaces all fields, and the decoder may have changed in the workbench since this page was opened.
-    const decoder = name ? (await requestExactly("GET", target)).decoder
-      : values.kind === "discovery" ? undefined
-      : { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) };
-    const saved = await request("PUT", target, { json: { ...inputSpec(values, shownSettings(current)), decoder } });
+    const json = { ...inputSpec(values, shownSettings(current)), ...await readPlugin(values) };
+    const saved = await request("PUT", target, { json });
     justSaved.set(saved.name, saved);
     toast(`Saved the input ${saved.name}.`);
     navigate(path`#/inputs/${saved.name}`);
   }
 
-  const read = async () => shownSettings(await get(INPUTS + path`/${current.name}`, {}, signal));
+  const read = async () => shownSettings(await load());
   const options = {
     submitText: name ? "Save" : "Create input",
     draftName: `input-source:${name ?? `:${query}`}`,
@@ -94,5 +119,6 @@ export async function renderInputForm({ root, query, signal }, name) {
         groups,
         topicField),
       newDecoder,
+      driver.element,
       card({ title: "Faults and limits" }, limitFields(current)))));
 }

@@ -23,6 +23,7 @@ export function problemOf(status) {
   const hasRecentFault = Date.now() - Date.parse(lastFault?.time) < RECENT_MS;
   if (storeError) return { state: "Cannot store", tone: "bad", reason: storeError };
   if (connectionError) return { state: "Not connected", tone: "bad", reason: connectionError };
+  if (status.problems?.length) return { state: "Has problems", tone: "warning", reason: status.problems[0] };
   if (status.discovery?.waiting) return { state: "Needs approval", tone: "warning" };
   if (status.behindSeconds) return { state: "Behind", tone: "warning" };
   if (heldMessages > setAsideMessages) return { state: "Holding messages", tone: "warning", reason: lastFault?.reason };

@@ -1,7 +1,9 @@
 // Builds the controls of outputs and bridges from tables of fields, and reads them.
 
 import { h } from "../../lib/dom.js";
-import { field, folded, input, linesOf, passwordInput, select, textArea, urlInput } from "../../lib/form.js";
+import {
+  field, folded, input, linesOf, parseHeaders, passwordInput, select, textArea, urlInput,
+} from "../../lib/form.js";
 import { parseJsonField } from "../../lib/json.js";
 import { card } from "../../lib/ui.js";
 import { FIELDS, valueOf } from "./kinds.js";
@@ -41,12 +43,8 @@ export function parseValue({ name, label, type, scale }, text) {
   if (type === "list") return text.split(",").map((item) => item.trim());
   if (type === "lines") return linesOf(text);
   if (type === "json") return parseJsonField(`"${label}"`, text);
-  if (name !== "headers") return name === "uri" ? text.trim() : text;
-  return Object.fromEntries(linesOf(text).map((line, index) => {
-    const [, header, value] = /^([^:]+):(.*)$/.exec(line) ?? [];
-    if (!header) throw new Error(`Header ${index + 1} must have the form "Name: value".`);
-    return [header.trim(), value.trim()];
-  }));
+  if (name === "headers") return parseHeaders(text);
+  return name === "uri" ? text.trim() : text;
 }
 
 /**

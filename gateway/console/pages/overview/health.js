@@ -40,7 +40,7 @@ const ADVICE = {
   "publications refused": "Correct the client's topic, payload or permissions.",
   "inputs held": "Look at the messages. Discard damaged ones, or change the input if it should read them.",
   "inputs behind": "Find the device that sends too much, or make the decoder faster.",
-  "inputs failing": "Check the input's source, and the disk.",
+  "inputs failing": "Check the input's source or equipment, and the disk.",
   "topics filling": "Start the consumer that is behind, remove it, or raise the quota.",
   "topics held": "Correct the subscription's plugin in the workbench, which releases the messages.",
   "queues filling": "Repair or resume the output, or raise its quota.",

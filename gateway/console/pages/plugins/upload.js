@@ -25,8 +25,8 @@ export function openUpload(page, pluginName) {
   file.addEventListener("change", () => {
     name.value ||= file.files?.[0]?.name.replace(/\.\w+$/, "").toLowerCase().replace(/[^a-z0-9]+/g, "-") ?? "";
   });
-  const world = field("Kind",
-    select("world", [["", "Recognize it from the script"], "decoder", "filter", "transform", "processor", "rule"]));
+  const worlds = ["decoder", "driver", "filter", "transform", "processor", "rule"];
+  const world = field("Kind", select("world", [["", "Recognize it from the script"], ...worlds]));
   const progress = h("div", { role: "status", hidden: true });
 
   formDialog(pluginName ? "Upload a new version" : "Upload a plugin", {

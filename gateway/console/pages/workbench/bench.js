@@ -271,7 +271,7 @@ export async function showBench(page, target, plugins) {
     fill(state, deployed && badge(`Deployed: ${describeUse(deployed)}`, "good"), edited && badge("Draft", "warning"));
     fill(actions, stored.load() && buttons.discard, mayDeploy && [
       target.place && !edited && buttons.remove,
-      deployed && buttons.canary,
+      deployed && world !== "driver" && buttons.canary,
       (target.apply || code.script !== undefined) && buttons.deploy,
     ]);
     if (listedChoice !== draft.choice) void showVersions((listedChoice = draft.choice));

@@ -5,7 +5,7 @@ import { devicesOf } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { field, form, input } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
-import { describeSource, readsOwnBroker } from "../../lib/inputs.js";
+import { describeSource, hasChosenPlugin, pluginOfInput, readsOwnBroker } from "../../lib/inputs.js";
 import { navigate } from "../../lib/page.js";
 import { describeUse, stepsOf } from "../../lib/plugins.js";
 import { INPUTS, describeSelector, getAll, getSelectors } from "../../lib/resources.js";
@@ -18,13 +18,13 @@ import { badge, card, emptyState, linkButton, pageHeader } from "../../lib/ui.js
 /** @param {AbortSignal} signal */
 export async function chooser(signal) {
   const [inputs, selectors] = await Promise.all([getAll(INPUTS, signal), getSelectors(signal)]);
-  const inputList = await listOf(inputs.filter(({ discovery }) => !discovery), [
+  const inputList = await listOf(inputs.filter(hasChosenPlugin), [
     { title: "Input", cell: ({ name, status }) => h("div", { class: "row" },
       h("a", { href: path`#/workbench?input=${name}` }, name),
       status.heldMessages > 0 && badge(`${count(status.heldMessages, "message")} held`, "warning")) },
     { title: "Source", cell: (input) =>
       (readsOwnBroker(input) ? h("code", null, input.topic) : describeSource(input)) },
-    { title: "Decoder", cell: ({ decoder }) => describeUse(decoder) },
+    { title: "Plugin", cell: (input) => describeUse(pluginOfInput(input)) },
   ], emptyState("input", "No inputs yet",
     "An input turns a device's own payloads into measurements, events and alarms."));
   const selectorList = await listOf(selectors, [

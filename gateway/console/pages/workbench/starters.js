@@ -28,6 +28,22 @@ function decodeUplink({ bytes, fPort }) {
 }
 `;
 
+const DRIVER = `// Asks for a line of text every five seconds.
+export function onOpen(context) {
+  onTimer(context);
+}
+
+export function onTimer(context) {
+  context.send("READ\\n");
+  context.setTimer(5000);
+}
+
+export function onLine(text, context) {
+  const reading = Number(text);
+  if (Number.isFinite(reading)) context.report("sensor", { reading });
+}
+`;
+
 const FILTER = `// Returns true to pass a message, false to drop it.
 export default function filter(message, settings) {
   return CONDITION;
@@ -63,7 +79,7 @@ export function onInterval(time, context) {
  */
 export function starter(kind, sample) {
   if (kind === "decoder") return decoderStarter(sample?.payload);
-  if (kind !== "filter") return { codec: CODEC, transform: TRANSFORM }[kind] ?? PROCESSOR;
+  if (kind !== "filter") return { codec: CODEC, driver: DRIVER, transform: TRANSFORM }[kind] ?? PROCESSOR;
   const [found] = findNumbers(sample?.body).filter(({ path }) => path.at(-1) === "value");
   const condition = found ? `message.body${accessor(found.path)} >= ${found.value}` : 'message.type !== "debug"';
   return FILTER.replace("CONDITION", () => condition);

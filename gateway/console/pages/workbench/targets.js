@@ -2,7 +2,7 @@
 
 import { ApiError, get, path, requestExactly } from "../../lib/api.js";
 import { h, isolate } from "../../lib/dom.js";
-import { readsOwnBroker } from "../../lib/inputs.js";
+import { canUseKind, kindOfInput, pluginOfInput, readsOwnBroker } from "../../lib/inputs.js";
 import { isSameJson } from "../../lib/json.js";
 import { matchesFilter } from "../../lib/mqtt.js";
 import { updateSelector } from "../../lib/plugin-list.js";
@@ -101,10 +101,12 @@ export async function newInputTarget(topic, signal) {
 export async function inputTarget(name, signal) {
   const url = path`/tidegate/v1/inputs/${name}`;
   const input = await requestExactly("GET", url, { signal });
+  // The input's field for its plugin has the name of the world.
+  const world = input.driver ? "driver" : "decoder";
 
   async function loadUnchanged() {
     const current = await requestExactly("GET", url);
-    const isSame = ["decoder", "topic", "onFault"].every((key) => isSameJson(current[key], input[key]));
+    const isSame = [world, "topic", "onFault"].every((key) => isSameJson(current[key], input[key]));
     if (!isSame) throw changedElsewhere("this input");
     return current;
   }
@@ -112,22 +114,24 @@ export async function inputTarget(name, signal) {
   return {
     address: path`#/workbench?input=${name}`,
     title: name,
-    description: ["The decoder of ", h("a", { href: path`#/inputs/${name}` }, "this input"),
+    description: [`The ${world} of `, h("a", { href: path`#/inputs/${name}` }, "this input"),
       " turns raw messages into device data."],
-    world: "decoder",
-    role: INPUT_ROLE,
-    fields: { filter: input.topic, onFault: input.onFault },
+    intro: input.driver && notice("info", "The results show how the draft decodes the deployed driver's messages. ",
+      "To test what it sends and receives, replay the input's last frames."),
+    world,
+    role: canUseKind(kindOfInput(input)) ? INPUT_ROLE : "TIDEGATE_OPERATOR",
+    fields: input.driver ? {} : { filter: input.topic, onFault: input.onFault },
     scriptName: toName(name),
-    initial: input.decoder,
-    deployed: input.decoder,
+    initial: input[world],
+    deployed: input[world],
     url,
     input,
     loadSamples: ({ filter = input.topic }) => inputSamples(input, filter, signal),
     loadStatus: async () => (await get(url, {}, signal)).status,
     check: loadUnchanged,
-    async apply(decoder, { filter: topic = input.topic, onFault = input.onFault }) {
+    async apply(use, { filter: topic = input.topic, onFault = input.onFault }) {
       // A PUT replaces all fields, also those that this page does not show.
-      await requestExactly("PUT", url, { json: { ...(await loadUnchanged()), topic, onFault, decoder } });
+      await requestExactly("PUT", url, { json: { ...(await loadUnchanged()), topic, onFault, [world]: use } });
       return {};
     },
   };
@@ -210,7 +214,7 @@ export async function pluginTarget(name, signal) {
   const [plugin, allInputs, selectors] = await Promise.all([
     get(path`/tidegate/v1/plugins/${name}`, {}, signal), getAll(INPUTS, signal), getSelectors(signal)]);
   if (plugin.world === "rule") throw new ApiError(400, "Try this plugin on the page of a rule that uses it.");
-  const inputs = allInputs.filter(({ decoder }) => decoder.plugin === name);
+  const inputs = allInputs.filter((input) => pluginOfInput(input).plugin === name);
   const steps = selectors.flatMap((selector) =>
     stepsOf(selector).filter(({ use }) => use.plugin === name).map(({ place }) => ({ selector, place })));
   const user = await (inputs[0] ? inputTarget(inputs[0].name, signal)
@@ -222,12 +226,13 @@ export async function pluginTarget(name, signal) {
       return h("a", { href: workbench + path`&step=${place}` }, name);
     }),
   ].slice(0, 10);
+  const isForInputs = ["decoder", "driver"].includes(plugin.world);
   return {
     address: path`#/workbench?plugin=${name}`,
     title: name,
     description: links.length > 0
       ? ["Saving does not change what runs. Deploy a version in: ", ...links.flatMap((a) => [", ", a]).slice(1)]
-      : `To use it, choose it in the workbench of ${plugin.world === "decoder" ? "an input" : "an output"}.`,
+      : `To use it, choose it in the workbench of ${isForInputs ? "an input" : "an output"}.`,
     world: plugin.world,
     role: "TIDEGATE_PLUGIN_ADMIN",
     fields: plugin.world === "decoder" ? { filter: user?.fields.filter ?? "#" } : {},

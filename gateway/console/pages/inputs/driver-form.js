@@ -1,0 +1,218 @@
+// Chooses an input's driver, and edits its settings.
+
+import { fill, h } from "../../lib/dom.js";
+import { boundFields, focusLast, formModel, onEdit } from "../../lib/form-model.js";
+import { field, fields, folded, select } from "../../lib/form.js";
+import { BUILT_IN_DESCRIPTIONS, choicesOf, describeUse } from "../../lib/plugins.js";
+import { button, card, muted, row } from "../../lib/ui.js";
+import { ORDER, mapList, registerList } from "./registers.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
+/** @import { PluginUse } from "../../lib/plugins.js" */
+/** @typedef {Record<string, FieldSpec>} FieldSpecs */
+
+/** @type {FieldSpec} */
+const SECONDS = { label: "Seconds between polls", type: "number", example: "Default" };
+/** @type {FieldSpec} */
+const FRAMING = { label: "Framing", type: [["", "As usual for the connection"], ["rtu", "RTU, also over TCP"]] };
+
+/** @type {FieldSpecs} */
+const UNIT = {
+  id: { label: "Unit ID", type: "number", required: true },
+  device: { label: "Device name", required: true, example: "meter" },
+};
+
+/** @type {FieldSpecs} */
+const CONNECTION = {
+  timeoutMs: { label: "Timeout in ms", type: "number", example: "1000" },
+  pauseMs: { label: "Delay between requests in ms", type: "number", example: "0" },
+  connectDelayMs: { label: "Delay after connecting in ms", type: "number", example: "0" },
+  echo: { label: "The adapter echoes requests", type: "boolean" },
+};
+
+/** @type {FieldSpecs} */
+const REQUESTS = {
+  maxRegisters: { label: "Registers per request", type: "number", example: "Default" },
+  writeSeconds: { label: "Seconds between writes", type: "number", example: "Default" },
+  writeMultiple: { label: "Write with function 15 or 16", type: "boolean" },
+};
+
+/** @type {FieldSpecs} For all units, or for one. */
+const MODBUS_REQUESTS = {
+  order: ORDER,
+  maxGap: { label: "Largest gap to read across", type: "number", example: "Default" },
+  maxBits: { label: "Bits per request", type: "number", example: "Default" },
+  ...REQUESTS,
+};
+
+/** @type {FieldSpecs} */
+const P1 = {
+  device: { label: "Device name", example: "meter" },
+  checksum: { label: "Require a checksum", type: "boolean", hint: "DSMR 2 and 3 have none." },
+  timeoutSeconds: { label: "Offline after seconds", type: "number", example: "30" },
+};
+
+/** @type {FieldSpecs} */
+const OWN_SETTING = {
+  name: { label: "Setting", required: true },
+  value: { label: "Value", type: "literal", required: true },
+};
+
+/**
+ * One card for each unit.
+ * @param {FormModel} model
+ * @param {any} settings
+ * @param {(unit: any) => Child} content
+ */
+function unitCards(model, settings, content) {
+  /** @type {any[]} */
+  const units = settings.units ?? [];
+  const add = () => {
+    const { id = 0, map } = units.at(-1) ?? {};
+    model.change(() => (settings.units = [...units, { id: Number(id) + 1, map }]));
+    focusLast(".inputs-unit");
+  };
+  const cards = units.map((unit, index) => {
+    const remove = () => model.change(() => units.splice(index, 1));
+    const actions = button("Remove the unit", remove, { small: true });
+    return card({ title: "Unit", actions, class: "inputs-unit" }, content(unit));
+  });
+  return [...cards, row(button("Add a unit", add, { icon: "plus" }))];
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} settings
+ * @param {FieldSpecs} more
+ */
+function busFields(model, settings, more) {
+  return [
+    fields(boundFields(model, settings, { seconds: SECONDS, framing: FRAMING })),
+    folded("Timing and requests", fields(boundFields(model, settings, { ...CONNECTION, ...more }))),
+  ];
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} settings
+ * @param {any} unit
+ */
+function modbusUnit(model, settings, unit) {
+  /** @type {FieldSpec} */
+  const map = { label: "Register map", type: [["", "None"], ...Object.keys(settings.maps ?? {})] };
+  return [
+    fields(boundFields(model, unit, { ...UNIT, map })),
+    !unit.map && !unit.registers?.length && muted("You can also save now, and find the registers with a test read."),
+    registerList(model, unit),
+    folded("Settings for this unit", fields(boundFields(model, unit, { seconds: SECONDS, ...MODBUS_REQUESTS }))),
+  ];
+}
+
+/**
+ * @typedef {object} SettingsForm
+ * @property {object} initial
+ * @property {(model: FormModel, settings: any) => Child} controls
+ * @property {(model: FormModel, settings: any, unit: any) => Child} [unit]
+ */
+
+/** @type {Record<string, SettingsForm>} */
+const BUILT_IN = {
+  modbus: {
+    initial: { units: [{ id: 1 }] },
+    controls: (model, settings) => [busFields(model, settings, MODBUS_REQUESTS), mapList(model, settings)],
+    unit: modbusUnit,
+  },
+  sunspec: {
+    initial: { units: [{ id: 1, device: "inverter" }] },
+    controls: (model, settings) => busFields(model, settings, REQUESTS),
+    unit: (model, _, unit) =>
+      fields(boundFields(model, unit, { ...UNIT, writable: { label: "Allow control", type: "boolean" } })),
+  },
+  p1: { initial: {}, controls: (model, settings) => fields(boundFields(model, settings, P1)) },
+};
+
+/** @type {SettingsForm} For any other driver. It edits the settings as a list of names and values. */
+const GENERIC = {
+  initial: [],
+  controls(model, /** @type {any[]} */ entries) {
+    const add = () => {
+      model.change(() => entries.push({}));
+      focusLast(".plugin-list li");
+    };
+    const remove = (/** @type {number} */ index) => model.change(() => entries.splice(index, 1));
+    return [
+      h("ul", { class: "plain stack plugin-list" }, entries.map((entry, index) => h("li", { class: "row" },
+        boundFields(model, entry, OWN_SETTING),
+        button("Remove", () => remove(index), { label: `Remove setting ${index + 1}` })))),
+      row(button("Add a setting", add, { icon: "plus", small: true })),
+    ];
+  },
+};
+
+/** @param {PluginUse} use */
+function formOf({ plugin, version }) {
+  return (!version && BUILT_IN[plugin]) || GENERIC;
+}
+
+/** @param {PluginUse} use */
+function editableSettings(use) {
+  const settings = use.settings ?? {};
+  return formOf(use) === GENERIC ? Object.entries(settings).map(([name, value]) => ({ name, value })) : settings;
+}
+
+/**
+ * The versions of an uploaded driver share their settings.
+ * @param {PluginUse} use
+ */
+function settingsKey({ plugin, version }) {
+  return version ? `uploaded ${plugin}` : plugin;
+}
+
+/**
+ * @param {any[]} plugins
+ * @param {PluginUse} [current]
+ */
+export function driverEditor(plugins, current = { plugin: "modbus", settings: BUILT_IN.modbus.initial }) {
+  /** @type {PluginUse[]} */
+  const uses = choicesOf(plugins, ["driver"]).flatMap(({ name: plugin, builtIn, versions }) =>
+    (builtIn ? { plugin } : versions.map((/** @type {any} */ { version }) => ({ plugin, version })).reverse()));
+  const body = h("div", { class: "stack" });
+  // Each driver keeps its settings while the user looks at another one.
+  const model = formModel("driver", {
+    use: { plugin: current.plugin, version: current.version },
+    settings: { [settingsKey(current)]: editableSettings(current) },
+  }, show);
+  const chosen = () => ({ ...model.value.use, settings: model.value.settings[settingsKey(model.value.use)] });
+
+  /** @param {string} text */
+  function choose(text) {
+    const use = uses.find((use) => describeUse(use) === text) ?? current;
+    model.value.use = use;
+    model.value.settings[settingsKey(use)] ??= structuredClone(formOf(use).initial);
+  }
+
+  function show() {
+    const use = chosen();
+    const { controls, unit } = formOf(use);
+    const onChoice = onEdit((text) => model.change(() => choose(text)));
+    const choice = select("", uses.map(describeUse), describeUse(use), onChoice);
+    fill(body,
+      card({ title: "Driver" },
+        field("Driver", choice, !use.version && BUILT_IN_DESCRIPTIONS[use.plugin]),
+        controls(model, use.settings)),
+      unit && unitCards(model, use.settings, (item) => unit(model, use.settings, item)));
+  }
+
+  /** @returns {PluginUse} */
+  function read() {
+    const use = chosen();
+    if (formOf(use) !== GENERIC) return use;
+    const settings = Object.fromEntries(use.settings.map((/** @type {any} */ { name, value }) => [name, value]));
+    if (Object.keys(settings).length < use.settings.length) throw new Error("Two settings have the same name.");
+    return { ...use, settings };
+  }
+
+  show();
+  return { element: h("fieldset", null, model.control, body), sync: model.sync, read };
+}
