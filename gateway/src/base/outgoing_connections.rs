@@ -204,7 +204,7 @@ impl RemoteHost {
 }
 
 /// The addresses of `host` that `policy` allows. Fails with [`ForbiddenAddress`] if it allows none of them.
-async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Result<Vec<SocketAddr>> {
     let mut addresses = lookup(host, port).await?;
     let mut forbidden = None;
     addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());

@@ -18,7 +18,7 @@ pub struct RawMessage {
     /// MQTT 5 properties, or the parameters of a webhook request.
     #[prost(message, repeated, tag = "5")]
     pub properties: Vec<RawProperty>,
-    /// `mqtt`, `webhook` or `stream`.
+    /// `mqtt`, `webhook`, `stream`, `driver`, `poll` or `host`.
     #[prost(string, tag = "6")]
     pub transport: String,
     /// The user that published it to the gateway's own broker.

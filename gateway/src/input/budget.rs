@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::driver::limits::DriverRates;
 use super::fair_share::Amount;
 use crate::base::config::Config;
 
@@ -33,6 +34,8 @@ pub(super) struct InputBudget {
     state: Mutex<BudgetState>,
     /// Notified when an input exceeds its quota, or all exceed the limit.
     pub(super) overflow: Notify,
+    /// What all drivers have used of their shared rate limits.
+    pub(super) driver_rates: Mutex<DriverRates>,
 }
 
 /// How much to evict from `used`. That is a little more than the excess, so that eviction is rare.
@@ -46,7 +49,7 @@ impl InputBudget {
         let store_bytes = config.store.max_bytes;
         let bytes = (store_bytes / 8).max((store_bytes / 2).min(2 << 20));
         let limit = Amount { messages: config.limits.input_messages.min(bytes / MIN_STORED_BYTES), bytes };
-        Self { limit, state: Mutex::default(), overflow: Notify::new() }
+        Self { limit, state: Mutex::default(), overflow: Notify::new(), driver_rates: Mutex::default() }
     }
 
     /// Call this once the stored inputs are loaded, so that a new or lowered limit deletes nothing.

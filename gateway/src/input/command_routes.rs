@@ -1,5 +1,5 @@
 //! The path of a command through an input: finds the input, has its decoder encode the command, and publishes the
-//! result where the input reads.
+//! result where the input reads. A driver gets the command as it is; see `driver/commands.rs`.
 //!
 //! Nothing here locks an input's worker, because rules send commands while a batch is being committed. A canary only
 //! decodes: commands are encoded by the current version.
@@ -15,7 +15,7 @@ use crate::broker::{Outbound, Transmission, check_ordinary_topic};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::value_names;
 use crate::mqtt::topics::filters_overlap;
-use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable};
+use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, WaitingCommand};
 use crate::store::StoreError;
 
 /// A value that a device can set, and the input that sends its commands.
@@ -52,6 +52,18 @@ impl From<CommandToEncode> for EncodeRequest {
             deadline_ms,
             context: route.device.context.clone(),
         }
+    }
+}
+
+/// A command in the form in which it leaves.
+pub(crate) enum CommandMessage {
+    Mqtt(EncodedCommand),
+    Driver(WaitingCommand),
+}
+
+impl From<CommandToEncode> for WaitingCommand {
+    fn from(CommandToEncode { route, id, value, .. }: CommandToEncode) -> Self {
+        Self { id, external_id: route.device.external_id.clone(), name: route.settable.name, value }
     }
 }
 
@@ -112,14 +124,17 @@ impl Inputs {
     }
 
     /// Returns a result for each command, in order. The commands must belong to one input.
-    pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<EncodedCommand, String>> {
+    pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<CommandMessage, String>> {
         let Some(input) = commands.first().map(|command| command.route.input.clone()) else { return Vec::new() };
         let active = input.active();
+        if active.spec.source.has_driver() {
+            return commands.into_iter().map(|command| Ok(CommandMessage::Driver(command.into()))).collect();
+        }
         let requests = commands.into_iter().map(EncodeRequest::from).collect();
         let encoded = self.context.app.plugins.encode(&active.decoder, requests).await;
         let checked = encoded.into_iter().map(|result| {
             let command = result.map_err(|fault| fault.to_string())?;
-            check_topic(&input, &command.topic).map(|()| command)
+            check_topic(&input, &command.topic).map(|()| CommandMessage::Mqtt(command))
         });
         checked.collect()
     }

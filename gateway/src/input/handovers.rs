@@ -28,6 +28,8 @@ const MAX_PIPELINE_WAIT_MS: i64 = 80;
 const MAX_UNAWAITED_WAIT_MS: i64 = 900;
 /// This much is committed at once, even if nobody waits for it.
 const MAX_DEFERRED: Amount = Amount { messages: 1_024, bytes: 256 << 10 };
+/// How much of an input's polled messages may wait for a stalled disk.
+const MAX_POLLED_BYTES: u64 = 4 << 20;
 
 /// Messages that must become durable in one commit.
 pub(super) struct PendingHandover {
@@ -104,6 +106,11 @@ impl Handovers {
     pub(super) fn close(&mut self) {
         self.must_fall_back_to = u64::MAX;
         self.immediate_to = u64::MAX;
+    }
+
+    /// Whether so much waits for the disk that messages without backpressure must be dropped.
+    pub(super) fn is_congested(&self, is_memory_scarce: bool) -> bool {
+        self.pending_bytes >= if is_memory_scarce { MAX_DEFERRED.bytes } else { MAX_POLLED_BYTES }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -206,5 +213,21 @@ fn total_bytes(handovers: &[PendingHandover]) -> u64 {
 pub(super) fn reply_to_all(handovers: Vec<PendingHandover>, result: &Result<(), WriteError>) {
     for pending in handovers {
         (pending.handover.on_done)(result.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn congestion_starts_earlier_if_memory_is_scarce() {
+        let congestion = |bytes| {
+            let mut handovers = Handovers::default();
+            let handover = Handover { statements: Vec::new(), is_awaited: false, on_done: Box::new(drop) };
+            handovers.push(PendingHandover { seqs: 1..2, bytes, client: 0, arrived_ms: 0, handover });
+            [false, true].map(|is_memory_scarce| handovers.is_congested(is_memory_scarce))
+        };
+        assert_eq!([100, 1 << 20, MAX_POLLED_BYTES].map(congestion), [[false, false], [false, true], [true, true]]);
     }
 }

@@ -5,6 +5,8 @@
 //! other broker, stream      └─ if the results are late: fallback ─▶ commit of the raw message ─▶ acknowledgement
 //! ```
 //!
+//! Drivers and polling append to the same queue, but wait for no acknowledgement.
+//!
 //! # Invariants
 //!
 //! - A message is acknowledged after the commit of its results or of its raw row, whichever is first. That commit also
@@ -29,8 +31,10 @@ mod commit;
 mod context;
 mod declarations;
 mod decoding;
+mod descriptions;
 mod devices;
 mod discovery;
+mod driver;
 mod eviction;
 mod fair_share;
 mod fallback;
@@ -62,12 +66,13 @@ mod statistics;
 mod uncommitted;
 mod worker;
 
-pub(crate) use self::command_routes::{CommandRoute, CommandToEncode};
+pub(crate) use self::command_routes::{CommandMessage, CommandRoute, CommandToEncode};
 pub(crate) use self::context::InputContext;
 pub(crate) use self::devices::{CreatedDevices, DevicePlan, PlannedDevice, generated_device, parse_objects};
 pub(crate) use self::discovery::entry::{CatalogEntry, EntryState};
 pub(crate) use self::discovery::format::DiscoveryFormat;
 pub(crate) use self::discovery::shared::Discovery;
+pub(crate) use self::driver::link::DriverStatus;
 pub(crate) use self::handle::Input;
 pub(crate) use self::held::HeldMessage;
 pub(crate) use self::notices::InputNotice;

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::batch::{Batch, BatchKind, BatchMessage};
 use super::budget::{InputBudget, InputUsage, excess_over};
 use super::discovery::shared::Discovery;
+use super::driver::link::DriverLink;
 use super::fair_share::{Amount, MessageSummary, Origin, describe_sender, source_hash};
 use super::held::{HeldEntry, HeldIndex, failure_time};
 use super::notices::InputNotices;
@@ -40,6 +41,8 @@ use crate::store::{Statement, StoreError};
 const URGENT_APPEND_MESSAGES: usize = 10;
 /// An input is behind once a message has waited this long, plus two commit delays.
 const BEHIND_AFTER: Duration = Duration::from_secs(5);
+/// A source that keeps failing and recovering is logged only this often.
+const OUTAGE_LOG_INTERVAL_MS: i64 = 600_000;
 
 const DAMAGED_SAMPLE: &str = "a stored message is damaged, and is missing from the samples; check the gateway's disk";
 
@@ -73,6 +76,7 @@ pub(crate) struct InputQueue {
     pub(crate) name: Arc<str>,
     pub(crate) notices: InputNotices,
     pub(crate) discovery: Option<Arc<Discovery>>,
+    pub(crate) driver: DriverLink,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     /// Gives the queue to the fallback's task, which keeps it alive until all handovers have their replies.
@@ -136,6 +140,7 @@ impl InputQueue {
             name,
             notices: InputNotices::default(),
             discovery,
+            driver: DriverLink::default(),
             wakeup: Notify::new(),
             fallback,
             this: this.clone(),
@@ -157,6 +162,7 @@ impl InputQueue {
         if let Some(discovery) = &self.discovery {
             discovery.configure(active.decoder.announcement_filters());
         }
+        self.driver.configure(active.spec.source.has_driver().then(|| active.decoder.clone()));
         self.update(|state| {
             state.quota_bytes = quota_bytes;
             state.sets_aside = active.spec.on_fault == InputOnFault::SetAside;
@@ -271,6 +277,52 @@ impl InputQueue {
         });
         self.wakeup.notify_one();
         Ok(result.await.unwrap_or(Err(WriteError::Stopping))?)
+    }
+
+    /// Adds a message that the input has fetched itself. As with QoS 0, nobody waits for its commit. If it cannot be
+    /// stored, it counts as refused.
+    pub(super) fn append_polled(&self, transport: &str, topic: String, payload: Vec<u8>) {
+        let message = RawMessage {
+            topic,
+            client_id: self.name.to_string(),
+            payload,
+            time_ms: self.clock.now_ms(),
+            transport: transport.to_owned(),
+            ..RawMessage::default()
+        };
+        if self.quota_refusal(message.encoded_len(), || message.clone()).is_some() {
+            return;
+        }
+        if self.inspect(|state| state.handovers.is_congested(!self.budget.can_cache(0))) {
+            return self.count_lost("the disk does not keep up");
+        }
+        let this = self.this.clone();
+        let on_done = Box::new(move |result: Result<(), WriteError>| {
+            if let Err(error) = result
+                && let Some(queue) = this.upgrade()
+            {
+                queue.count_lost(&error.to_string());
+            }
+        });
+        self.accept(message, Handover { statements: Vec::new(), is_awaited: false, on_done });
+    }
+
+    fn count_lost(&self, reason: &str) {
+        self.update_statistics(|statistics| statistics.refused += 1);
+        self.notices.report("lost readings", &format!("readings were not stored: {reason}"), self.clock.now_ms());
+    }
+
+    fn accept(&self, message: RawMessage, handover: Handover) {
+        let entry = self.entry(message.into(), Storage::Memory);
+        let is_awaited = handover.is_awaited;
+        self.update(|state| {
+            state.take_over([entry], handover);
+            // Deferring a commit must not cause refusals or evictions.
+            if !is_awaited && state.is_filling_up(self.budget.free()) {
+                state.handovers.expedite();
+            }
+        });
+        self.wakeup.notify_one();
     }
 
     fn entry(&self, message: Arc<RawMessage>, storage: Storage) -> WaitingEntry {
@@ -494,6 +546,7 @@ impl InputQueue {
 
     pub(crate) fn statistics(&self) -> InputStatistics {
         let discovery = self.discovery.as_deref().map(Discovery::counts);
+        let driver = self.driver.plugin.borrow().is_some().then(|| self.driver.status());
         self.inspect(|state| {
             let evicting_held = state.evicting_held.messages as usize;
             InputStatistics {
@@ -504,6 +557,7 @@ impl InputQueue {
                 bytes: state.usage().stored.bytes + state.evicting_waiting.bytes + state.evicting_held.bytes,
                 behind_by: Some(self.longest_wait_in(state)).filter(|wait| *wait >= self.behind_after),
                 discovery,
+                driver,
                 ..state.statistics.clone()
             }
         })
@@ -511,6 +565,20 @@ impl InputQueue {
 
     pub(crate) fn update_statistics(&self, update: impl FnOnce(&mut InputStatistics)) {
         update(&mut self.state.lock().statistics);
+    }
+
+    /// Shows why the source cannot be read, and logs the start of an outage.
+    pub(super) fn set_connection_error(&self, error: Option<String>) {
+        let now_ms = self.clock.monotonic_ms();
+        let mut state = self.state.lock();
+        let previous = std::mem::replace(&mut state.statistics.connection_error, error.clone());
+        let may_log = state.outage_logged_ms.is_none_or(|logged_ms| now_ms - logged_ms >= OUTAGE_LOG_INTERVAL_MS);
+        if let Some(reason) = error.filter(|_| previous.is_none() && may_log) {
+            state.outage_logged_ms = Some(now_ms);
+            drop(state);
+            let Self { tenant, name, .. } = self;
+            tracing::warn!(%tenant, input = %name, reason, "an input cannot read its source, and keeps trying");
+        }
     }
 
     /// A bridge's login says nothing about who has announced a device.
@@ -566,16 +634,7 @@ impl DurableSubscriber for InputQueue {
     }
 
     fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover) {
-        let entry = self.entry(self.raw_message(message, publisher).into(), Storage::Memory);
-        let is_awaited = handover.is_awaited;
-        self.update(|state| {
-            state.take_over([entry], handover);
-            // Deferring a commit must not cause refusals or evictions.
-            if !is_awaited && state.is_filling_up(self.budget.free()) {
-                state.handovers.expedite();
-            }
-        });
-        self.wakeup.notify_one();
+        self.accept(self.raw_message(message, publisher), handover);
     }
 
     fn expedite(&self) {

@@ -83,6 +83,8 @@ pub(super) struct QueueState {
     pub(super) offender_named_ms: i64,
     /// Tells the worker that a source may no longer be blocked.
     pub(super) has_evicted_held: bool,
+    /// The monotonic time at which an outage of the source was last logged.
+    pub(super) outage_logged_ms: Option<i64>,
     pub(super) statistics: InputStatistics,
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::discovery::catalog::DiscoveryCounts;
+use super::driver::link::DriverStatus;
 use crate::base::raw_message::RawMessage;
 
 /// A snapshot of an input. The counters start at 0 with the gateway.
@@ -24,7 +25,7 @@ pub(crate) struct InputStatistics {
     pub(crate) dropped_for_quota: u64,
     /// Held messages that a user deleted.
     pub(crate) discarded: u64,
-    /// Messages that the full input did not accept.
+    /// Messages that the full input did not accept, and polled ones that could not be stored.
     pub(crate) refused: u64,
     /// When a message was last dropped or refused for lack of space, in ms since the epoch.
     pub(crate) last_full_ms: Option<i64>,
@@ -35,7 +36,7 @@ pub(crate) struct InputStatistics {
     /// When a message last failed for the first time and was kept, in ms since the epoch.
     pub(crate) last_held_ms: Option<i64>,
     pub(crate) last_fault: Option<InputFault>,
-    /// Why the other broker or the stream cannot be read.
+    /// Why the source, such as another broker or equipment, cannot be read.
     pub(crate) connection_error: Option<String>,
     /// Why decoded objects cannot be stored. The input keeps trying.
     pub(crate) store_error: Option<String>,
@@ -51,6 +52,7 @@ pub(crate) struct InputStatistics {
     /// Since the input was created.
     pub(crate) created_devices: u64,
     pub(crate) discovery: Option<DiscoveryCounts>,
+    pub(crate) driver: Option<DriverStatus>,
 }
 
 /// A message that could not be decoded.

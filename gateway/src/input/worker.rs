@@ -19,6 +19,7 @@ use super::commit::BatchCommitter;
 use super::context::InputContext;
 use super::declarations::DeclarationRecorder;
 use super::decoding::{BatchDecoder, DecodedBatch};
+use super::descriptions::StoredDescriptions;
 use super::devices::{CreatedDevices, PlannedDevice};
 use super::discovery::updater::CatalogUpdater;
 use super::late_results::DeviceUpdateTimes;
@@ -61,6 +62,8 @@ pub(super) struct InputWorker {
     has_failed: bool,
     created_devices: CreatedDevices,
     catalog: Option<CatalogUpdater>,
+    /// Those of a driver. A catalog has its own.
+    described: StoredDescriptions,
     /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,
     slice_messages: usize,
@@ -87,6 +90,7 @@ impl InputWorker {
         Ok(Self {
             uncommitted: UncommittedBatches::new(committer.clone(), states),
             catalog: CatalogUpdater::new(&committer),
+            described: StoredDescriptions::default(),
             committer,
             has_failed: false,
             created_devices: CreatedDevices::new(created_devices),
@@ -385,6 +389,8 @@ impl InputWorker {
         }
         if let Some(catalog) = &mut self.catalog {
             catalog.finish_batch(&outcomes).await?;
+        } else if active.spec.source.has_driver() {
+            self.described.update(&self.committer, &outcomes).await?;
         }
         let id_of = |device| match device {
             PlannedDevice::Existing(id) => id,

@@ -32,9 +32,13 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     pub(crate) fn new(message: &Outbound, clock: &Clock) -> Arc<Self> {
+        Self::with_deadline(message.deadline, message.at_most_once, clock)
+    }
+
+    pub(crate) fn with_deadline(deadline: Instant, at_most_once: bool, clock: &Clock) -> Arc<Self> {
         Arc::new(Self {
-            deadline: message.deadline,
-            at_most_once: message.at_most_once,
+            deadline,
+            at_most_once,
             clock: clock.clone(),
             sent_ms: Arc::default(),
             settled: CancellationToken::new(),

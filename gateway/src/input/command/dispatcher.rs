@@ -19,7 +19,10 @@ use super::outbox::{Encoding, Outbox, PendingCommand};
 use super::{Commands, TENANT_DELETED};
 use crate::base::message::Tenant;
 use crate::broker::Outbound;
-use crate::plugin::Confirmation;
+use crate::input::CommandMessage;
+use crate::input::driver::commands::DriverResult;
+use crate::mqtt::transmission::Ticket;
+use crate::plugin::{Confirmation, WaitingCommand};
 
 /// Limits how long reports wait for the lock of the outbox.
 const STEPS_PER_LOCK: usize = 256;
@@ -34,6 +37,8 @@ struct Dispatcher<'a> {
     encodings: FuturesUnordered<BoxFuture<'a, (InputKey, EncodedBatch)>>,
     /// Each yields the id of a command once its message has left all queues.
     settlements: FuturesUnordered<BoxFuture<'a, u64>>,
+    /// Each yields `None` if its command has ended otherwise, or has to be offered again.
+    driver_results: FuturesUnordered<BoxFuture<'a, Option<(u64, DriverResult)>>>,
     result_commits: FuturesUnordered<BoxFuture<'a, ()>>,
 }
 
@@ -46,6 +51,7 @@ impl Commands {
             to_encode: BatchQueues::default(),
             encodings: FuturesUnordered::new(),
             settlements: FuturesUnordered::new(),
+            driver_results: FuturesUnordered::new(),
             result_commits: FuturesUnordered::new(),
         };
         while !stop.is_cancelled() {
@@ -72,7 +78,7 @@ impl Commands {
         let Some(input) = self.inputs.get(&command.tenant, command.body.input.as_deref()?) else {
             return Some(CommandOutcome::failed("its input was deleted"));
         };
-        let Encoding::Done(message) = encoding else { return None };
+        let Encoding::Done(CommandMessage::Mqtt(message)) = encoding else { return None };
         let is_announced = input.queue.discovery.as_ref()?.has_command_topic(&message.topic);
         (!is_announced).then(|| CommandOutcome::failed("the device no longer announces its topic"))
     }
@@ -107,6 +113,11 @@ impl Dispatcher<'_> {
                 shared.update_quietly(|outbox| self.send_encoded(outbox, &input, batch));
             }
             Some(id) = self.settlements.next() => shared.update_quietly(|outbox| self.advance_settled(outbox, id)),
+            Some(finished) = self.driver_results.next() => {
+                if let Some((id, result)) = finished {
+                    shared.update_quietly(|outbox| outbox.finish(id, result.into()));
+                }
+            }
             Some(()) = self.result_commits.next() => {}
             () = sleep_until(next_step.unwrap_or_else(Instant::now)), if next_step.is_some() => {}
             () = shared.has_work.notified() => {}
@@ -172,7 +183,11 @@ impl Dispatcher<'_> {
 
     /// Starts a transmission, unless the command is still being encoded.
     fn send(&mut self, pending: &mut PendingCommand, now: Instant) {
-        let Encoding::Done(message) = &pending.encoding else { return };
+        let message = match &pending.encoding {
+            Encoding::Done(CommandMessage::Mqtt(message)) => message,
+            Encoding::Done(CommandMessage::Driver(command)) => return self.offer(command.clone(), pending, now),
+            Encoding::Needed | Encoding::InProgress => return,
+        };
         let id = pending.command.id;
         let policy = pending.command.body.policy;
         let outbound = Outbound {
@@ -192,6 +207,34 @@ impl Dispatcher<'_> {
                 pending.lifecycle.record_attempt(now, None);
             }
             Err(error) => pending.lifecycle.record_attempt(now, Some(error)),
+        }
+    }
+
+    /// Leaves a command to the driver of its input.
+    fn offer(&mut self, waiting: WaitingCommand, pending: &mut PendingCommand, now: Instant) {
+        let Command { id, ref tenant, ref body } = *pending.command;
+        // Only a change of the input causes another attempt, and then the command must be checked again.
+        pending.encoding = Encoding::Needed;
+        let Some(input) = body.input.as_ref().and_then(|name| self.commands.inputs.get(tenant, name)) else { return };
+        let ticket = Ticket::with_deadline(pending.lifecycle.deadline, true, &self.commands.app.clock);
+        let (transmission, result) = input.queue.driver.commands.push(waiting, body.policy.confirmation, ticket);
+        self.driver_results.push(result.map(move |result| Some((id, result.ok()?))).boxed());
+        pending.transmission = Some(transmission);
+        pending.lifecycle.is_for_driver = true;
+        pending.lifecycle.record_attempt(now, None);
+    }
+}
+
+impl From<DriverResult> for CommandOutcome {
+    fn from(result: DriverResult) -> Self {
+        match result {
+            DriverResult::Confirmed => CommandState::Confirmed.into(),
+            DriverResult::Sent => CommandState::Sent.into(),
+            DriverResult::Failed(reason) => Self::failed(&reason),
+            DriverResult::Interrupted => {
+                let reason = "the connection ended; the command may have been sent, and must not be sent twice";
+                Self::new(CommandState::Unknown, reason)
+            }
         }
     }
 }

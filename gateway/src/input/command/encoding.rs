@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::model::Command;
 use super::{Commands, values};
-use crate::input::{CommandRoute, CommandToEncode};
-use crate::plugin::{DeviceValue, EncodedCommand};
+use crate::input::{CommandMessage, CommandRoute, CommandToEncode};
+use crate::plugin::DeviceValue;
 
 /// Keeps the queue of an input bounded if its decoder never loads.
 const ENCODE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The message of each command, by its id. `None` means that the decoder or the store is unavailable for now.
-pub(super) type EncodedBatch = Vec<(u64, Option<Result<EncodedCommand, String>>)>;
+pub(super) type EncodedBatch = Vec<(u64, Option<Result<CommandMessage, String>>)>;
 
 impl Commands {
     /// Encodes commands of one input.

@@ -45,6 +45,8 @@ pub(super) struct Lifecycle {
     first_sent_ms: Option<i64>,
     /// Why the latest attempt reached nobody.
     send_error: Option<String>,
+    /// Whether it waits for a driver, and not for an MQTT subscriber.
+    pub(super) is_for_driver: bool,
 }
 
 impl Lifecycle {
@@ -61,6 +63,7 @@ impl Lifecycle {
             latest: TransmissionState::default(),
             first_sent_ms: None,
             send_error: None,
+            is_for_driver: false,
         }
     }
 
@@ -127,6 +130,9 @@ impl Lifecycle {
                 Confirmation::Acknowledgement => "it was sent, but the device has not acknowledged it",
                 Confirmation::Sending => "it was sent, but not every subscriber has received it",
             };
+        }
+        if self.waits_in_queue() && self.is_for_driver {
+            return "the driver has not sent it, because it is not connected, is busy, or limits the rate of writes";
         }
         if self.waits_in_queue() {
             return "the subscriber of its topic is offline or not reading";

@@ -54,7 +54,7 @@ pub(crate) enum CommandState {
     Failed,
     Replaced,
     Cancelled,
-    /// It may have been sent before a restart, and must not be sent twice.
+    /// It may have been sent before a restart or the end of a driver's connection, and must not be sent twice.
     Unknown,
     /// After a restart, the clock could not show whether its deadline had passed.
     Discarded,

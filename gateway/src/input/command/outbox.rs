@@ -13,13 +13,14 @@ use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, Comman
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::Transmission;
+use crate::input::CommandMessage;
 use crate::plugin::{DeviceValue, EncodedCommand};
 
 /// The message of a pending command.
 pub(super) enum Encoding {
     Needed,
     InProgress,
-    Done(EncodedCommand),
+    Done(CommandMessage),
 }
 
 pub(super) struct PendingCommand {
@@ -40,7 +41,7 @@ impl PendingCommand {
             CommandAction::Set { .. } => Encoding::Needed,
             CommandAction::Publish { topic, payload } => {
                 let message = EncodedCommand { topic: topic.clone(), payload: payload.clone().into() };
-                Encoding::Done(message)
+                Encoding::Done(CommandMessage::Mqtt(message))
             }
         };
         let lifecycle = Lifecycle::new(command.body.policy, now, now_ms);

@@ -14,15 +14,14 @@ use super::shared::Discovery;
 use crate::base::raw_message::RawMessage;
 use crate::broker::TopicAccess;
 use crate::core::App;
-use crate::core::devices::descriptions::{
-    MAX_DESCRIBED_VALUES, ValueDescription, describe_statement, forget_statement,
-};
+use crate::core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::error::ApiError;
 use crate::input::commit::BatchCommitter;
+use crate::input::descriptions::describe;
 use crate::input::devices::DevicePlan;
 use crate::input::queue::InputQueue;
-use crate::plugin::{AnnouncedValue, Announcement};
+use crate::plugin::Announcement;
 use crate::store::Statement;
 
 /// Uncommitted changes of a catalog.
@@ -202,11 +201,6 @@ impl Drop for CatalogEdit<'_> {
 
 fn memory_refusal() -> String {
     format!("the memory for announcements is full ({} MiB per tenant); remove unused entities", MAX_TENANT_BYTES >> 20)
-}
-
-pub(super) fn describe(device: u64, name: &str, value: &AnnouncedValue) -> Statement {
-    let AnnouncedValue { label, unit, is_diagnostic, decimals, .. } = value.clone();
-    describe_statement(device, name, &ValueDescription { label, unit, is_diagnostic, decimals })
 }
 
 /// Names that are unique among the device's active entries. An entity keeps its name, because rules refer to it.

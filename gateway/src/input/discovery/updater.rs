@@ -1,7 +1,5 @@
 //! What an input's worker does for discovery: it follows announcements, retained messages, approvals and deletions.
 
-use std::collections::HashMap;
-use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,22 +7,19 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::devices::has_device;
-use super::edit::{CatalogEdit, describe};
+use super::edit::CatalogEdit;
 use super::entry::{CatalogEntry, EntryState};
 use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
 use super::shared::Discovery;
 use crate::broker::{Outbound, Transmission};
-use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::error::ApiError;
 use crate::input::commit::BatchCommitter;
+use crate::input::descriptions::StoredDescriptions;
 use crate::input::devices::{CreatedDevices, DevicePlan};
 use crate::input::spec::ActiveInput;
-use crate::plugin::AnnouncedValue;
 
 /// How long a request for a device's state stays queued.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// With more descriptions than this, all are forgotten, and compared with their rows again.
-const MAX_CACHED_DESCRIPTIONS: usize = 50_000;
 
 /// Changes the catalog of one input.
 pub(in crate::input) struct CatalogUpdater {
@@ -33,8 +28,7 @@ pub(in crate::input) struct CatalogUpdater {
     scan: RetainedScan,
     /// The revision of the inventory at which deleted devices were last looked for.
     checked_revision: Option<u64>,
-    /// The hash of each stored description from a state message, by the hash of its device and name.
-    described: HashMap<u64, u64>,
+    described: StoredDescriptions,
 }
 
 impl CatalogUpdater {
@@ -45,7 +39,7 @@ impl CatalogUpdater {
             input: input.clone(),
             scan: RetainedScan::default(),
             checked_revision: None,
-            described: HashMap::new(),
+            described: StoredDescriptions::default(),
         })
     }
 
@@ -159,31 +153,7 @@ impl CatalogUpdater {
     /// Call this once the announcements and devices of a batch are committed.
     pub(in crate::input) async fn finish_batch(&mut self, decoded: &[DecodedMessage]) -> Result<(), ApiError> {
         decoded.iter().for_each(|(message, _)| self.discovery.mark_decoded(message));
-        self.describe_values(decoded).await
-    }
-
-    /// Stores the descriptions that come with state messages, if they have changed.
-    async fn describe_values(&mut self, decoded: &[DecodedMessage]) -> Result<(), ApiError> {
-        let app = &self.input.context.app;
-        let mut statements = Vec::new();
-        if self.described.len() > MAX_CACHED_DESCRIPTIONS {
-            self.described.clear();
-        }
-        for (serial, value) in decoded.iter().flat_map(|(_, outcome)| &outcome.descriptions) {
-            let Some(device) = app.inventory.find_external_id(&self.input.queue.tenant, SERIAL_TYPE, serial) else {
-                continue;
-            };
-            let AnnouncedValue { name, label, unit, is_diagnostic, decimals } = value;
-            let key = self.described.hasher().hash_one((device, name));
-            let hash = self.described.hasher().hash_one((label, unit, is_diagnostic, decimals));
-            if self.described.insert(key, hash) != Some(hash) {
-                statements.push(describe(device, name, value));
-            }
-        }
-        if !statements.is_empty() {
-            app.writer.commit_rows(statements).await.inspect_err(|_| self.described.clear())?;
-        }
-        Ok(())
+        Ok(self.described.update(&self.input, decoded).await?)
     }
 
     /// Reads the next page of retained messages. Returns `false` if there is none.
@@ -202,7 +172,7 @@ impl CatalogUpdater {
         let stored = async {
             let decoded = retained::decode(&self.input, &active.decoder, &page).await?;
             self.apply(active, created, &decoded).await?;
-            self.describe_values(&decoded).await?;
+            self.described.update(&self.input, &decoded).await?;
             retained::store_values(&self.input, &decoded).await
         };
         // The next scan repeats a page that has failed.

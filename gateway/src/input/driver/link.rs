@@ -1,0 +1,83 @@
+//! The state of one input's driver that other tasks read and change.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::watch;
+
+use super::commands::DriverCommands;
+use super::frames::RecentFrames;
+use super::queries::DriverQueries;
+use crate::core::error::ApiError;
+use crate::plugin::{ExchangeEntry, ExchangeLine, PluginInstance};
+
+/// The counters start at 0 with the gateway.
+#[derive(Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DriverStatus {
+    pub(crate) is_connected: bool,
+    /// What the driver has reported on this connection.
+    pub(crate) problems: Vec<String>,
+    pub(crate) connections: u64,
+    /// How often the driver has failed.
+    pub(crate) restarts: u64,
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+    /// How often a rate limit has delayed the driver.
+    pub(crate) throttled: u64,
+}
+
+/// Every input has one, because it can get a driver later.
+#[derive(Default)]
+pub(crate) struct DriverLink {
+    /// `None` if the input has no driver.
+    pub(in crate::input) plugin: watch::Sender<Option<PluginInstance>>,
+    pub(in crate::input) commands: Arc<DriverCommands>,
+    pub(in crate::input) queries: DriverQueries,
+    pub(in crate::input) status: Mutex<DriverStatus>,
+    frames: Mutex<RecentFrames>,
+}
+
+impl DriverLink {
+    pub(crate) fn status(&self) -> DriverStatus {
+        self.status.lock().clone()
+    }
+
+    /// The last frames, oldest first.
+    pub(crate) fn frames(&self) -> Vec<ExchangeLine> {
+        self.frames.lock().list()
+    }
+
+    /// Asks the driver, and returns its answer as JSON text. Cancel-safe.
+    pub(crate) async fn query(&self, request: String) -> Result<String, ApiError> {
+        self.queries.ask(request).await
+    }
+
+    /// Restarts the driver if the plugin, its version or its settings have changed.
+    pub(in crate::input) fn configure(&self, plugin: Option<PluginInstance>) {
+        if *self.plugin.borrow() != plugin {
+            self.commands.return_waiting();
+            self.plugin.send_replace(plugin);
+        }
+    }
+
+    /// Adds to the last frames and to the counters.
+    pub(in crate::input) fn record(&self, entry: ExchangeEntry, time_ms: i64) {
+        let mut status = self.status.lock();
+        match &entry {
+            ExchangeEntry::Opened { .. } => {
+                status.is_connected = true;
+                status.connections += 1;
+            }
+            ExchangeEntry::Closed => {
+                status.is_connected = false;
+                status.problems.clear();
+            }
+            ExchangeEntry::Sent(bytes) => status.sent_bytes += bytes.len() as u64,
+            ExchangeEntry::Received(bytes) => status.received_bytes += bytes.len() as u64,
+            _ => {}
+        }
+        self.frames.lock().push(entry, time_ms);
+    }
+}

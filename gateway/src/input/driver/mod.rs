@@ -1,0 +1,7 @@
+//! What an input's driver shares with commands and the API. The task that runs it is in `sources/connect/`.
+
+pub(super) mod commands;
+mod frames;
+pub(super) mod limits;
+pub(super) mod link;
+mod queries;
