@@ -10,6 +10,7 @@ mod inputs;
 mod jetstream;
 mod latency;
 mod measurements;
+mod modbus;
 mod mqtt_brokers;
 mod mqtt_clients;
 mod outputs;

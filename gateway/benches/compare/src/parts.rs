@@ -5,11 +5,13 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use crate::peer::{MOSQUITTO, NATS, NODE_RED, Peer, RUMQTTD};
+use crate::peer::{MOSQUITTO, NATS, NODE_RED, Peer, RUMQTTD, TELEGRAF};
 use crate::report::log_progress;
 use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
-use crate::{executables, flash_wear, inputs, latency, measurements, outputs, page, rules, suite_sections, topics};
+use crate::{
+    executables, flash_wear, inputs, latency, measurements, modbus, outputs, page, rules, suite_sections, topics,
+};
 
 pub(crate) struct Part {
     name: &'static str,
@@ -23,12 +25,13 @@ const TARGETS: &str = "targets";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 11] = [
+static PARTS: [Part; 12] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
     Part { name: "inputs", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: inputs::measure },
     Part { name: "rules", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: rules::measure },
+    Part { name: "modbus", group: TARGETS, peers: &[&TELEGRAF], measure: modbus::measure },
     Part { name: "wear", group: TARGETS, peers: &[], measure: flash_wear::measure },
     Part { name: "measurements", group: DELIVERY, peers: &[&NATS], measure: measurements::measure },
     Part { name: "outputs", group: DELIVERY, peers: &[], measure: outputs::measure },

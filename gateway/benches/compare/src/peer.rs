@@ -1,4 +1,4 @@
-//! Finds the other brokers and Node-RED in `PATH`, and starts them on a free loopback port.
+//! Finds the programs that Tidegate is compared with in `PATH`, and starts them.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -72,6 +72,16 @@ pub(crate) const NODE_RED: Peer = Peer {
     install_command: "npm install --global node-red@4.1.18",
 };
 
+pub(crate) const TELEGRAF: Peer = Peer {
+    name: "Telegraf",
+    program: "telegraf",
+    uses_libc: false,
+    config_option: Some("--config"),
+    version: VersionSource::Option("--version"),
+    install_command: "GOBIN=~/.local/bin go install -tags custom,inputs.modbus,outputs.file,serializers.influx \
+                      github.com/influxdata/telegraf/cmd/telegraf@v1.37.2",
+};
+
 impl Peer {
     /// The peer's name and version. If the peer is missing, the error says how to install it.
     pub(crate) fn label(&self) -> Result<String> {
@@ -96,6 +106,18 @@ impl Peer {
         Ok(format!("{name} {version}"))
     }
 
+    /// Starts the program with this configuration file in the new directory `dir`.
+    pub(crate) fn spawn(&self, testbed: &Testbed<'_>, dir: &Path, config: &str) -> Result<ChildGuard> {
+        std::fs::create_dir(dir)?;
+        let config_path = dir.join("config");
+        std::fs::write(&config_path, config)?;
+        let log = File::create(dir.join(LOG_FILE))?;
+        let mut command = Command::new(self.program);
+        command.args(self.config_option.map(OsStr::new)).arg(config_path);
+        command.envs(testbed.run.slow_disk.variables());
+        ChildGuard::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))
+    }
+
     /// Starts the server in the new directory `dir`, and waits until it accepts connections. `config` returns the
     /// configuration file for a listen address.
     pub(crate) fn start(
@@ -104,22 +126,15 @@ impl Peer {
         dir: &Path,
         config: impl FnOnce(SocketAddr) -> String,
     ) -> Result<(ChildGuard, SocketAddr)> {
-        std::fs::create_dir(dir)?;
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let (config_path, log_path) = (dir.join("config"), dir.join(LOG_FILE));
-        std::fs::write(&config_path, config(address))?;
-        let log = File::create(&log_path)?;
-        let mut command = Command::new(self.program);
-        command.args(self.config_option.map(OsStr::new)).arg(config_path);
-        command.envs(testbed.run.slow_disk.variables());
-        let mut server = ChildGuard::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
+        let mut server = self.spawn(testbed, dir, &config(address))?;
         let deadline = Instant::now() + READY_TIMEOUT;
         while TcpStream::connect(address).is_err() {
             ensure!(
                 server.child().try_wait()?.is_none() && Instant::now() < deadline,
                 "{} did not start: {}",
                 self.program,
-                std::fs::read_to_string(&log_path).unwrap_or_default()
+                std::fs::read_to_string(dir.join(LOG_FILE)).unwrap_or_default()
             );
             std::thread::sleep(Duration::from_millis(10));
         }

@@ -1,0 +1,212 @@
+//! Polling Modbus registers from libmodbus, beside Telegraf.
+//!
+//! A poller sets its own pace, so each round starts a new process and observes it for a fixed time. Only the values that
+//! it has stored count. `docs/benchmarks.md` states the numbers in this file.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::ops::Range;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use crate::admin_requests::{exchange, put};
+use crate::gateway::USER;
+use crate::http_client::{self, HttpClient};
+use crate::peer::TELEGRAF;
+use crate::process::ChildGuard;
+use crate::report::{Target, log_progress};
+use crate::slow_disk::Disk;
+use crate::stats::median;
+use crate::table::TableRow;
+use crate::testbed::{BenchmarkRun, Testbed};
+
+const MAX_CPU_RATIO: f64 = 1.0;
+const MAX_SCALING_RATIO: f64 = 12.0;
+
+const ROUNDS: usize = 3;
+const WARM_UP: Duration = Duration::from_secs(3);
+/// Telegraf writes its file once in this time.
+const ROUND_DURATION: Duration = Duration::from_secs(10);
+/// Longer than the gateway defers a commit.
+const COMMIT_WAIT: Duration = Duration::from_millis(1_500);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A system that stores less than this share of the requested values fails the run.
+const MIN_STORED_SHARE: f64 = 0.9;
+
+#[derive(Clone, Copy)]
+struct PollLoad {
+    connections: u32,
+    registers: u32,
+    polls_per_second: u32,
+}
+
+const ONE_CONNECTION: PollLoad = PollLoad { connections: 1, registers: 1_000, polls_per_second: 10 };
+const MANY_CONNECTIONS: PollLoad = PollLoad { connections: 100, registers: 100, polls_per_second: 1 };
+const FEW_CONNECTIONS: PollLoad = PollLoad { connections: 10, ..MANY_CONNECTIONS };
+
+struct Observation {
+    period: Range<Timestamp>,
+    cpu: Duration,
+    resident_megabytes: f64,
+}
+
+struct PollRound {
+    observation: Observation,
+    stored_values: usize,
+}
+
+impl PollRound {
+    fn new(observation: Observation, stored_values: usize, load: PollLoad) -> Result<Self> {
+        let rate = load.connections * load.registers * load.polls_per_second;
+        let requested = f64::from(rate) * ROUND_DURATION.as_secs_f64();
+        ensure!(stored_values as f64 >= MIN_STORED_SHARE * requested, "stored {stored_values} of {requested} values");
+        Ok(Self { observation, stored_values })
+    }
+
+    fn cpu_micros(&self) -> f64 {
+        self.observation.cpu.as_secs_f64() * 1e6
+    }
+
+    fn cpu_per_value(&self) -> f64 {
+        self.cpu_micros() / self.stored_values as f64
+    }
+}
+
+pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
+    let testbed = Testbed::new(run)?;
+    let (_server, url) = start_server(&testbed)?;
+    let [mut one, mut one_telegraf, mut many, mut many_telegraf, mut few] = std::array::from_fn(|_| Vec::new());
+    let rounds = if run.is_quick { 1 } else { ROUNDS };
+    for round in 1..=rounds {
+        log_progress(&format!("Modbus, round {round} of {rounds}"));
+        one.push(poll_with_gateway(&testbed, &url, ONE_CONNECTION)?);
+        one_telegraf.push(poll_with_telegraf(&testbed, &url, ONE_CONNECTION)?);
+        many_telegraf.push(poll_with_telegraf(&testbed, &url, MANY_CONNECTIONS)?);
+        many.push(poll_with_gateway(&testbed, &url, MANY_CONNECTIONS)?);
+        few.push(poll_with_gateway(&testbed, &url, FEW_CONNECTIONS)?);
+    }
+    Ok(vec![
+        comparison_row("1 connection, beside Telegraf", [&one, &one_telegraf], PollRound::cpu_per_value, MAX_CPU_RATIO),
+        comparison_row(
+            "100 connections, beside Telegraf",
+            [&many, &many_telegraf],
+            PollRound::cpu_per_value,
+            MAX_CPU_RATIO,
+        ),
+        comparison_row("100 connections, beside 10", [&many, &few], PollRound::cpu_micros, MAX_SCALING_RATIO),
+    ])
+}
+
+fn comparison_row(
+    load: &str,
+    [ours, baseline]: [&[PollRound]; 2],
+    cost: fn(&PollRound) -> f64,
+    max_ratio: f64,
+) -> TableRow {
+    let mut row = TableRow::default();
+    row.add("load", load);
+    row.add("Tidegate", describe(ours));
+    row.add("baseline", describe(baseline));
+    let ratio = row.add_ratios(ours.iter().zip(baseline).map(|(ours, baseline)| cost(ours) / cost(baseline)).collect());
+    row.add_target(Target::at_most(ratio, max_ratio, ""));
+    row
+}
+
+fn describe(rounds: &[PollRound]) -> String {
+    let rate = median(rounds.iter().map(|round| round.stored_values as f64)) / ROUND_DURATION.as_secs_f64();
+    let cpu = median(rounds.iter().map(PollRound::cpu_per_value));
+    let memory = median(rounds.iter().map(|round| round.observation.resident_megabytes));
+    format!("{rate:.0}/s, {cpu:.1} µs CPU, {memory:.0} MB")
+}
+
+/// Compiles and starts the server of the tests. Also returns its URL.
+fn start_server(testbed: &Testbed<'_>) -> Result<(ChildGuard, String)> {
+    let program = testbed.new_path();
+    let status =
+        Command::new("cc").args(["-O2", "tests/peers/modbus_server.c", "-lmodbus", "-o"]).arg(&program).status()?;
+    ensure!(status.success(), "cannot compile the Modbus server; it needs Debian's package libmodbus-dev");
+    let arguments = ["tcp", "0", &ONE_CONNECTION.registers.to_string()];
+    let mut server = ChildGuard::spawn(Command::new(program).args(arguments).stdout(Stdio::piped()))?;
+    let output = server.child().stdout.as_mut().context("the Modbus server has no output")?;
+    let mut line = String::new();
+    BufReader::new(output).read_line(&mut line)?;
+    let port = line.trim().strip_prefix("ready ").context("the Modbus server did not start")?;
+    Ok((server, format!("tcp://127.0.0.1:{port}")))
+}
+
+fn observe(process: &ChildGuard) -> Result<Observation> {
+    sleep(WARM_UP);
+    let start = Timestamp::now();
+    let cpu_before = process.total_cpu()?;
+    sleep(ROUND_DURATION);
+    Ok(Observation {
+        period: start..Timestamp::now(),
+        cpu: process.total_cpu()? - cpu_before,
+        resident_megabytes: process.memory()?.resident,
+    })
+}
+
+fn poll_with_gateway(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<PollRound> {
+    let gateway = testbed.start_gateway(&testbed.run.current, &[])?;
+    put(&mut HttpClient::connect(gateway.http)?, "/tidegate/v1/site", &site(url, load))?;
+    let (observation, flushes) =
+        testbed.run.slow_disk.run(Disk::Slow, &[gateway.process.id()], || observe(&gateway.process))?;
+    ensure!(flushes.len() as u64 >= ROUND_DURATION.as_secs(), "the gateway flushed only {} times", flushes.len());
+    sleep(COMMIT_WAIT);
+    let Range { start, end } = observation.period;
+    let path = format!("/measurement/measurements?pageSize=2000&dateFrom={start:.3}&dateTo={end:.3}");
+    let page = exchange(&mut HttpClient::connect(gateway.http)?, &http_client::get(USER, &path))?;
+    PollRound::new(observation, page.matches("\"value\":").count(), load).context("Tidegate")
+}
+
+fn site(url: &str, load: PollLoad) -> Value {
+    let rows: String = (0..load.registers).map(|address| format!("r{address},input,{address},u16\n")).collect();
+    let mut inputs = Map::new();
+    for number in 0..load.connections {
+        let name = format!("meter{number}");
+        let settings = json!({
+            "seconds": 1.0 / f64::from(load.polls_per_second),
+            "maps": {"meter": format!("name,table,address,type\n{rows}")},
+            "units": [{"id": 1, "device": name, "map": "meter"}],
+        });
+        inputs.insert(name, json!({"connect": url, "driver": {"plugin": "modbus", "settings": settings}}));
+    }
+    json!({"inputs": inputs})
+}
+
+fn poll_with_telegraf(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<PollRound> {
+    let dir = testbed.new_path();
+    let output = dir.join("values");
+    let config = format!("{}[[outputs.file]]\nfiles = ['{}']\n", telegraf_inputs(url, load), output.display());
+    let telegraf = TELEGRAF.spawn(testbed, &dir, &config)?;
+    let observation = observe(&telegraf)?;
+    telegraf.terminate(STOP_TIMEOUT)?;
+    let mut stored_values = 0;
+    for line in fs::read_to_string(output)?.lines() {
+        let (_, after_tags) = line.split_once(' ').context("Telegraf wrote a line without fields")?;
+        let (fields, time) = after_tags.split_once(' ').context("Telegraf wrote a line without a time")?;
+        if observation.period.contains(&Timestamp::from_nanosecond(time.parse()?)?) {
+            stored_values += fields.split(',').count();
+        }
+    }
+    PollRound::new(observation, stored_values, load).context("Telegraf")
+}
+
+fn telegraf_inputs(url: &str, load: PollLoad) -> String {
+    let field = |address| format!("{{ address = {address}, name = 'r{address}', type = 'UINT16' }},\n");
+    let fields: String = (0..load.registers).map(field).collect();
+    let mut config = format!("[agent]\ninterval = '{}ms'\nprecision = '1ms'\n", 1_000 / load.polls_per_second);
+    for number in 0..load.connections {
+        config += &format!(
+            "[[inputs.modbus]]\nname = 'meter{number}'\ncontroller = '{url}'\ntimeout = '1s'\n\
+             configuration_type = 'request'\n\
+             [[inputs.modbus.request]]\nslave_id = 1\nbyte_order = 'ABCD'\nregister = 'input'\nfields = [{fields}]\n"
+        );
+    }
+    config
+}
