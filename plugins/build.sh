@@ -28,7 +28,7 @@ readonly guests=(
 readonly prebuilt=script-runner.wasm
 readonly faulty=(
   loop loop-start keeper memory wrong-length trap-third garbage huge shape-trap-third first-alone pointers
-  hostile-decoder source-name rule-template
+  hostile-decoder source-name rule-template driver-template hostile-driver
 )
 
 # Debian's rustc-web can be installed alongside rustup. It ships the source of std instead of a prebuilt library.

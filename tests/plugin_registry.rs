@@ -187,7 +187,7 @@ async fn invalid_upload_is_rejected_with_a_reason() {
         (
             "mine&world=x",
             wasm.clone(),
-            "world: must be 'filter', 'transform', 'decoder', 'processor', 'rule' or 'metadata'",
+            "world: must be 'filter', 'transform', 'decoder', 'driver', 'processor', 'rule' or 'metadata'",
         ),
         (
             "mine&settings={",

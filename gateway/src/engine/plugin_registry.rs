@@ -89,6 +89,8 @@ pub struct PluginUpload {
     pub settings: Option<String>,
     /// The user who uploads the plugin.
     pub author: String,
+    /// Whether that user is an operator.
+    pub is_by_operator: bool,
     /// The component or the script.
     pub body: Bytes,
 }
@@ -151,6 +153,9 @@ pub enum RegistryError {
     /// The plugin cannot be loaded.
     #[error(transparent)]
     Plugin(#[from] PluginError),
+    /// An operator who saves an input gets the latest version of its driver, so nobody else may supply that version.
+    #[error("Access is denied. Uploading a driver needs the role ROLE_TIDEGATE_OPERATOR.")]
+    NeedsOperator,
     /// Too many uploads are in progress.
     #[error("Too many plugins are being uploaded.")]
     Busy,
@@ -324,6 +329,9 @@ impl PluginRegistry {
         upload: &PluginUpload,
     ) -> Result<Option<Box<str>>, RegistryError> {
         let world = plugin.world();
+        if world == World::Driver && !upload.is_by_operator {
+            return Err(RegistryError::NeedsOperator);
+        }
         if let Some(requested) = upload.world.filter(|requested| *requested != world) {
             let text = format!("is '{}', but the component is for the world '{}'", requested.name(), world.name());
             return Err(InvalidInput::new("world", text).into());
@@ -595,12 +603,13 @@ pub(crate) fn script_world(requested: Option<World>, script: &[u8]) -> Result<Wo
     match requested.or_else(|| infer_world(script)) {
         Some(World::Metadata) => Err(InvalidInput::new(
             "world",
-            "must be 'filter', 'transform', 'decoder', 'processor' or 'rule': scripts cannot be metadata plugins",
+            "must be 'filter', 'transform', 'decoder', 'driver', 'processor' or 'rule': scripts cannot be metadata \
+             plugins",
         )),
         Some(world) => Ok(world),
         None => {
-            let text = "must say whether the script is a 'filter', a 'transform', a 'decoder', a 'processor' or a \
-                        'rule', unless the name of its function does, as in \
+            let text = "must say whether the script is a 'filter', a 'transform', a 'decoder', a 'driver', a \
+                        'processor' or a 'rule', unless the name of its function does, as in \
                         'export default function filter(message, settings)'";
             Err(InvalidInput::new("world", text))
         }
@@ -620,7 +629,8 @@ fn infer_world(script: &[u8]) -> Option<World> {
         _ if words.contains("onInterval") => Some(World::Processor),
         true => None,
         false if ["decodeUplink", "Decoder", "Decode"].iter().any(|name| words.contains(name)) => Some(World::Decoder),
-        false => words.contains("decide").then_some(World::Rule),
+        false if words.contains("decide") => Some(World::Rule),
+        false => (words.contains("onLine") || words.contains("onData")).then_some(World::Driver),
     }
 }
 
@@ -654,6 +664,7 @@ mod tests {
             ("export default function (message) {}", None),
             ("export default (message) => filter(message)", None),
             ("function filter(message) {}", None),
+            ("export function onLine(text, context) {}", Some(World::Driver)),
             ("export function decide(values) {}", Some(World::Rule)),
             ("function decodeUplink(input) { return decide(input) }", Some(World::Decoder)),
         ] {

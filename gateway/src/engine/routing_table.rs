@@ -46,7 +46,7 @@ impl SubscriptionRoute {
         match world {
             World::Filter => &self.filters,
             World::Transform | World::Processor => &self.transforms,
-            World::Decoder | World::Rule => &[],
+            World::Decoder | World::Driver | World::Rule => &[],
             World::Metadata => self.metadata.as_slice(),
         }
     }
@@ -162,7 +162,7 @@ impl SubscriptionRoute {
         let instances = match world {
             World::Filter => &mut route.filters[..],
             World::Transform | World::Processor => &mut route.transforms,
-            World::Decoder | World::Rule => &mut [],
+            World::Decoder | World::Driver | World::Rule => &mut [],
             World::Metadata => route.metadata.as_mut_slice(),
         };
         instances.get_mut(*step)?.clone_from(instance);

@@ -10,7 +10,7 @@ use super::canary::{ActiveCanary, TimedResult};
 use super::consumer::slot_of;
 use crate::base::message::SourceId;
 use crate::plugin::{
-    BatchResults, MAX_DECODING_TIME, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome, World,
+    BatchResults, MAX_DECODING_TIME, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome,
 };
 
 /// Returns a result for each input, in order. [`PluginFault::Stopped`] means that the input was not evaluated.
@@ -36,7 +36,7 @@ pub async fn call_stateful(
     let mut states: HashMap<SourceId, Bytes> = HashMap::new();
     let mut results = Vec::with_capacity(inputs.len());
     while results.len() < inputs.len() {
-        if current.plugin().world() == World::Decoder && !results.is_empty() && started.elapsed() >= MAX_DECODING_TIME {
+        if current.plugin().world().decodes() && !results.is_empty() && started.elapsed() >= MAX_DECODING_TIME {
             results.resize(inputs.len(), Err(PluginFault::Stopped));
             break;
         }

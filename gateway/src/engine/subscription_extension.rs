@@ -254,7 +254,7 @@ impl SubscriptionExtension {
         match position.world {
             World::Filter => &self.filters[..],
             World::Transform | World::Processor => &self.transforms,
-            World::Decoder | World::Rule => &[],
+            World::Decoder | World::Driver | World::Rule => &[],
             World::Metadata => self.metadata.as_slice(),
         }
         .get(position.at)
@@ -287,7 +287,7 @@ impl SubscriptionExtension {
         let list = match position.world {
             World::Filter => &mut self.filters[..],
             World::Transform | World::Processor => &mut self.transforms,
-            World::Decoder | World::Rule => &mut [],
+            World::Decoder | World::Driver | World::Rule => &mut [],
             World::Metadata => self.metadata.as_mut_slice(),
         };
         if let Some(current) = list.get_mut(position.at) {

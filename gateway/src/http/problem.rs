@@ -264,6 +264,7 @@ impl From<RegistryError> for Problem {
             RegistryError::Missing { .. } => Self::new(ProblemKind::PluginNotFound, error.to_string()),
             RegistryError::Invalid(invalid) => invalid.into(),
             RegistryError::Plugin(error) => error.into(),
+            RegistryError::NeedsOperator => Self::new(ProblemKind::Forbidden, error.to_string()),
             RegistryError::Busy => Self::unavailable(error.to_string()),
             RegistryError::Store(error) => error.into(),
             RegistryError::Refused(error) => error.into(),

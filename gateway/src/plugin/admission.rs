@@ -12,7 +12,7 @@ use super::{PluginFault, PluginInstance, PluginLimits, World};
 fn failure_policy(instance: &PluginInstance) -> FailurePolicy {
     match (instance.plugin().world(), &instance.plugin().id().tenant) {
         (World::Decoder, Some(_)) => FailurePolicy::UploadedDecoder,
-        (World::Decoder, None) => FailurePolicy::BuiltInDecoder,
+        (World::Decoder, None) | (World::Driver, _) => FailurePolicy::NeverQuarantined,
         _ => FailurePolicy::Subscription,
     }
 }
@@ -75,9 +75,7 @@ pub(super) fn record_failed_call<M: CallInput>(
         | PluginFault::Unavailable(_)
         | PluginFault::Loading => false,
     };
-    if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
-        instance.0.usage.record_limit_exceeded(instance.0.hash);
-    }
+    instance.isolate_if_over_limits(fault);
     if !is_plugin_at_fault {
         return;
     }
@@ -86,7 +84,7 @@ pub(super) fn record_failed_call<M: CallInput>(
     let is_source_known = match policy {
         FailurePolicy::Subscription => messages.iter().all(|message| message.source() == first),
         // An input must learn which message it is before the source is excluded, in order to set it aside.
-        FailurePolicy::UploadedDecoder | FailurePolicy::BuiltInDecoder => messages.len() == 1,
+        FailurePolicy::UploadedDecoder | FailurePolicy::NeverQuarantined => messages.len() == 1,
     };
     let crash = Crash { fault, source: is_source_known.then_some(first), duration: started.elapsed(), policy };
     quarantine.track(instance);
@@ -106,7 +104,7 @@ pub(super) fn record_sources<C: PluginCall>(
 ) {
     // A decoder's errors usually mean bad payloads, and cost no more than a success. A rule must act again as soon
     // as its values are usable.
-    let counts_refusals = !matches!(instance.plugin().world(), World::Decoder | World::Rule);
+    let counts_refusals = !matches!(instance.plugin().world(), World::Decoder | World::Driver | World::Rule);
     let mut has_succeeded = false;
     let mut quarantine_cause = None;
     let mut failures = instance.0.usage.failures();

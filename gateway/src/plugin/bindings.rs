@@ -1,8 +1,8 @@
 //! Generated bindings for the worlds in `wit/plugin.wit` and for the script runner. Arguments are borrowed, so a batch
 //! is lowered directly from the messages.
 //!
-//! The script runner has all interfaces of the worlds `codec` and `rule` except `discovery`, so its bindings serve
-//! those worlds too.
+//! The script runner has all interfaces of the worlds `codec`, `driver` and `rule` except `discovery`, so its bindings
+//! serve those worlds too.
 #![allow(
     missing_docs,
     unreachable_pub,

@@ -47,7 +47,7 @@ macro_rules! component {
 
 /// The embedded components by name: first those of [`BuiltInPlugin`] in the same order, then those that are loaded on
 /// first use.
-pub(super) static COMPONENTS: [(&str, World, &[u8]); 13] = [
+pub(super) static COMPONENTS: [(&str, World, &[u8]); 16] = [
     component!("type-filter", Filter),
     component!("fragments-to-copy", Transform),
     component!("threshold", Filter),
@@ -61,10 +61,13 @@ pub(super) static COMPONENTS: [(&str, World, &[u8]); 13] = [
     component!("senml", Decoder),
     component!("window", Processor),
     component!("discovery", Decoder),
+    component!("modbus", Driver),
+    component!("sunspec", Driver),
+    component!("p1", Driver),
 ];
 
-/// Many sites never use this component, so it is not compiled ahead of its first use.
-pub(super) const COMPILED_ON_DEMAND: &str = "discovery";
+/// Many sites never use these components, so they are not compiled ahead of their first use.
+pub(super) const COMPILED_ON_DEMAND: [&str; 4] = ["discovery", "modbus", "sunspec", "p1"];
 
 /// Whether an upload must not have this name. Later built-in plugins reserve no names, because users may have chosen
 /// them first. An uploaded plugin then hides the built-in one.

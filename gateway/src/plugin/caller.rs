@@ -218,7 +218,7 @@ impl PluginCaller {
         }
     }
 
-    fn report_fault(&self, instance: &PluginInstance, fault: &PluginFault) {
+    pub(super) fn report_fault(&self, instance: &PluginInstance, fault: &PluginFault) {
         instance.0.usage.record_fault(fault, 1);
         if let Some(suppressed) = instance.plugin().0.fault_log_throttle.try_pass(Instant::now()) {
             let (plugin, tenant, kind) = (instance.plugin().id(), instance.tenant(), fault.kind());

@@ -29,6 +29,15 @@ impl HostState {
         }
     }
 
+    fn to_settables(&self, values: Vec<commands::Settable>) -> Vec<Settable> {
+        let mut settables: Vec<_> = values.into_iter().map(from_guest).collect();
+        for settable in &mut settables {
+            // Nobody knows what a repeated write does to equipment.
+            settable.at_most_once |= self.is_driver;
+        }
+        settables
+    }
+
     pub(super) fn report_left_out(&mut self, what: &str, reason: &str) -> Result<()> {
         notices::Host::report(self, format!("commands:{what}"), format!("{what} are left out, because {reason}"))
     }
@@ -36,13 +45,16 @@ impl HostState {
 
 impl commands::Host for HostState {
     fn declare_topic(&mut self, filter: String) -> Result<()> {
-        self.change_command_support(|support| add_filter(&mut support.topics, filter, "commands"));
+        if !self.is_driver {
+            self.change_command_support(|support| add_filter(&mut support.topics, filter, "commands"));
+        }
         Ok(())
     }
 
     fn declare_defaults(&mut self, values: Vec<commands::Settable>) -> Result<()> {
+        let defaults = self.to_settables(values);
         self.change_command_support(|support| {
-            support.defaults = values.into_iter().map(from_guest).collect();
+            support.defaults = defaults;
             Settable::check_list(&support.defaults)
         });
         Ok(())
@@ -58,7 +70,7 @@ impl commands::Host for HostState {
         if self.raw_message.is_none() {
             return Ok(());
         }
-        let values = values.map(|values| values.into_iter().map(from_guest).collect());
+        let values = values.map(|values| self.to_settables(values));
         let declaration = SettableDeclaration { external_id, external_id_type, values, context };
         if let Err(reason) = check_declaration(&declaration, self.declarations.len()) {
             return self.report_left_out("settable values", &reason);

@@ -71,6 +71,13 @@ impl PluginInstance {
         self.0.usage.has_exceeded_limits(self.0.hash)
     }
 
+    /// Moves the instance to the isolation worker if the fault is for the time or memory limit.
+    pub(super) fn isolate_if_over_limits(&self, fault: &PluginFault) {
+        if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
+            self.0.usage.record_limit_exceeded(self.0.hash);
+        }
+    }
+
     /// Whether the plugin could not be loaded or configured.
     pub(crate) fn is_unavailable(&self) -> bool {
         matches!(self.plugin().load_fault(), Some(PluginFault::Unavailable(_)))

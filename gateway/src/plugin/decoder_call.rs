@@ -8,7 +8,7 @@ use wasmtime::Store;
 use super::bindings::decoder::Decoder;
 use super::bindings::decoder::exports::tidegate::plugin::decoding;
 use super::bindings::script::ScriptRunner;
-use super::bindings::script::exports::tidegate::plugin::encoding;
+use super::bindings::script::exports::tidegate::plugin::{driving, encoding};
 use super::host_functions::HostState;
 use super::{DecodedObject, StatefulOutcome};
 use crate::base::raw_message::RawMessage;
@@ -23,6 +23,7 @@ type GuestResult<T> = wasmtime::Result<Result<T, String>>;
 pub(super) enum DecoderExports {
     /// A component of the world `codec` also has an encoder.
     Component(Decoder, Option<encoding::Guest>),
+    Driver(Decoder, driving::Guest),
     Script(Box<ScriptRunner>),
 }
 
@@ -30,7 +31,7 @@ impl DecoderExports {
     /// Returns the template of the source key.
     pub(super) fn configure(&self, store: &mut Store<HostState>, settings: &str) -> GuestResult<Option<String>> {
         match self {
-            Self::Component(decoder, _) => {
+            Self::Component(decoder, _) | Self::Driver(decoder, _) => {
                 let interest = decoder.tidegate_plugin_decoding().call_configure(store, settings)?;
                 Ok(interest.map(|interest| interest.source_key))
             }
@@ -41,7 +42,16 @@ impl DecoderExports {
     pub(super) fn encoder(&self) -> Option<&encoding::Guest> {
         match self {
             Self::Component(_, encoder) => encoder.as_ref(),
+            Self::Driver(..) => None,
             Self::Script(runner) => Some(runner.tidegate_plugin_encoding()),
+        }
+    }
+
+    pub(super) fn driver(&self) -> Option<&driving::Guest> {
+        match self {
+            Self::Component(..) => None,
+            Self::Driver(_, driver) => Some(driver),
+            Self::Script(runner) => Some(runner.tidegate_plugin_driving()),
         }
     }
 
@@ -55,7 +65,9 @@ impl DecoderExports {
         store.data_mut().raw_message = Some(message.clone());
         let wildcards = message.wildcards(filter);
         let decoded = match self {
-            Self::Component(decoder, _) => call_component(decoder, store, message, &wildcards, state),
+            Self::Component(decoder, _) | Self::Driver(decoder, _) => {
+                call_component(decoder, store, message, &wildcards, state)
+            }
             Self::Script(runner) => call_script(runner, store, message, &wildcards, state),
         };
         let host = store.data_mut();

@@ -25,7 +25,7 @@ impl guest::Host for HostState {
     }
 
     fn announce(&mut self, announcement: guest::Announcement) -> Result<()> {
-        if self.raw_message.is_none() {
+        if self.raw_message.is_none() || self.is_driver {
             return Ok(());
         }
         let announcement = to_announcement(announcement).validated();

@@ -30,8 +30,8 @@ pub(super) enum FailurePolicy {
     Subscription,
     /// An uploaded decoder. Its input limits the time that crashes take, so only a quarantine restricts it.
     UploadedDecoder,
-    /// A built-in decoder, which is never quarantined because unrelated inputs share it.
-    BuiltInDecoder,
+    /// A built-in decoder, which unrelated inputs share, or a driver, which must recover without a person.
+    NeverQuarantined,
 }
 
 /// The latest result for a source.
@@ -116,7 +116,7 @@ impl FailureTracker {
             && match crash.policy {
                 FailurePolicy::Subscription => true,
                 FailurePolicy::UploadedDecoder => self.sources.len() > 1,
-                FailurePolicy::BuiltInDecoder => false,
+                FailurePolicy::NeverQuarantined => false,
             };
         if self.restriction.is_none() && (is_broken || crash.policy == FailurePolicy::Subscription) {
             self.restrict(TRIAL_SHARE, limits, now);
@@ -216,7 +216,7 @@ fn period(limits: &PluginLimits) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::FailurePolicy::{BuiltInDecoder, Subscription, UploadedDecoder};
+    use super::FailurePolicy::{NeverQuarantined, Subscription, UploadedDecoder};
     use super::*;
 
     fn limits() -> PluginLimits {
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn a_decoder_is_quarantined_only_if_it_is_uploaded_and_crashes_for_all_of_several_sources() {
         assert!(triggers_quarantine("a! b! a!", UploadedDecoder));
-        assert!(!triggers_quarantine("a! b! a!", BuiltInDecoder));
+        assert!(!triggers_quarantine("a! b! a!", NeverQuarantined));
         assert!(!triggers_quarantine("a+ a! a! a! a!", UploadedDecoder));
         assert!(!triggers_quarantine("e+ a! b! c! d!", UploadedDecoder));
     }

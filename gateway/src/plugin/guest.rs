@@ -209,6 +209,12 @@ impl LiveInstance {
         std::mem::take(&mut self.store.data_mut().log_lines)
     }
 
+    /// Prepares for a call, which is interrupted when `stopwatch` reaches `timeout`.
+    pub(super) fn begin_call(&mut self, stopwatch: CpuStopwatch, timeout: Duration) {
+        set_deadline(&mut self.store, stopwatch, timeout);
+        self.store.data_mut().log_lines.clear();
+    }
+
     /// Calls the guest with a batch. The call is interrupted when `stopwatch` reaches `timeout`.
     pub(super) fn call<C: PluginCall>(
         &mut self,
@@ -216,8 +222,7 @@ impl LiveInstance {
         stopwatch: CpuStopwatch,
         timeout: Duration,
     ) -> Result<Vec<Result<C::Output, PluginFault>>, PluginFault> {
-        set_deadline(&mut self.store, stopwatch, timeout);
-        self.store.data_mut().log_lines.clear();
+        self.begin_call(stopwatch, timeout);
         let results = C::call(self, batch)?;
         self.store.data_mut().batch = None;
         self.last_used = stopwatch.started;
@@ -486,6 +491,16 @@ impl<'a> ScriptBatch<'a> {
     fn with_columns<T>(&self, call: impl FnOnce(scripting::Columns<'_>) -> T) -> T {
         let Self { apis, sources, types, actions, times, instants, bodies } = self;
         call(scripting::Columns { apis, sources, types, actions, times, instants, bodies })
+    }
+}
+
+/// Rejects the first amount that is too large. Each comes with its unit, its limit, and the origin of that limit.
+pub(super) fn check_amounts(amounts: &[(usize, &str, usize, &str)]) -> Result<(), PluginFault> {
+    match amounts.iter().find(|(amount, _, limit, _)| amount > limit) {
+        Some((amount, unit, limit, setting)) => {
+            Err(PluginFault::Output(format!("{amount} {unit}, above the limit of {limit} ({setting})").into()))
+        }
+        None => Ok(()),
     }
 }
 

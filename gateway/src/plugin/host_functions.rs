@@ -16,7 +16,7 @@ use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::json_pointer::PointerValue;
 use super::memory_limiter::MemoryLimiter;
 use super::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
-use super::{DecoderNotices, PluginId, PluginInstance, PluginLimits, ReportedValues, json_pointer as pointer};
+use super::{DecoderNotices, PluginId, PluginInstance, PluginLimits, ReportedValues, World, json_pointer as pointer};
 use crate::base::message::{Message, SourceId, Tenant};
 use crate::base::raw_message::RawMessage;
 use crate::base::telemetry::LogThrottle;
@@ -128,6 +128,7 @@ pub struct LogLine {
 
 /// The data of a wasmtime store.
 pub(super) struct HostState {
+    pub(super) is_driver: bool,
     pub(super) limiter: MemoryLimiter,
     /// The CPU time that the current call may still use.
     pub(super) budget: CpuBudget,
@@ -163,6 +164,7 @@ impl HostState {
         directory: &SharedDirectory,
     ) -> Self {
         Self {
+            is_driver: instance.plugin().world() == World::Driver,
             limiter: MemoryLimiter::new(limits, instance.plugin().0.is_script()),
             budget: CpuBudget::new(CpuStopwatch::start_cached(), Duration::ZERO),
             batch: None,

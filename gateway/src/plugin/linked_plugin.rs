@@ -16,7 +16,7 @@ use super::bindings::discovery::tidegate::plugin::discovery;
 use super::bindings::filter::{Filter, FilterPre};
 use super::bindings::metadata::{Metadata, MetadataPre};
 use super::bindings::processor::{Processor, ProcessorPre};
-use super::bindings::script::exports::tidegate::plugin::{deciding, encoding};
+use super::bindings::script::exports::tidegate::plugin::{deciding, driving, encoding};
 use super::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use super::bindings::transform::{Transform, TransformPre};
 use super::compiler::compilation_counter;
@@ -42,6 +42,8 @@ pub enum World {
     Processor,
     /// Decides when a rule acts.
     Rule,
+    /// Talks to equipment over TCP or a serial port, and decodes what it has read.
+    Driver,
 }
 
 /// Identifies one version of a plugin.
@@ -93,6 +95,7 @@ enum PluginCode {
     Metadata(MetadataPre<HostState>),
     /// A component of the world `codec` also has an encoder.
     Decoder(DecoderPre<HostState>, Option<encoding::GuestIndices>),
+    Driver(DecoderPre<HostState>, driving::GuestIndices),
     Processor(ProcessorPre<HostState>),
     Rule(InstancePre<HostState>, deciding::GuestIndices),
     /// The script runner, for the expressions of rules.
@@ -104,13 +107,19 @@ enum PluginCode {
 }
 
 impl World {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Filter, Self::Transform, Self::Metadata, Self::Decoder, Self::Processor, Self::Rule];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Filter, Self::Transform, Self::Metadata, Self::Decoder, Self::Processor, Self::Rule, Self::Driver];
+
+    /// Whether such a plugin decodes the raw messages of an input.
+    #[must_use]
+    pub fn decodes(self) -> bool {
+        matches!(self, Self::Decoder | Self::Driver)
+    }
 
     /// Whether the gateway stores a state for each source of such a plugin.
     #[must_use]
     pub fn has_stored_state(self) -> bool {
-        matches!(self, Self::Decoder | Self::Processor | Self::Rule)
+        matches!(self, Self::Decoder | Self::Processor | Self::Rule | Self::Driver)
     }
 
     /// The name in `wit/plugin.wit`.
@@ -123,6 +132,7 @@ impl World {
             Self::Decoder => "decoder",
             Self::Processor => "processor",
             Self::Rule => "rule",
+            Self::Driver => "driver",
         }
     }
 
@@ -140,6 +150,7 @@ impl World {
             Self::Decoder => "decoding",
             Self::Processor => "processing",
             Self::Rule => "deciding",
+            Self::Driver => "driving",
         }
     }
 
@@ -152,7 +163,7 @@ impl World {
             Self::Filter => &["types", "body-access", "source-access", "log"],
             Self::Transform => &["types", "source-access", "log"],
             Self::Metadata => &["types", "log"],
-            Self::Decoder => {
+            Self::Decoder | Self::Driver => {
                 &["types", "log", "notices", "sender", "values", "time-zones", "device-types", "commands", "discovery"]
             }
             Self::Processor => &["types", "source-access", "log", "time-zones"],
@@ -252,6 +263,7 @@ impl Plugin {
             PluginCode::Transform(_) => World::Transform,
             PluginCode::Metadata(_) => World::Metadata,
             PluginCode::Decoder(..) => World::Decoder,
+            PluginCode::Driver(..) => World::Driver,
             PluginCode::Processor(_) => World::Processor,
             PluginCode::Rule(..) | PluginCode::Expressions(_) => World::Rule,
             PluginCode::Script(_, world, _) | PluginCode::Placeholder(world, _) => world,
@@ -339,6 +351,12 @@ impl LoadedPlugin {
                 let encoder = encoder.as_ref().map(|encoder| encoder.load(&mut *store, &instance)).transpose()?;
                 configure_decoder(DecoderExports::Component(decoder, encoder), store, Some(settings))?
             }
+            PluginCode::Driver(pre, driver) => {
+                let instance = pre.instance_pre().instantiate(&mut *store)?;
+                let decoder = Decoder::new(&mut *store, &instance)?;
+                let driver = driver.load(&mut *store, &instance)?;
+                configure_decoder(DecoderExports::Driver(decoder, driver), store, Some(settings))?
+            }
             PluginCode::Processor(pre) => {
                 configure_processor(pre.instantiate(&mut *store)?, store, Some(settings), false)?
             }
@@ -386,6 +404,7 @@ fn configure_script(
     let loading = runner.tidegate_script_runner_script_loading();
     let loaded = match world {
         World::Decoder => loading.call_load_decoder(&mut *store, text)?,
+        World::Driver => loading.call_load_driver(&mut *store, text)?,
         World::Processor => loading.call_load_processor(&mut *store, text)?,
         World::Rule => loading.call_load_rule(&mut *store, text)?,
         World::Filter | World::Transform | World::Metadata => {
@@ -395,7 +414,9 @@ fn configure_script(
     };
     match (loaded, world) {
         (Err(error), _) => Ok(Err(error)),
-        (Ok(()), World::Decoder) => configure_decoder(DecoderExports::Script(Box::new(runner)), store, settings),
+        (Ok(()), World::Decoder | World::Driver) => {
+            configure_decoder(DecoderExports::Script(Box::new(runner)), store, settings)
+        }
         // The runner exports the same interfaces as components of these worlds.
         (Ok(()), World::Rule) => configure_rule(runner.tidegate_plugin_deciding().clone(), store, settings),
         (Ok(()), _) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true),
@@ -450,7 +471,7 @@ impl PluginCode {
             Self::Filter(pre) => Ok(pre.instance_pre()),
             Self::Transform(pre) => Ok(pre.instance_pre()),
             Self::Metadata(pre) => Ok(pre.instance_pre()),
-            Self::Decoder(pre, _) => Ok(pre.instance_pre()),
+            Self::Decoder(pre, _) | Self::Driver(pre, _) => Ok(pre.instance_pre()),
             Self::Processor(pre) => Ok(pre.instance_pre()),
             Self::Rule(pre, _) => Ok(pre),
             Self::Script(pre, ..) | Self::Expressions(pre) => Ok(pre.instance_pre()),
@@ -481,6 +502,11 @@ impl PluginCode {
                 let pre = link_like_script(engine, component)?;
                 let encoder = encoding::GuestIndices::new(&pre).ok();
                 Ok(Self::Decoder(DecoderPre::new(pre)?, encoder))
+            }
+            World::Driver => {
+                let pre = link_like_script(engine, component)?;
+                let driver = driving::GuestIndices::new(&pre)?;
+                Ok(Self::Driver(DecoderPre::new(pre)?, driver))
             }
             World::Rule => {
                 let pre = link_like_script(engine, component)?;

@@ -231,13 +231,18 @@ pub(super) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
 fn detect_world(engine: &Engine, component: &Component) -> Result<World, String> {
     let component = component.component_type();
     let exports = component.exports(engine).filter_map(|(name, _)| parse_interface_name(name));
-    let mut worlds =
-        exports.filter_map(|(interface, version)| Some((World::from_exported_interface(interface)?, version)));
-    let Some((world, version)) = worlds.next() else {
+    let mut worlds: Vec<_> = exports
+        .filter_map(|(interface, version)| Some((World::from_exported_interface(interface)?, version)))
+        .collect();
+    // A driver exports the interface of decoders too.
+    if worlds.iter().any(|(world, _)| *world == World::Driver) {
+        worlds.retain(|(world, _)| *world != World::Decoder);
+    }
+    let Some(&(world, version)) = worlds.first() else {
         let interfaces = World::ALL.map(|world| format!("{PACKAGE}{}", world.exported_interface())).join(" nor ");
         return Err(format!("it exports neither {interfaces}: build it for one of the worlds of wit/plugin.wit"));
     };
-    if worlds.next().is_some() {
+    if worlds.len() > 1 {
         return Err(
             "it exports more than one of the gateway's interfaces: build it for one world of wit/plugin.wit".into()
         );

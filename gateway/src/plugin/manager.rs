@@ -28,6 +28,8 @@ use crate::base::message::{Message, Tenant};
 
 /// The limit on the text of a script.
 pub(crate) const MAX_SCRIPT_BYTES: usize = 256 << 10;
+/// Replaces [`PluginLimits::settings_bytes`] for drivers, whose settings contain register maps.
+const MAX_DRIVER_SETTINGS_BYTES: usize = 512 << 10;
 /// How many times to try to acquire a permit for a stateful instance, and the delay between attempts. A subscription
 /// that was just deleted holds its permit until its last in-flight message is done.
 const PERMIT_ATTEMPTS: usize = 10;
@@ -121,7 +123,7 @@ impl Plugins {
     /// The first error that occurs.
     pub async fn compile_ahead(&self) -> Result<(), PluginError> {
         for (index, (name, ..)) in COMPONENTS.iter().enumerate() {
-            if *name != COMPILED_ON_DEMAND {
+            if !COMPILED_ON_DEMAND.contains(name) {
                 self.0.loader.precompile(name, self.0.built_in_wasm(index)?).await?;
             }
         }
@@ -316,7 +318,7 @@ impl Plugins {
         plugin: &Plugin,
         settings: &str,
     ) -> Result<PluginInstance, PluginError> {
-        let limit = self.0.settings_bytes;
+        let limit = if plugin.world() == World::Driver { MAX_DRIVER_SETTINGS_BYTES } else { self.0.settings_bytes };
         if settings.len() > limit {
             return Err(PluginError::Settings(format!("the settings are longer than {limit} bytes").into()));
         }

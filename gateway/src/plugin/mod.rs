@@ -1,5 +1,5 @@
-//! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages, encode commands, and run the
-//! code of rules.
+//! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages, encode commands, talk to
+//! equipment, and run the code of rules.
 //!
 //! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
 //! busy decoder also gets live instances on idle threads. A failed call discards the live instance, and only the
@@ -7,7 +7,7 @@
 //!
 //! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
 //! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
-//! and encoders get the gateway's time, as an argument.
+//! and encoders get the gateway's time, as an argument, and drivers the time since their start.
 //!
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
@@ -27,8 +27,10 @@ mod cpu_time;
 mod decoder_call;
 mod device_value;
 mod discovery_host;
+mod driver_call;
 mod encoder_call;
 mod exact_numbers;
+pub(crate) mod exchange;
 mod expressions;
 mod failure_tracker;
 mod fair_lock;
@@ -38,6 +40,7 @@ mod instance_cache;
 mod json_pointer;
 mod limits;
 mod linked_plugin;
+mod live_driver;
 mod loader;
 mod manager;
 mod memory_limiter;
@@ -70,11 +73,14 @@ pub use self::built_in_loader::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::code_cache::digest;
 pub use self::configured_plugin::PluginInstance;
 pub use self::device_value::DeviceValue;
+pub use self::driver_call::{CommandResult, DriverEvent, DriverMessage, DriverStep, QueryAnswer, WaitingCommand};
 pub use self::encoder_call::{EncodeRequest, EncodedCommand};
+pub use self::exchange::{ExchangeEntry, ExchangeLine};
 pub use self::expressions::{Expression, ExpressionBatch};
 pub use self::host_functions::{LogLine, SourceDirectory};
 pub use self::limits::PluginLimits;
 pub use self::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
+pub use self::live_driver::LiveDriver;
 pub(crate) use self::manager::MAX_SCRIPT_BYTES;
 use self::manager::configure_error;
 pub use self::manager::{PluginSource, Plugins};

@@ -217,10 +217,6 @@ fn check_limits(outcome: StatefulOutcome, limits: OutputLimits) -> Result<Statef
         (outcome.result_bytes(), "bytes of results", limits.body_bytes, "plugins.output_bytes"),
         (outcome.state.len(), "bytes of state", limits.state_bytes, "plugins.state_bytes"),
     ];
-    match amounts.into_iter().find(|(amount, _, limit, _)| amount > limit) {
-        Some((amount, unit, limit, setting)) => {
-            Err(PluginFault::Output(format!("{amount} {unit}, above the limit of {limit} ({setting})").into()))
-        }
-        None => Ok(outcome),
-    }
+    guest::check_amounts(&amounts)?;
+    Ok(outcome)
 }

@@ -193,7 +193,7 @@ impl TrialRunner {
             World::Filter => pool.run_trial::<FilterCall>(instance, live, messages).await,
             World::Transform => pool.run_trial::<TransformCall>(instance, live, messages).await,
             World::Metadata => pool.run_trial::<MetadataCall>(instance, live, messages).await,
-            World::Decoder | World::Processor | World::Rule => {
+            World::Decoder | World::Driver | World::Processor | World::Rule => {
                 unreachable!("invariant: `run` passes these to `run_stateful`")
             }
         };

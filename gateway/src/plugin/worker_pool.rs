@@ -1,4 +1,4 @@
-//! Starts the threads that run guests, and assigns batches to them. A live instance stays on the thread that created it.
+//! Starts the threads that run guests, and assigns batches to them. A cached instance stays on its thread.
 //!
 //! Tenants without plugins never wait for these threads. A tenant occupies a thread for about the time limit of one
 //! call, and then the rest of its work is queued again. New settings and samples run on a low-priority thread,
@@ -28,7 +28,7 @@ use super::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use super::quarantine::Quarantine;
 use super::wasm_engine::EpochTicker;
 use super::worker_thread::{MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCommand, WorkerQueue};
-use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
+use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict};
 use crate::base::supervisor::supervised_thread;
 use crate::base::telemetry::register_at_zero;
 
@@ -43,7 +43,7 @@ const MIN_MESSAGES_PER_PART: usize = 16;
 
 /// Whether the rest of a batch should be left to a later request.
 fn is_batch_full<C: PluginCall>(pending: &PendingBatch<C>, cpu_time: Duration) -> bool {
-    let is_slow_decoder = pending.instance.plugin().world() == World::Decoder && cpu_time >= MAX_DECODING_TIME;
+    let is_slow_decoder = pending.instance.plugin().world().decodes() && cpu_time >= MAX_DECODING_TIME;
     is_slow_decoder || pending.remaining_bytes == 0
 }
 
@@ -152,7 +152,17 @@ impl WorkerPool {
         instance: &PluginInstance,
         work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
-        let queue = &self.queues[self.worker_index(instance, None)];
+        self.run_on_worker(instance, false, work).await
+    }
+
+    /// Runs `work` on the isolation worker if `is_isolated` is set, and otherwise on the worker of the instance.
+    pub(super) async fn run_on_worker<T: Send + 'static>(
+        &self,
+        instance: &PluginInstance,
+        is_isolated: bool,
+        work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
+    ) -> Result<T, PluginFault> {
+        let queue = &self.queues[self.worker_index(instance, is_isolated.then(|| self.isolation_worker()))];
         let instance = instance.clone();
         let reply = queue.submit(move |worker| work(worker, &instance));
         reply.await?.await.map_err(|_| PluginFault::Stopped)
@@ -212,7 +222,7 @@ impl WorkerPool {
         let plugin = instance.plugin();
         let usage = &instance.0.usage;
         // An input budgets the time of crashes for one thread.
-        if plugin.world() != World::Decoder || usage.failures().has_crashed_recently(limits, Instant::now()) {
+        if !plugin.world().decodes() || usage.failures().has_crashed_recently(limits, Instant::now()) {
             return 1;
         }
         // Together, the copies should need no more memory than one instance may have.

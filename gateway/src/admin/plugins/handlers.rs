@@ -54,7 +54,8 @@ pub(crate) async fn upload(
     let bytes = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
     let body = read_body(&app, &headers, body, BodyLimit { bytes, setting: Some("plugins.max_bytes") }).await?;
     let (settings, author) = (text("settings"), principal.user.to_string());
-    let upload = PluginUpload { name, language, world, settings, author, body };
+    let is_by_operator = principal.allows(Role::TidegateOperator);
+    let upload = PluginUpload { name, language, world, settings, author, is_by_operator, body };
     let UploadResult { version, settings_error } =
         app.registry.upload(&principal.tenant, upload, app.clock.now_ms()).await?;
     let mut body = render_version(&app, &caller, &version);
@@ -285,7 +286,10 @@ fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a
 
 pub(crate) fn parse_world(name: &str) -> Result<World, InvalidInput> {
     World::from_name(name).ok_or_else(|| {
-        InvalidInput::new("world", "must be 'filter', 'transform', 'decoder', 'processor', 'rule' or 'metadata'")
+        InvalidInput::new(
+            "world",
+            "must be 'filter', 'transform', 'decoder', 'driver', 'processor', 'rule' or 'metadata'",
+        )
     })
 }
 

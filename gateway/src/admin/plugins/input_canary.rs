@@ -20,6 +20,7 @@ use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoad
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
 use crate::input::{ActiveInput, Input};
+use crate::plugin::World;
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.
 pub(crate) async fn get(
@@ -46,6 +47,11 @@ pub(crate) async fn update(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let input = find_input(&app, &caller, &name)?;
     let before = input.active();
+    if before.decoder.plugin().world() == World::Driver {
+        let text = "An input with a driver cannot have a canary, because two versions cannot share its connection. \
+                    Change the version of its driver instead.";
+        return Err(ApiError::unprocessable(text));
+    }
     let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.into_decoder_canary(&before.spec.decoder, app.clock.now_ms())?;
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };

@@ -236,7 +236,7 @@ struct RenderedResults {
 impl RenderedResults {
     fn new(outcome: &StatefulOutcome, world: World) -> Self {
         let StatefulOutcome { objects, values, messages, state, wake_after_ms, is_late, notices, .. } = outcome;
-        let is_decoder = world == World::Decoder;
+        let is_decoder = world.decodes();
         Self {
             objects: is_decoder.then(|| objects.iter().map(RenderedObject::new).collect()),
             values: values.iter().flat_map(RenderedValue::all_of).collect(),
@@ -302,7 +302,7 @@ impl TrialOutcome {
                 (rendered.verdict, rendered.content) = (TRANSFORMED, RenderedBody::from_bytes(body));
             }
             Ok(Verdict::Results(results)) => {
-                rendered.verdict = if world == World::Decoder { DECODED } else { PROCESSED };
+                rendered.verdict = if world.decodes() { DECODED } else { PROCESSED };
                 rendered.results = Some(RenderedResults::new(results, world));
             }
             Err(fault) => rendered.set_fault(fault),
@@ -363,7 +363,7 @@ impl VerdictCounts {
         let verdicts: &[_] = match world {
             World::Filter => &[PASS, DROP, FAULT],
             World::Transform | World::Metadata => &[TRANSFORMED, FAULT],
-            World::Decoder => &[DECODED, FAULT],
+            World::Decoder | World::Driver => &[DECODED, FAULT],
             World::Processor | World::Rule => &[PROCESSED, FAULT],
         };
         Self(verdicts.iter().map(|verdict| (Cow::from(*verdict), 0)).collect())

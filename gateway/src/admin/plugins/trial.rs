@@ -126,7 +126,7 @@ impl TrialSpec {
     ) -> Result<Self, ApiError> {
         check_takes_samples(world)?;
         let with_bodies = fields.get("withBodies").map_or(Ok(false), |raw| json::boolean(raw, "withBodies"))?;
-        if world == World::Decoder {
+        if world.decodes() {
             return load_raw_messages(app, caller, fields).await;
         }
         Ok(Self {

@@ -7,7 +7,9 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
+use tempfile::TempDir;
 
+use super::download::download;
 use super::explain_input;
 use super::explain_steps::{ExplainedStep, ResultBody};
 use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
@@ -62,7 +64,9 @@ struct TrialResponse {
 /// batch of all messages.
 pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
     let lookup = client_with_plugin(gateway, name).await;
-    if let (Err(error), Some(_)) = (&lookup, args.built_in_name()) {
+    if let (Err(error), Some(_)) = (&lookup, args.built_in_name())
+        && args.input.is_none()
+    {
         match error.downcast_ref::<client::Error>() {
             // No password or no user is set.
             None | Some(client::Error::MissingUser) => return offline::run_try(gateway, args).await,
@@ -76,9 +80,14 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
     // The name may be a mistyped file name.
     let not_found_context =
         || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
-    let (client, world) =
+    let (client, plugin) =
         if args.plugin_file.file.is_file() { lookup? } else { lookup.with_context(not_found_context)? };
+    // A newer gateway may have further worlds, and then validates the samples itself.
+    let world = World::from_name(text(&plugin["world"])).unwrap_or(World::Filter);
     args.check_world(world)?;
+    if world == World::Driver {
+        return replay_locally(gateway, &plugin, args).await;
+    }
     let given_message = args.raw_message()?;
     let TryArgs { plugin_file, version, subscription, last, input, filter, .. } = args;
     let PluginFileArgs { settings, world: given_world, config, .. } = plugin_file;
@@ -111,12 +120,25 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
     print_summary(&verdicts, batch)
 }
 
-/// Returns a client and the plugin's world, if the gateway has a plugin of this name.
-async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<(GatewayClient, World)> {
+/// A driver always runs in this process, so an uploaded one is downloaded first.
+async fn replay_locally(gateway: &ClientArgs, plugin: &Value, mut args: TryArgs) -> anyhow::Result<()> {
+    let directory = TempDir::new()?;
+    let version = args.version.take().unwrap_or_else(|| LATEST.to_owned());
+    let is_uploaded = plugin["versions"].as_array().is_some_and(|versions| !versions.is_empty());
+    if is_uploaded || version != LATEST {
+        let name = args.plugin_file.file.to_string_lossy().into_owned();
+        let in_directory = |file| directory.path().join(file);
+        args.plugin_file.file = download(&gateway.client()?, &name, &version, in_directory).await?;
+        args.plugin_file.world = Some(World::Driver);
+    }
+    offline::run_try(gateway, args).await
+}
+
+/// Returns a client and the plugin's description, if the gateway has a plugin of this name.
+async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<(GatewayClient, Value)> {
     let client = gateway.client()?;
     let plugin = client.get(&plugin_path(name, None)).await?;
-    // A newer gateway may have further worlds, and then validates the samples itself.
-    Ok((client, World::from_name(text(&plugin["world"])).unwrap_or(World::Filter)))
+    Ok((client, plugin))
 }
 
 /// Reads all samples from standard input.

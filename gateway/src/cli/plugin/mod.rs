@@ -1,41 +1,42 @@
-//! `tidegate plugin`: defines the subcommands, and implements listing, uploading and downloading.
+//! `tidegate plugin`: defines the subcommands, and implements listing and uploading.
 //!
 //! [`inspect`] runs messages through a gateway's plugins, [`rollout`] changes versions, and [`offline`] works without a
 //! gateway.
 
 pub(super) mod arguments;
 mod compile;
+mod download;
 mod explain_input;
 mod explain_steps;
 mod inspect;
 mod new_project;
 mod offline;
 mod raw_samples;
+mod replay;
 pub(super) mod rollout;
 mod sample_input;
+mod simulated_input;
 
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use hyper::Method;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use self::compile::CompileArgs;
+use self::download::download;
 use self::inspect::ExplainTarget;
 use self::new_project::NewArgs;
 use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
 use super::client::{ClientArgs, GatewayClient};
-use crate::cli::output::{cell, parse_subscription_id, print, table, text};
+use crate::cli::output::{cell, parse_subscription_id, print, table};
 use crate::cli::plugin::arguments::{
     LATEST, PLUGINS_PATH, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
 };
-use crate::engine::plugin_registry::PluginLanguage;
 use crate::plugin::World;
 
 /// `tidegate plugin`
@@ -97,7 +98,7 @@ enum PluginCommand {
         #[arg(long, value_name = "N", value_parser = parse_version)]
         version: Option<String>,
     },
-    /// Run sample messages through a local plugin file or a plugin of a running gateway
+    /// Run sample messages, or a driver's exchange, through a local plugin file or a plugin of a running gateway
     Try(TryArgs),
     /// Show what subscriptions or an input would do with a message; same as `tidegate explain`
     Explain(ExplainTarget),
@@ -173,7 +174,9 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
             let rows = field_lines(&version);
             show(version, rows)
         }
-        PluginCommand::Download { name, version, out } => download(&client()?, &name, &version, out).await,
+        PluginCommand::Download { name, version, out } => {
+            download(&client()?, &name, &version, |name| out.unwrap_or(name)).await.map(drop)
+        }
         PluginCommand::Release { name, version } => {
             let path = format!("{}/release", plugin_path(&name, version.as_deref()));
             let response = client()?.upload(&path, "application/json", Bytes::new()).await?;
@@ -228,21 +231,6 @@ pub(super) async fn upload(
         .await?)
 }
 
-async fn download(client: &GatewayClient, name: &str, version: &str, out: Option<PathBuf>) -> anyhow::Result<()> {
-    let version = client.get(&plugin_path(name, Some(version))).await?;
-    let extension = if text(&version["language"]) == PluginLanguage::JavaScript.name() { "js" } else { "wasm" };
-    let out = out.unwrap_or_else(|| format!("{name}.{extension}").into());
-    if out.exists() {
-        bail!("{} already exists; choose another file with --out", out.display());
-    }
-    let mut body = Vec::new();
-    // Use the version number, because `latest` may have changed since the first request.
-    let path = format!("{}/wasm", plugin_path(name, Some(&cell(&version["version"]))));
-    client.download(Method::GET, &path, Bytes::new(), &mut body).await?;
-    let result = File::create_new(&out).and_then(|mut file| file.write_all(&body));
-    result.with_context(|| format!("cannot write {}", out.display()))
-}
-
 /// One row per version, or a single row for a built-in plugin, which has no versions.
 fn plugin_table(plugins: &[Value]) -> Vec<String> {
     const HEADERS: &[&str] = &[
@@ -286,6 +274,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::engine::plugin_registry::PluginLanguage;
 
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {

@@ -15,6 +15,7 @@ type TemplateFile = (&'static str, &'static str);
 
 /// Matches the topics in `decoder.jsonl`.
 const EXAMPLE_FILTER: &str = "sensors/+";
+const EXAMPLE_ADDRESS: &str = "tcp://192.168.1.20:4000";
 
 /// `tidegate plugin new`
 #[derive(clap::Args, Debug)]
@@ -22,7 +23,7 @@ pub(super) struct NewArgs {
     /// Language of the plugin
     #[arg(long = "lang", value_enum)]
     language: TemplateLanguage,
-    /// Kind of plugin; decoders, processors and rules have templates in Rust and JavaScript, metadata plugins in Rust
+    /// Kind of plugin; Rust has templates for all, JavaScript for all but metadata, C and Python for the first two
     #[arg(long, value_enum, default_value = "filter")]
     world: World,
     /// Name of the plugin and its directory: up to 64 lower-case letters, digits and hyphens, starting with a letter
@@ -78,7 +79,7 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
     })?;
     let (kind, target) = match world {
         World::Metadata => ("metadata plugin", "an NGSI-LD subscription"),
-        World::Decoder => ("decoder", "an input"),
+        World::Decoder | World::Driver => (world.name(), "an input"),
         World::Rule => ("rule plugin", "a rule"),
         _ => (world.name(), "a subscription"),
     };
@@ -87,7 +88,7 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
         let text = text.replace("{{kind}}", kind).replace("{{where}}", target);
         let text = text.replace("{{use}}", &usage_example(name, world)).replace("{{try options}}", &try_options);
         let text = text.replace("{{name}}", name).replace("{{world}}", world.name());
-        text.replace("{{settings}}", example_settings(world))
+        text.replace("{{settings}}", example_settings(world)).replace("{{samples}}", samples_file(world))
     };
     for (path, text) in template_files(language, world) {
         let path: PathBuf = directory.join(fill(path));
@@ -105,6 +106,9 @@ fn usage_example(name: &str, world: World) -> String {
         World::Decoder => {
             format!("tidegate input create {name} --topic '{EXAMPLE_FILTER}' --decoder {name} --settings '{settings}'")
         }
+        World::Driver => {
+            format!("tidegate input create {name} --connect {EXAMPLE_ADDRESS} --driver {name} --settings '{settings}'")
+        }
         World::Rule => "tidegate apply site.toml".to_owned(),
         World::Filter => format!(r#""tidegate": {{"filters": [{reference}]}}"#),
         World::Transform | World::Processor => format!(r#""tidegate": {{"transforms": [{reference}]}}"#),
@@ -117,7 +121,16 @@ fn example_settings(world: World) -> &'static str {
     match world {
         World::Filter | World::Processor | World::Rule => r#"{"limit": 20}"#,
         World::Decoder => r#"{"unit": "C"}"#,
+        World::Driver => r#"{"device": "oven"}"#,
         World::Transform | World::Metadata => r#"{"site": "Lyon"}"#,
+    }
+}
+
+fn samples_file(world: World) -> &'static str {
+    match world {
+        World::Rule => "values.csv",
+        World::Driver => "exchange.txt",
+        _ => "messages.jsonl",
     }
 }
 
@@ -137,14 +150,15 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
         World::Decoder => (template!("decoder.jsonl"), template!("rust/decoder.rs")),
         World::Processor => (template!("processor.jsonl"), template!("rust/processor.rs")),
         World::Rule => (template!("rule.csv"), template!("rust/rule.rs")),
+        World::Driver => (template!("driver.txt"), template!("rust/driver.rs")),
     };
     // For the languages that have only these two templates.
     let by_world =
         |filter: &'static str, transform: &'static str| if world == World::Filter { filter } else { transform };
-    let mut files = match world {
-        World::Rule => vec![("values.csv", samples), ("site.toml", template!("rule.toml"))],
-        _ => vec![("messages.jsonl", samples)],
-    };
+    let mut files = vec![(samples_file(world), samples)];
+    if world == World::Rule {
+        files.push(("site.toml", template!("rule.toml")));
+    }
     files.extend(match language {
         TemplateLanguage::Rust => vec![
             ("README.md", if world == World::Rule { template!("rust/rule.md") } else { template!("rust/README.md") }),
@@ -158,6 +172,7 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
                 World::Decoder => (template!("javascript/decoder.md"), template!("javascript/decoder.js")),
                 World::Processor => (template!("javascript/processor.md"), template!("javascript/processor.js")),
                 World::Rule => (template!("javascript/rule.md"), template!("javascript/rule.js")),
+                World::Driver => (template!("javascript/driver.md"), template!("javascript/driver.js")),
                 World::Filter => (template!("javascript/README.md"), template!("javascript/filter.js")),
                 _ => (template!("javascript/README.md"), template!("javascript/transform.js")),
             };

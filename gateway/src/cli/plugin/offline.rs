@@ -15,8 +15,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::new_project::is_valid_name;
-use super::raw_samples::{PayloadArgs, RemoteInput};
+use super::raw_samples::{PayloadArgs, RemoteInput, fetch_frames};
+use super::replay::Exchange;
 use super::sample_input::{self, InputSample};
+use super::simulated_input::SimulatedInput;
 use crate::access::DEFAULT_TENANT;
 use crate::admin::inputs::raw_json::{parse_raw, render_raw};
 use crate::admin::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
@@ -50,7 +52,7 @@ pub(super) struct TryArgs {
     /// With --subscription: number of most recent messages to use (default: 100)
     #[arg(long, value_name = "N", requires = "subscription")]
     pub(crate) last: Option<u32>,
-    /// For a decoder: use this input's samples instead of standard input, and by default its settings and filter
+    /// Use this input's samples or last frames instead of standard input, and by default its settings and filter
     #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
     pub(super) input: Option<String>,
     /// For a decoder: the MQTT filter whose wildcards {1}, {2}, ... refer to (default: #)
@@ -71,9 +73,9 @@ impl TryArgs {
         (has_gateway_options || !self.plugin_file.file.is_file()).then_some(name)
     }
 
-    /// The argument as the name of a built-in plugin, if no option needs a gateway.
+    /// The argument as the name of a built-in plugin, if no option needs it to run on a gateway.
     pub(super) fn built_in_name(&self) -> Option<&str> {
-        let needs_gateway = self.version.is_some() || self.subscription.is_some() || self.input.is_some();
+        let needs_gateway = self.version.is_some() || self.subscription.is_some();
         self.gateway_plugin_name().filter(|name| !needs_gateway && built_ins().any(|(built_in, _)| built_in == *name))
     }
 
@@ -85,7 +87,12 @@ impl TryArgs {
     /// Checks that the options suit a plugin of this world.
     pub(super) fn check_world(&self, world: World) -> anyhow::Result<()> {
         check_takes_samples(world)?;
-        if world == World::Decoder {
+        if world == World::Driver {
+            ensure!(
+                self.subscription.is_none() && self.topic.is_none(),
+                "a driver is tried on an exchange: pass one on standard input, or use --input"
+            );
+        } else if world == World::Decoder {
             ensure!(self.subscription.is_none(), "a decoder reads raw messages: use --input instead of --subscription");
         } else {
             ensure!(
@@ -161,20 +168,42 @@ pub(super) async fn run_try(gateway: &ClientArgs, args: TryArgs) -> anyhow::Resu
     let sandbox = LocalSandbox::open(&args.plugin_file, args.built_in_name()).await?;
     let world = sandbox.plugin.world();
     args.check_world(world)?;
+    let needs_samples = world == World::Decoder && given_message.is_none();
     let input = match &args.input {
-        Some(name) => Some(RemoteInput::fetch(&gateway.client()?, name, given_message.is_none()).await?),
+        Some(name) => Some(RemoteInput::fetch(&gateway.client()?, name, needs_samples).await?),
         None => None,
     };
     let input = input.as_ref();
     let settings = args.plugin_file.settings.as_deref().or(input.and_then(|input| input.decoder.settings.as_deref()));
-    let trials = sandbox.configure(settings.map_or(EMPTY_SETTINGS, RawValue::get)).await?;
+    let settings = settings.map_or(EMPTY_SETTINGS, RawValue::get);
+    let trials = sandbox.configure(settings).await?;
     let decoder = DecoderOptions::new(
         args.filter.as_deref().or(input.map(|input| input.topic.as_str())),
         input.and_then(|input| input.source_key.as_deref()),
     )?;
-    let mut runner = SampleRunner::new(trials, world, &decoder, &sandbox.config);
+    let runner = SampleRunner::new(trials, world, &decoder, &sandbox.config);
+    if world == World::Driver {
+        let exchange = read_exchange(gateway, args.input.as_deref()).await?;
+        return sandbox.replay(exchange, settings, runner).await;
+    }
+    run_samples(runner, world, sandbox.read_samples(&decoder, given_message.as_deref(), input)).await
+}
+
+async fn read_exchange(gateway: &ClientArgs, input: Option<&str>) -> anyhow::Result<Exchange> {
+    let text = match input {
+        Some(name) => fetch_frames(&gateway.client()?, name).await?,
+        None => sample_input::text_from_stdin()?,
+    };
+    Exchange::parse(&text)
+}
+
+async fn run_samples(
+    mut runner: SampleRunner<'_>,
+    world: World,
+    samples: impl Iterator<Item = anyhow::Result<LocatedSample>>,
+) -> anyhow::Result<()> {
     let mut verdicts = VerdictCounts::new(world);
-    for parsed in sandbox.read_samples(&decoder, given_message.as_deref(), input) {
+    for parsed in samples {
         // On an invalid sample, still summarise the earlier ones.
         let LocatedSample { sample, line, element } = parsed.inspect_err(|_| eprint(&verdicts.to_string()))?;
         let (source, outcome) = runner.run(&sample).await?;
@@ -226,7 +255,7 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
     match sandbox.try_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
         Ok(runner) => {
             report["interest"] = json!(runner.interest());
-            if !runner.command_topics().is_empty() {
+            if !runner.command_topics().is_empty() || !runner.default_settables().is_empty() {
                 report["commands"] = json!({"topics": runner.command_topics(), "values": runner.default_settables()});
             }
         }
@@ -315,6 +344,16 @@ impl LocalSandbox {
                 Ok(Sample::Message(samples::parse_message_or_body(&self.tenant, text, &limits)?.into()))
             })
         }))
+    }
+
+    async fn replay(&self, exchange: Exchange, settings: &str, decoder: SampleRunner<'_>) -> anyhow::Result<()> {
+        let instance = self.plugins.configure(&self.tenant, &self.plugin, settings, 0).await?;
+        let driver = self.plugins.start_driver(&instance).await?;
+        let start_ms = exchange.start_ms().unwrap_or_else(|| Clock::system().now_ms());
+        let mut input = SimulatedInput::new(driver, decoder, start_ms);
+        let replayed = exchange.replay(&mut input).await;
+        let summary = print_summary(&input.verdicts, None);
+        replayed.and(summary)
     }
 
     async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {

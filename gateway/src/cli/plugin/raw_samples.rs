@@ -15,6 +15,7 @@ use super::arguments::input_path;
 use super::sample_input::{self, InputSample, RawMessageList};
 use crate::cli::client::GatewayClient;
 use crate::cli::output::eprint;
+use crate::plugin::exchange::parse_hex;
 
 pub(super) const NO_SAMPLES: &str = "the input has not received a message yet; pass one with --topic and --payload";
 
@@ -56,19 +57,6 @@ impl PayloadArgs {
     }
 }
 
-/// Accepts `0x` before the bytes, and spaces or colons between them, as device manuals print them.
-fn parse_hex(text: &str) -> Result<Bytes, &'static str> {
-    const EXPECTED: &str = "expected pairs of hexadecimal digits, such as 01ff";
-    let mut bytes = Vec::new();
-    for group in text.split(|char: char| char.is_whitespace() || char == ':') {
-        for pair in group.strip_prefix("0x").unwrap_or(group).as_bytes().chunks(2) {
-            let digit = |index: usize| pair.get(index).and_then(|byte| char::from(*byte).to_digit(16)).ok_or(EXPECTED);
-            bytes.push((digit(0)? * 16 + digit(1)?) as u8);
-        }
-    }
-    Ok(bytes.into())
-}
-
 /// Reads all raw messages from standard input. The gateway validates their fields.
 pub(super) fn read_stdin() -> anyhow::Result<Vec<Box<RawValue>>> {
     let to_json = |sample: InputSample| {
@@ -84,6 +72,7 @@ pub(super) fn read_stdin() -> anyhow::Result<Vec<Box<RawValue>>> {
 pub(super) struct RemoteInput {
     pub(super) topic: String,
     pub(super) source_key: Option<String>,
+    #[serde(alias = "driver")]
     pub(super) decoder: RemoteDecoder,
     #[serde(skip)]
     pub(super) samples: Vec<Box<RawValue>>,
@@ -108,25 +97,21 @@ impl RemoteInput {
     }
 }
 
+/// The last frames of an input with a driver, as the text of an exchange.
+pub(super) async fn fetch_frames(client: &GatewayClient, name: &str) -> anyhow::Result<String> {
+    #[derive(Deserialize)]
+    struct FrameList {
+        frames: Vec<String>,
+    }
+
+    let FrameList { frames } = get_json(client, &format!("{}/frames", input_path(name))).await?;
+    ensure!(!frames.is_empty(), "the input has no frames yet; `tidegate input show {name}` shows its connection");
+    Ok(frames.join("\n"))
+}
+
 /// Unlike [`GatewayClient::get`], this has no size limit and keeps the digits of numbers.
 async fn get_json<T: DeserializeOwned>(client: &GatewayClient, path: &str) -> anyhow::Result<T> {
     let mut response = Vec::new();
     client.download(Method::GET, path, Bytes::new(), &mut response).await?;
     Ok(serde_json::from_slice(&response)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hex_is_parsed_with_common_separators() {
-        for text in ["01aF", "0x01af", "01 af", "01:AF", " 0x01 0xaf\n"] {
-            assert_eq!(parse_hex(text), Ok(Bytes::from_static(&[0x01, 0xaf])), "{text}");
-        }
-        assert_eq!(parse_hex(""), Ok(Bytes::new()));
-        for text in ["1", "1 2", "0g", "+1", "é"] {
-            assert!(parse_hex(text).is_err(), "{text}");
-        }
-    }
 }

@@ -1,17 +1,22 @@
 //! `tidegate plugin roll`, `canary`, `promote` and `rollback`: change the plugin versions that subscriptions and
 //! inputs use.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use anyhow::ensure;
+use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
+use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::cli::client::GatewayClient;
 use crate::cli::output::{parse_subscription_id, plugin_name};
 use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version};
+use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
@@ -137,6 +142,11 @@ pub(crate) async fn run(
     match command {
         RolloutCommand::Roll { selection, share, settings, place } => {
             let (target, plugin, version) = selection.parse().unwrap_or_else(|error| error.exit());
+            if let (Target::Input(name), None) = (&target, share)
+                && let Some(input) = DriverInput::fetch(client, name).await?
+            {
+                return input.roll(client, plugin, version.parse().ok(), settings.as_deref()).await.map(Some);
+            }
             let version = version.parse::<u32>().map_or(version.into(), Value::from);
             let canary = CanaryRequestBody { plugin, version, settings, share: share.unwrap_or(1.0), place };
             let created = client.put(&target.canary_path(), &canary).await?;
@@ -162,6 +172,44 @@ pub(crate) async fn run(
             client.delete(&target.into_target().canary_path()).await?;
             Ok(None)
         }
+    }
+}
+
+/// An input with a driver. It cannot have a canary, so it is saved again with the other version.
+struct DriverInput<'a> {
+    name: &'a str,
+    fields: BTreeMap<String, Box<RawValue>>,
+    driver: PluginRef,
+}
+
+impl<'a> DriverInput<'a> {
+    /// Returns `None` for an input with a decoder.
+    async fn fetch(client: &GatewayClient, name: &'a str) -> anyhow::Result<Option<Self>> {
+        let mut fields: BTreeMap<String, Box<RawValue>> =
+            client.send_unlimited(Method::GET, &input_path(name), Bytes::new()).await?;
+        let Some(driver) = fields.remove("driver") else { return Ok(None) };
+        // The status can hold a payload that exceeds the size limit of a request.
+        fields.remove("status");
+        Ok(Some(Self { name, fields, driver: serde_json::from_str(driver.get())? }))
+    }
+
+    /// Returns the saved input and a summary. Without a version, the input gets the latest one.
+    async fn roll(
+        self,
+        client: &GatewayClient,
+        plugin: String,
+        version: Option<u32>,
+        settings: Option<&RawValue>,
+    ) -> anyhow::Result<(Value, Vec<String>)> {
+        let Self { name, mut fields, driver } = self;
+        let old = plugin_name(&serde_json::to_value(&driver)?);
+        ensure!(plugin == driver.plugin, "input {name} uses {old}; choose another driver with `tidegate input update`");
+        let settings = settings.map_or(Ok(driver.settings), |settings| PluginSettings::new(settings.get()))?;
+        fields.insert("driver".to_owned(), to_raw_value(&PluginRef { plugin, version, settings })?);
+        let body = serde_json::to_vec(&fields)?;
+        let saved: Value = client.send_unlimited(Method::PUT, &input_path(name), body.into()).await?;
+        let line = format!("input {name} uses {} (was {old})", plugin_name(&saved["driver"]));
+        Ok((saved, vec![line]))
     }
 }
 

@@ -37,6 +37,14 @@ impl InputSample {
     }
 }
 
+/// Reads all of standard input as text.
+pub(super) fn text_from_stdin() -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().take(MAX_TEXT_BYTES as u64 + 1).read_to_end(&mut bytes).context("cannot read standard input")?;
+    ensure!(bytes.len() <= MAX_TEXT_BYTES, "standard input is larger than {} MiB", MAX_TEXT_BYTES >> 20);
+    decode(bytes).context("standard input is not text in UTF-8")
+}
+
 /// Reads samples lazily from standard input.
 pub(super) fn from_stdin() -> impl Iterator<Item = anyhow::Result<InputSample>> {
     SampleReader { texts: JsonSplitter::new(io::stdin().lock()), pending: VecDeque::new() }
