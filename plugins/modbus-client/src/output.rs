@@ -1,0 +1,96 @@
+//! Collects the values of one poll.
+//!
+//! A register map fixes its names in advance. So unlike `readings::measurement`, this neither sorts nor checks them,
+//! and a value costs little more than formatting its number.
+
+use std::fmt::{Display, Write};
+
+use readings::measurement::MAX_SERIES;
+use readings::text::push_string;
+
+use crate::wit::{AnnouncedValue, Confirmation, DiscreteValue, NamedValue, Settable, SettableKind};
+
+const EMPTY_MEASUREMENT: &str = r#"{"type":"telemetry"}"#;
+
+/// A value's name, and the JSON that surrounds its number.
+#[derive(Debug, Clone)]
+pub struct Series {
+    name: String,
+    prefix: String,
+    suffix: String,
+}
+
+impl Series {
+    /// The name must be unique in its device, and valid for a fragment and a series.
+    pub fn new(name: &str, unit: Option<&str>) -> Self {
+        let mut key = String::new();
+        push_string(name, &mut key);
+        let mut suffix = String::new();
+        if let Some(unit) = unit {
+            suffix.push_str(r#","unit":"#);
+            push_string(unit, &mut suffix);
+        }
+        suffix.push_str("}}");
+        Self { name: name.to_owned(), prefix: [",", &key, ":{", &key, r#":{"value":"#].concat(), suffix }
+    }
+}
+
+/// What a poll says about its device.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// The JSON bodies.
+    pub measurements: Vec<String>,
+    /// The on/off and text values.
+    pub discrete: Vec<NamedValue>,
+    /// Replaces what the device can set.
+    pub settables: Option<Vec<Settable>>,
+    /// How to show values.
+    pub descriptions: Vec<AnnouncedValue>,
+    /// The subject and the text of each notice.
+    pub notices: Vec<(String, String)>,
+    series_count: usize,
+}
+
+impl Output {
+    /// Adds a number, which must display as a JSON number.
+    pub fn number(&mut self, series: &Series, number: impl Display) {
+        if self.series_count.is_multiple_of(MAX_SERIES) {
+            self.measurements.push(EMPTY_MEASUREMENT.to_owned());
+        }
+        self.series_count += 1;
+        let body = self.measurements.last_mut().expect("invariant: the first series starts a measurement");
+        // The series goes before the closing brace.
+        body.pop();
+        body.push_str(&series.prefix);
+        write!(body, "{number}").expect("invariant: writing to a string cannot fail");
+        body.push_str(&series.suffix);
+        body.push('}');
+    }
+
+    /// Adds an on/off value. It also becomes the number 1 or 0, because outputs get only measurements.
+    pub fn on_off(&mut self, series: &Series, is_on: bool) {
+        self.discrete.push(NamedValue { name: series.name.clone(), value: DiscreteValue::OnOff(is_on) });
+        self.number(series, u8::from(is_on));
+    }
+
+    /// Adds a text value.
+    pub fn text(&mut self, name: &str, text: String) {
+        self.discrete.push(NamedValue { name: name.to_owned(), value: DiscreteValue::Text(text) });
+    }
+
+    pub(crate) fn availability(&mut self, is_online: bool) {
+        self.discrete.push(NamedValue { name: "online".to_owned(), value: DiscreteValue::OnOff(is_online) });
+    }
+}
+
+/// Declares a value that the driver writes at most once, and confirms by reading it back.
+pub fn settable(name: &str, kind: SettableKind) -> Settable {
+    Settable {
+        name: name.to_owned(),
+        kind,
+        at_most_once: true,
+        confirmation: Confirmation::Acknowledgement,
+        timeout_seconds: None,
+        requires: None,
+    }
+}

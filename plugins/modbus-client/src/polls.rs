@@ -1,0 +1,189 @@
+//! Schedules the polls of all units, one after the other, and tracks which units are online.
+//!
+//! A poll that is overdue is skipped, not queued. A dead unit is polled with a backoff, and all dead units together
+//! take at most half of the line's time from the others.
+
+use std::mem;
+
+use crate::message::Poll;
+use crate::profile::{Profile, Target};
+use crate::request::{Block, Failure, ReadResult, Request};
+use crate::wit::Step;
+
+/// One is not enough, because frames get lost, and some units ignore requests for addresses that they lack.
+const UNANSWERED_READS_OF_DEAD_UNIT: usize = 2;
+const MAX_BACKOFF_MS: u64 = 30_000;
+const MAX_PROBLEMS: usize = 32;
+
+#[derive(Debug)]
+struct TargetState {
+    target: Target,
+    due_at: u64,
+    is_online: bool,
+    /// Zero if the last poll was answered.
+    backoff_ms: u64,
+    problems: Vec<String>,
+}
+
+#[derive(Debug)]
+struct ActivePoll {
+    target: usize,
+    started_at: u64,
+    done: Vec<ReadResult>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Polls {
+    states: Vec<TargetState>,
+    timeout_ms: u64,
+    active: Option<ActivePoll>,
+    /// The next request of the active poll.
+    prepared: Option<Request>,
+    dead_units_wait_until: u64,
+    problems_changed: bool,
+}
+
+impl Polls {
+    pub(crate) fn new(targets: Vec<Target>, timeout_ms: u64) -> Self {
+        let to_state =
+            |target| TargetState { target, due_at: 0, is_online: false, backoff_ms: 0, problems: Vec::new() };
+        Self {
+            states: targets.into_iter().map(to_state).collect(),
+            timeout_ms,
+            active: None,
+            prepared: None,
+            dead_units_wait_until: 0,
+            problems_changed: false,
+        }
+    }
+
+    /// Polls the live units at once, because the gateway may have marked them as offline. They keep their order, so
+    /// that a unit that breaks the connection does not starve those after it.
+    pub(crate) fn open(&mut self, now: u64) {
+        for state in self.states.iter_mut().filter(|state| state.is_online) {
+            state.due_at = state.due_at.min(now);
+        }
+        self.problems_changed = true;
+    }
+
+    pub(crate) fn poll_soon(&mut self, target: usize, now: u64) {
+        let state = &mut self.states[target];
+        state.due_at = state.due_at.min(now);
+    }
+
+    /// Returns the unit id of a target that is online.
+    pub(crate) fn online_unit(&self, target: usize) -> Option<u8> {
+        let state = &self.states[target];
+        state.is_online.then_some(state.target.unit)
+    }
+
+    pub(crate) fn are_all_dead(&self) -> bool {
+        self.active.is_none() && self.states.iter().all(|state| state.backoff_ms > 0)
+    }
+
+    /// Returns the time and the target of the next poll.
+    pub(crate) fn next_due(&self) -> Option<(u64, usize)> {
+        let due_at = |state: &TargetState| match state.backoff_ms {
+            0 => state.due_at,
+            _ => state.due_at.max(self.dead_units_wait_until),
+        };
+        let (target, state) = self.states.iter().enumerate().min_by_key(|(_, state)| (due_at(state), state.due_at))?;
+        Some((due_at(state), target))
+    }
+
+    pub(crate) fn next_request(&mut self, profile: &mut impl Profile, now: u64) -> Option<Request> {
+        while self.active.is_none() {
+            let (_, target) = self.next_due().filter(|(due_at, _)| *due_at <= now)?;
+            let state = &mut self.states[target];
+            // Counting from the planned time avoids drift, unless that would put two polls close together.
+            let is_on_time = now - state.due_at <= state.target.interval_ms / 2;
+            state.due_at = state.target.interval_ms + if is_on_time { state.due_at } else { now };
+            if let Some(span) = profile.next_read(target, &[]) {
+                self.prepared = Some(Request::read(state.target.unit, span));
+                self.active = Some(ActivePoll { target, started_at: now, done: Vec::new() });
+            }
+        }
+        self.prepared.take()
+    }
+
+    pub(crate) fn complete(&mut self, profile: &mut impl Profile, read: ReadResult, now: u64, step: &mut Step) {
+        let Some(poll) = &mut self.active else { return };
+        poll.done.push(read);
+        let unanswered_reads = poll.done.iter().rev().map_while(unanswered).count();
+        if unanswered_reads < UNANSWERED_READS_OF_DEAD_UNIT
+            && let Some(span) = profile.next_read(poll.target, &poll.done)
+        {
+            self.prepared = Some(Request::read(self.states[poll.target].target.unit, span));
+        } else {
+            self.finish(profile, now, step);
+        }
+    }
+
+    /// Ends the active poll, and reports what it has read.
+    pub(crate) fn finish(&mut self, profile: &impl Profile, now: u64, step: &mut Step) {
+        let Some(poll) = self.active.take() else { return };
+        self.prepared = None;
+        let failures: Option<Vec<Failure>> = poll.done.iter().map(unanswered).collect();
+        let state = &mut self.states[poll.target];
+        let problems = match failures.as_deref() {
+            Some([.., failure]) => {
+                state.is_online &= state.backoff_ms == 0 && poll.done.len() < UNANSWERED_READS_OF_DEAD_UNIT;
+                self.back_off(&poll, now);
+                vec![failure.to_string()]
+            }
+            _ => {
+                state.is_online = true;
+                state.backoff_ms = 0;
+                profile.problems(poll.target, &poll.done)
+            }
+        };
+        let state = &mut self.states[poll.target];
+        self.problems_changed |= state.problems != problems;
+        state.problems = problems;
+        let is_single_loss = state.is_online && failures.is_some();
+        if !is_single_loss {
+            let context = profile.context(poll.target);
+            step.messages.push(state.to_poll(context, poll.done).to_message());
+        }
+    }
+
+    fn back_off(&mut self, poll: &ActivePoll, now: u64) {
+        let state = &mut self.states[poll.target];
+        state.backoff_ms = (2 * state.backoff_ms.max(self.timeout_ms)).min(MAX_BACKOFF_MS);
+        state.due_at = state.due_at.max(now + state.backoff_ms);
+        if !self.are_all_dead() {
+            // An RTU line stays blocked for another timeout.
+            let blocked_until = now + self.timeout_ms;
+            self.dead_units_wait_until = blocked_until + (blocked_until - poll.started_at);
+        }
+    }
+
+    /// Returns the problems of all units, if they have changed.
+    pub(crate) fn take_problems(&mut self) -> Option<Vec<String>> {
+        if !mem::take(&mut self.problems_changed) {
+            return None;
+        }
+        let problems = self.states.iter().flat_map(|TargetState { target, problems, .. }| {
+            problems.iter().map(|problem| format!("unit {} ({}): {problem}", target.unit, target.device))
+        });
+        let mut problems: Vec<_> = problems.take(MAX_PROBLEMS).collect();
+        let count: usize = self.states.iter().map(|state| state.problems.len()).sum();
+        if count > MAX_PROBLEMS {
+            problems.pop();
+            problems.push(format!("and {} more problems", count - problems.len()));
+        }
+        Some(problems)
+    }
+}
+
+impl TargetState {
+    fn to_poll(&self, context: Vec<u8>, done: Vec<ReadResult>) -> Poll {
+        let to_block = |read: ReadResult| Some(Block { span: read.span, bytes: read.result.ok()? });
+        let blocks = done.into_iter().filter_map(to_block).collect();
+        Poll { unit: self.target.unit, device: self.target.device.clone(), is_online: self.is_online, context, blocks }
+    }
+}
+
+fn unanswered(read: &ReadResult) -> Option<Failure> {
+    read.result.as_ref().err().copied().filter(|failure| failure.is_unanswered())
+}

@@ -1,0 +1,185 @@
+//! Carries out one command at a time: reads what its encoding needs, writes, and reads back.
+//!
+//! A command is started only in the step that sends its first write. Until then it stays with the gateway, where it can
+//! expire or be replaced, so a rate limit delays the newest value and does not queue old ones.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::polls::Polls;
+use crate::profile::{Profile, WritePlan};
+use crate::request::{Block, Failure, ReadResult, Request, Write};
+use crate::wit::{CommandResult, Step, WaitingCommand};
+
+/// Some units acknowledge a write before its value can be read.
+const MAX_READ_BACKS: u8 = 4;
+const READ_BACK_DELAY_MS: u64 = 250;
+
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Preparing,
+    Writing,
+    ReadingBack { attempt: u8 },
+}
+
+#[derive(Debug)]
+struct ActiveCommand {
+    id: u64,
+    unit: u8,
+    plan: WritePlan,
+    phase: Phase,
+    /// The results of the plan's reads.
+    blocks: Vec<Block>,
+    /// The writes that are not yet confirmed.
+    writes: VecDeque<Write>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Writes {
+    active: Option<ActiveCommand>,
+    /// The earliest time for the next write, by target and name. The settings bound its size.
+    allowed_at: BTreeMap<(usize, String), u64>,
+    /// When the rate limit releases the next waiting command.
+    pub(crate) wake_at: Option<u64>,
+}
+
+impl Writes {
+    pub(crate) fn is_active(&self) -> bool {
+        self.active.is_some()
+    }
+
+    pub(crate) fn close(&mut self) {
+        self.active = None;
+    }
+
+    pub(crate) fn next_request(
+        &mut self,
+        profile: &impl Profile,
+        polls: &Polls,
+        commands: &[WaitingCommand],
+        now: u64,
+        step: &mut Step,
+    ) -> Option<Request> {
+        loop {
+            let mut active = self.active.take().or_else(|| self.select(profile, polls, commands, now, step))?;
+            if matches!(active.phase, Phase::Preparing) && active.blocks.len() == active.plan.reads.len() {
+                // The command may have been withdrawn during the reads.
+                let Some(command) = commands.iter().find(|command| command.id == active.id) else { continue };
+                match profile.encode_write(command, &active.blocks) {
+                    Ok(writes) => active.writes = writes.into(),
+                    Err(error) => {
+                        step.results.push(CommandResult { id: command.id, failure: Some(error) });
+                        continue;
+                    }
+                }
+                active.phase = Phase::Writing;
+                self.allowed_at.insert((active.plan.target, command.name.clone()), now + active.plan.interval_ms);
+                step.started = Some(command.id);
+            }
+            return Some(self.active.insert(active).request());
+        }
+    }
+
+    /// Returns the oldest command that may be written now.
+    fn select(
+        &mut self,
+        profile: &impl Profile,
+        polls: &Polls,
+        commands: &[WaitingCommand],
+        now: u64,
+        step: &mut Step,
+    ) -> Option<ActiveCommand> {
+        self.wake_at = None;
+        for command in commands {
+            if step.results.iter().any(|result| result.id == command.id) {
+                continue;
+            }
+            let plan = match profile.plan_write(command) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    step.results.push(CommandResult { id: command.id, failure: Some(error) });
+                    continue;
+                }
+            };
+            let Some(unit) = polls.online_unit(plan.target) else { continue };
+            match self.allowed_at.get(&(plan.target, command.name.clone())) {
+                Some(&time) if time > now => self.wake_at = Some(self.wake_at.map_or(time, |other| other.min(time))),
+                _ => return Some(ActiveCommand::new(command.id, unit, plan)),
+            }
+        }
+        None
+    }
+
+    /// Takes the result of the last request, and returns the earliest time for the next.
+    pub(crate) fn complete(&mut self, polls: &mut Polls, outcome: ReadResult, now: u64, step: &mut Step) -> u64 {
+        let Some(active) = &mut self.active else { return now };
+        let failure = active.advance(outcome).err();
+        let is_started = !matches!(active.phase, Phase::Preparing);
+        if failure.is_some() || (is_started && active.writes.is_empty()) {
+            step.results.push(CommandResult { id: active.id, failure });
+            if is_started {
+                polls.poll_soon(active.plan.target, now);
+            }
+            self.active = None;
+        } else if matches!(active.phase, Phase::ReadingBack { attempt: 2.. }) {
+            return now + READ_BACK_DELAY_MS;
+        }
+        now
+    }
+}
+
+impl ActiveCommand {
+    fn new(id: u64, unit: u8, plan: WritePlan) -> Self {
+        Self { id, unit, plan, phase: Phase::Preparing, blocks: Vec::new(), writes: VecDeque::new() }
+    }
+
+    fn request(&self) -> Request {
+        match self.phase {
+            Phase::Preparing => Request::read(self.unit, self.plan.reads[self.blocks.len()]),
+            Phase::Writing => Request::write(self.unit, &self.writes[0]),
+            Phase::ReadingBack { .. } => Request::read(self.unit, self.writes[0].block.span),
+        }
+    }
+
+    fn advance(&mut self, ReadResult { span, result }: ReadResult) -> Result<(), String> {
+        match (self.phase, result.map(|bytes| Block { span, bytes })) {
+            (Phase::Preparing, Ok(block)) => self.blocks.push(block),
+            (Phase::Preparing, Err(failure)) => {
+                return Err(format!("nothing was written, because {span} cannot be read: {failure}"));
+            }
+            (Phase::Writing, Err(failure)) if !failure.is_inconclusive() => return Err(self.refusal(failure)),
+            (Phase::Writing, _) => self.phase = Phase::ReadingBack { attempt: 1 },
+            (Phase::ReadingBack { .. }, Ok(block)) if contents(&block) == contents(&self.writes[0].block) => {
+                self.writes.pop_front();
+                self.phase = Phase::Writing;
+            }
+            (Phase::ReadingBack { attempt }, _) if attempt < MAX_READ_BACKS => {
+                self.phase = Phase::ReadingBack { attempt: attempt + 1 };
+            }
+            (Phase::ReadingBack { .. }, Ok(block)) => {
+                let written = contents(&self.writes[0].block);
+                return Err(format!("{span} reads back as {:?} after writing {written:?}", contents(&block)));
+            }
+            (Phase::ReadingBack { .. }, Err(failure)) => {
+                return Err(format!("the result is unknown, because {span} cannot be read back: {failure}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn refusal(&self, failure: Failure) -> String {
+        let Write { block, use_multiple } = &self.writes[0];
+        let refusal = format!("the write to {} was refused: {failure}", block.span);
+        if failure.is_bad_function() && block.span.count == 1 {
+            return format!("{refusal}; try `writeMultiple = {}`", !use_multiple);
+        }
+        refusal
+    }
+}
+
+/// Returns the registers, or the coil without the bits that pad it.
+fn contents(block: &Block) -> Vec<u16> {
+    if block.span.table.has_bits() {
+        return Vec::from_iter(block.bit(block.span.address).map(u16::from));
+    }
+    block.bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect()
+}
