@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::bridges::put_bridge;
+use crate::drivers::ModbusMock;
 use crate::harness::{
     Gateway, GatewayBuilder, MockBroker, MockEndpoint, MqttClient, PASSWORD, USER, component, eventually, measurement,
     measurement_subscription, typed_subscription,
@@ -121,6 +122,8 @@ async fn reference_lists_exactly_the_exported_metrics() {
     gateway.subscribe(&subscription).await;
     gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     create_input(&gateway, "plugs", &json_input("tele/+")).await;
+    let meter = ModbusMock::start().await;
+    create_input(&gateway, "cellar", &json!({"connect": meter.url(), "driver": {"plugin": "modbus"}})).await;
     let broker = MockBroker::start().await;
     put_bridge(&gateway, "office", &json!({"uri": format!("mqtt://{}", broker.addr), "out": ["a"]})).await.expect(201);
     let documented = documented_families();

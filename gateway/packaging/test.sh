@@ -115,6 +115,19 @@ tidegate-lan on
 TIDEGATE_URL=http://192.168.7.2:8080 tidegate status
 tidegate-lan off
 if TIDEGATE_URL=http://192.168.7.2:8080 tidegate status; then exit 1; fi
+wait_for() { until tidegate input "$1" "$2" | grep --quiet "$3"; do sleep 0.2; done; }
+tidegate input create box --host --seconds 1
+for value in cpu memory disk uptime; do wait_for samples box "\"$value\""; done
+# A pseudo-terminal stands in for a serial port, which the service may use only with the lines in its unit file's comment.
+systemd-run script --command 'chown :dialout $(tty); chmod 660 $(tty); ln -s $(tty) /dev/ttyTEST; sleep 240' /dev/null
+until [[ -e /dev/ttyTEST ]]; do sleep 0.2; done
+tidegate input create meter --connect 'serial:///dev/ttyTEST?baud=115200' --driver p1
+wait_for show meter connectionError
+mkdir -p /etc/systemd/system/tidegate.service.d
+sed -n 's/^#   //p' /usr/lib/systemd/system/tidegate.service >/etc/systemd/system/tidegate.service.d/serial.conf
+systemctl daemon-reload
+systemctl restart tidegate
+wait_for show meter 'isConnected: true'
 echo all checks passed
 END
   } >"$root/check"

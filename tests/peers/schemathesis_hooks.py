@@ -6,6 +6,18 @@ schemathesis.serializer.alias("application/wasm", "application/octet-stream")
 schemathesis.serializer.alias("text/javascript", "text/plain")
 
 
+def without_addresses(value):
+    """Makes the address of each driver or poller invalid, so that the input is refused and connects nowhere."""
+    if not isinstance(value, dict):
+        return value
+    value = {name: without_addresses(field) for name, field in value.items()}
+    if isinstance(value.get("connect"), str):
+        value["connect"] = value["connect"].replace(":", "-")
+    if isinstance(value.get("poll"), dict) and isinstance(value["poll"].get("url"), str):
+        value["poll"]["url"] = value["poll"]["url"].replace(":", "-")
+    return value
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
     body = case.body
@@ -23,3 +35,5 @@ def before_call(context, case, kwargs):
     if case.operation.path == "/tidegate/v1/bridges/{name}" and isinstance(body, dict):
         if body.get("enabled") is None or body.get("enabled") is True:
             case.body = {**body, "enabled": False}
+    if case.operation.path in ("/tidegate/v1/inputs/{name}", "/tidegate/v1/site") and without_addresses(body) != body:
+        case.body = without_addresses(body)

@@ -216,8 +216,8 @@ groups:
         annotations:
           summary: Input {{ $labels.input }} on {{ $labels.instance }} cannot read its source or store its results.
           description: >-
-            `tidegate input show {{ $labels.input }}` prints the error. Check the other broker, its login, the stream or
-            the disk. The input retries automatically.
+            `tidegate input show {{ $labels.input }}` prints the error. Check the equipment, the other broker, its
+            login, the stream or the disk. The input retries automatically.
 
       - alert: TidegatePluginQuarantined
         expr: tidegate_plugin_quarantined > 0

@@ -8,7 +8,7 @@ use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
 use super::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
-use super::inputs::{discovery, handlers as inputs};
+use super::inputs::{discovery, drivers, handlers as inputs, serial_ports};
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
 use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, handlers as rules, trials};
 use super::site::handlers as site;
@@ -237,6 +237,7 @@ fn input_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route(format!("{INPUT}/entities"), "GET", get(discovery::list_entities)),
         route(format!("{INPUT}/approve"), "POST", post(discovery::approve)),
         route(format!("{INPUT}/samples"), "GET", get(inputs::list_samples)),
+        route(format!("{INPUT}/frames"), "GET", get(drivers::list_frames)),
         route(format!("{INPUT}/held"), "GET, DELETE", get(inputs::list_held).delete(inputs::discard_held)),
         route(format!("{INPUT}/release"), "POST", post(inputs::release)),
         route(
@@ -291,6 +292,8 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
         route("/tidegate/v1/inputs/{name}/explain", "POST", post(input_explain::explain)),
+        route("/tidegate/v1/inputs/{name}/query", "POST", post(drivers::query)),
+        route(serial_ports::SERIAL_PORTS_PATH, "GET", get(serial_ports::list)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
         route("/tidegate/v1/script-trials", "POST", post(script_trial::try_script)),
         route(TRIALS_PATH, "POST", post(trials::create)),

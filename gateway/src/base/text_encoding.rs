@@ -35,6 +35,22 @@ pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
 }
 
+/// Like [`read_small_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
+pub(crate) fn read_spreadsheet_text(path: &Path) -> io::Result<String> {
+    let text = decode(read_small_file(path)?).unwrap_or_else(|error| decode_windows_1252(error.as_bytes()));
+    if text.contains('\0') {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not text; save it as CSV in UTF-8"));
+    }
+    Ok(text.replace("\r\n", "\n"))
+}
+
+fn decode_windows_1252(bytes: &[u8]) -> String {
+    /// The characters from 0x80 to 0x9f. All others have the same number in Unicode.
+    const SPECIAL: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    let special = |byte: u8| SPECIAL.chars().nth(byte.checked_sub(0x80)?.into());
+    bytes.iter().map(|&byte| special(byte).unwrap_or(byte.into())).collect()
+}
+
 /// Decodes a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark. The mark is removed.
 ///
 /// # Errors
@@ -75,5 +91,16 @@ mod tests {
         }
         assert_eq!(decode(Vec::new()).unwrap(), "");
         assert!(decode(b"a\xe4".to_vec()).is_err(), "a legacy code page");
+    }
+
+    #[test]
+    fn spreadsheets_may_be_in_windows_1252_but_not_binary() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [b"\xb0C;\x80;\x9f\r\n", "°C;€;Ÿ\n".as_bytes()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(read_spreadsheet_text(file.path()).unwrap(), "°C;€;Ÿ\n");
+        }
+        std::fs::write(&file, b"PK\x03\x04\x14\0").unwrap();
+        assert!(read_spreadsheet_text(file.path()).unwrap_err().to_string().contains("save it as CSV"));
     }
 }

@@ -1,8 +1,11 @@
-//! Who may give an input commands.
+//! Who may give an input commands, or access to equipment.
 //!
 //! The gateway publishes commands without a login. So the user who decides their topics must be allowed to publish
 //! there. That also holds for another broker, because a user can change an input without knowing its password.
 //! With discovery the topics are known only later, so that user is stored, and checked for each command.
+//!
+//! The gateway cannot tell a driver's reads from its writes. So an operator grants the address, the driver's version
+//! and its settings together, by saving the input, and nobody else can change any of them.
 
 use super::spec::{ActiveInput, InputSpec};
 use crate::access::{Principal, Role};
@@ -38,6 +41,19 @@ impl ActiveInput {
 }
 
 impl InputSpec {
+    /// Checks that the user may store an input with this source.
+    pub(crate) fn check_grant(&self, principal: &Principal) -> Result<(), ApiError> {
+        if !self.source.needs_operator() || principal.allows(Role::TidegateOperator) {
+            return Ok(());
+        }
+        let message = format!(
+            "Access is denied. Creating or changing an input with '{}' needs the role {}.",
+            self.source.kind().name,
+            Role::TidegateOperator
+        );
+        Err(Problem::new(ProblemKind::Forbidden, message).into())
+    }
+
     /// Checks that the input's author may publish to a topic that a device has announced.
     pub(crate) fn check_announced_topic(&self, app: &App, tenant: &Tenant, topic: &str) -> Result<(), String> {
         let Some(author) = &self.restricted_author else { return Ok(()) };

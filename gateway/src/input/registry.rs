@@ -122,6 +122,7 @@ impl Inputs {
     ) -> Result<(Arc<Input>, bool), ApiError> {
         InputSpec::check_name(name)?;
         let (app, tenant) = (&self.context.app, &principal.tenant);
+        spec.check_grant(principal)?;
         spec.source.check_allowed(app)?;
         let source_position = spec.source.start_position(&self.context, principal)?;
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
@@ -255,6 +256,8 @@ impl Inputs {
         let statement = input.queue.rows().statement("DELETE FROM input WHERE id = ?", []);
         self.context.app.writer.delete_rows(vec![statement]).await?;
         self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
+        // A serial port is then free for the next input.
+        self.stop_source(input.queue.id).await;
         self.deactivate(&input);
         Ok(true)
     }

@@ -61,9 +61,10 @@ pub(crate) struct InputSpec {
     #[serde(default)]
     #[schemars(!default, with = "Option<String>")]
     pub(crate) topic: String,
+    // A driver is stored here too, because it decodes its own messages.
     /// The plugin that decodes each message, such as the built-in `json`. Changing to another plugin deletes the
-    /// state that the decoder has kept. Required without `discovery`.
-    #[serde(default)]
+    /// state that the decoder has kept. Optional with `discovery`, `poll` and `host`. With `connect`, use `driver`.
+    #[serde(default, alias = "driver")]
     #[schemars(!default, with = "Option<PluginRef>")]
     pub(crate) decoder: PluginRef,
     // The schema has no default, so that an exported site always has this field.
@@ -156,6 +157,16 @@ impl InputSpec {
         if self.discovery.is_some() { Some("#") } else { self.source.default_topic() }
     }
 
+    /// The decoder that applies if the definition names none.
+    pub(crate) fn default_decoder(&self) -> Option<PluginRef> {
+        self.discovery.map(DiscoveryFormat::decoder).or_else(|| self.source.default_decoder())
+    }
+
+    /// The world of the plugin in `decoder`. Users write that plugin in the field of the world's name.
+    pub(crate) fn world(&self) -> World {
+        if self.source.has_driver() { World::Driver } else { World::Decoder }
+    }
+
     pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if name.is_empty() || name.len() > MAX_NAME_CHARS || !name.bytes().all(is_allowed) {
@@ -205,7 +216,8 @@ impl ActiveInput {
         id: u64,
         mut spec: InputSpec,
     ) -> Result<Self, PluginLoadError> {
-        let decoder = loader.load(World::Decoder, &mut spec.decoder, id, "decoder").await?;
+        let world = spec.world();
+        let decoder = loader.load(world, &mut spec.decoder, id, world.name()).await?;
         // Sources can overtake each other, but a state must stay behind its announcement.
         let template = spec.source_key.as_deref().or(spec.discovery.map(|_| "{clientId}"));
         let source_key = template.and_then(|template| SourceKey::parse(template).ok()).map(Arc::new);
@@ -246,7 +258,7 @@ impl ActiveInput {
     }
 
     pub(super) fn sends_commands(&self) -> bool {
-        !self.decoder.command_topics().is_empty()
+        self.spec.source.has_driver() || !self.decoder.command_topics().is_empty()
     }
 
     pub(crate) fn uses_plugin(&self, plugin: &PluginId) -> bool {

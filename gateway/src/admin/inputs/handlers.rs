@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::input_json::InputJson;
 use super::raw_json::render_raw;
+use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, find_input, find_readable_input, no_such_input};
 use crate::access::Role;
 use crate::admin::pagination::{page_response, paginate, parse_limit};
@@ -64,6 +65,9 @@ pub(crate) async fn put(
     let (mut spec, secret) = InputSpec::parse(&fields, previous, SpecOrigin::Api)?;
     let kind = spec.source.kind();
     spec.quota_bytes = check_quota(&app, &caller, spec.quota_bytes, previous)?;
+    if spec.source.serial_port().is_some() {
+        PortClaims::of(app.inputs.list(Some(&principal.tenant))).claim(&name, &spec)?;
+    }
     let (input, is_new) = app.inputs.put(principal, &name, spec, previous).await?;
     let mut rendered = InputJson::complete(&input, &caller.base_url);
     if let Some(secret) = secret {

@@ -1,6 +1,7 @@
 //! The JSON form of an input.
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::raw_json::render_raw;
@@ -9,17 +10,29 @@ use crate::access::Principal;
 use crate::admin::read_only::visible_json;
 use crate::base::timestamps::format_ms;
 use crate::engine::subscription_extension::PluginRef;
-use crate::input::sources::InputAddress;
+use crate::input::sources::{InputAddress, plugin_world};
 use crate::input::{Input, InputFault, InputNotice, InputStatistics};
 
 /// An input as the API renders and accepts it.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 pub(crate) struct InputJson {
-    /// All fields but the decoder.
+    /// All fields but the decoder or driver.
     #[serde(flatten)]
     pub(crate) fields: Value,
     /// Kept apart, because a [`Value`] would change the digits of the numbers in its settings.
+    #[serde(alias = "driver")]
     pub(crate) decoder: PluginRef,
+}
+
+impl Serialize for InputJson {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(None)?;
+        for (name, value) in self.fields.as_object().into_iter().flatten() {
+            object.serialize_entry(name, value)?;
+        }
+        object.serialize_entry(plugin_world(&self.fields).name(), &self.decoder)?;
+        object.end()
+    }
 }
 
 impl InputJson {
@@ -55,6 +68,7 @@ impl InputJson {
             && let Some(status) = self.fields["status"].as_object_mut()
         {
             status.insert("notices".to_owned(), json!([]));
+            status.remove("problems");
             status.remove("lastFault");
             status.remove("largestSender");
         }
@@ -98,6 +112,19 @@ fn render_status(statistics: &InputStatistics) -> Value {
     }
     if let Some(counts) = statistics.discovery {
         status["discovery"] = json!(counts);
+    }
+    if let Some(driver) = &statistics.driver {
+        status["driver"] = json!({
+            "isConnected": driver.is_connected,
+            "connections": driver.connections,
+            "restarts": driver.restarts,
+            "sentBytes": driver.sent_bytes,
+            "receivedBytes": driver.received_bytes,
+            "throttled": driver.throttled,
+        });
+        if !driver.problems.is_empty() {
+            status["problems"] = json!(driver.problems);
+        }
     }
     if let Some(wait) = statistics.behind_by {
         status["behindSeconds"] = wait.as_secs().into();

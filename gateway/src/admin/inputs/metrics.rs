@@ -23,7 +23,8 @@ pub(in crate::admin) fn observe_inputs(inputs: &Inputs, max_inputs: usize) {
 }
 
 fn is_failing(statistics: &InputStatistics) -> bool {
-    statistics.connection_error.is_some() || statistics.store_error.is_some()
+    let has_problems = statistics.driver.as_ref().is_some_and(|driver| !driver.problems.is_empty());
+    has_problems || statistics.connection_error.is_some() || statistics.store_error.is_some()
 }
 
 fn observe_input(input: &Input, statistics: &InputStatistics) {
@@ -48,4 +49,13 @@ fn observe_input(input: &Input, statistics: &InputStatistics) {
     gauge!("tidegate_input_bytes", &labels).set(statistics.bytes as f64);
     gauge!("tidegate_input_quota_bytes", &labels).set(input.quota_bytes() as f64);
     gauge!("tidegate_input_failing", &labels).set(f64::from(u8::from(is_failing(statistics))));
+    if let Some(driver) = &statistics.driver {
+        gauge!("tidegate_driver_connected", &labels).set(f64::from(u8::from(driver.is_connected)));
+        gauge!("tidegate_driver_problems", &labels).set(driver.problems.len() as f64);
+        counter!("tidegate_driver_connections_total", &labels).absolute(driver.connections);
+        counter!("tidegate_driver_restarts_total", &labels).absolute(driver.restarts);
+        counter!("tidegate_driver_sent_bytes_total", &labels).absolute(driver.sent_bytes);
+        counter!("tidegate_driver_received_bytes_total", &labels).absolute(driver.received_bytes);
+        counter!("tidegate_driver_throttled_total", &labels).absolute(driver.throttled);
+    }
 }

@@ -1,10 +1,12 @@
 //! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `admin::plugins` has the routes for explain and canaries.
 
 pub(crate) mod discovery;
+pub(super) mod drivers;
 pub(super) mod handlers;
 pub(crate) mod input_json;
 pub(super) mod metrics;
 pub(crate) mod raw_json;
+pub(crate) mod serial_ports;
 
 use std::sync::Arc;
 

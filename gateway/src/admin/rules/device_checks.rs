@@ -12,7 +12,7 @@ use crate::core::devices::address::{ambiguous_address, candidates};
 use crate::core::devices::value_names;
 use crate::core::error::ApiError;
 use crate::input::command::convert_value;
-use crate::plugin::{DeviceValue, Settable, TrialRunner};
+use crate::plugin::{DeviceValue, Settable, TrialRunner, World};
 use crate::rules::spec::{Name, Rule, ValueRef, Write};
 
 /// Looking for a similar name compares the names of all devices.
@@ -35,9 +35,10 @@ pub(in crate::admin) struct PlannedCommands {
 }
 
 impl PlannedCommands {
-    pub(in crate::admin) fn add_plugin(&mut self, instance: &TrialRunner) {
+    pub(in crate::admin) fn add_plugin(&mut self, world: World, instance: &TrialRunner) {
+        let sends_commands = world == World::Driver || !instance.command_topics().is_empty();
         self.settables.extend_from_slice(instance.default_settables());
-        self.is_incomplete |= instance.default_settables().is_empty() && !instance.command_topics().is_empty();
+        self.is_incomplete |= instance.default_settables().is_empty() && sends_commands;
     }
 }
 

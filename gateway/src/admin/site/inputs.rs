@@ -1,5 +1,7 @@
 //! `[inputs.NAME]`.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::document::{ItemKind, SiteItem};
@@ -10,12 +12,13 @@ use super::secrets::SecretPath;
 use super::streams::SiteStreams;
 use crate::admin::AdminState;
 use crate::admin::inputs::handlers::check_quota;
+use crate::admin::inputs::serial_ports::PortClaims;
 use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::http::request::json_limits;
 use crate::input::sources::{GeneratedSecret, SpecOrigin};
-use crate::input::{self, DiscoveryFormat, Input, InputSpec, replace_secrets};
+use crate::input::{self, Input, InputSpec, replace_secrets};
 use crate::plugin::World;
 
 const KIND: ItemKind = ItemKind::Input;
@@ -28,6 +31,7 @@ pub(super) async fn plan(
 ) -> Result<(), ApiError> {
     let (app, caller, tenant) = (planner.app, planner.caller, planner.tenant);
     let mut count = app.inputs.list(Some(tenant)).len();
+    let mut ports = ports_of_other_inputs(planner, &items);
     for SiteItem { name, path, mut fields } in items {
         planner.errors.check_name(&path, InputSpec::check_name(&name));
         let existing = app.inputs.get(tenant, &name);
@@ -36,16 +40,17 @@ pub(super) async fn plan(
         if existing.is_none() {
             planner.count_new(&path, &mut count, app.config.limits.inputs_per_tenant, "limits.inputs_per_tenant");
         }
-        // The decoder is parsed on its own, so that it is checked even if another field is invalid.
-        let decoder = fields.get_mut("decoder").map(|decoder| std::mem::replace(decoder, json!({"plugin": "json"})));
-        let decoder = decoder.or_else(|| default_decoder(&fields));
+        let (world, decoder) = take_plugin(&mut fields);
         let named = decoder.as_ref().and_then(|decoder| serde_json::from_str(&decoder.to_string()).ok());
-        let decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join("decoder"), decoder));
+        let decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join(world.name()), decoder));
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
         let mut command_topics = Vec::new();
-        if let Some(decoder) = decoder.as_ref().filter(|decoder| Some(decoder.canonical()) != current_decoder) {
-            let checked = catalog.check_ref(planner, World::Decoder, decoder).await?;
+        let is_other_world = previous.as_ref().is_some_and(|previous| previous.world() != world);
+        if let Some(decoder) = &decoder
+            && (is_other_world || Some(decoder.canonical()) != current_decoder)
+        {
+            let checked = catalog.check_ref(planner, world, decoder).await?;
             command_topics = checked.map(|(_, topics)| topics).unwrap_or_default();
         } else if let Some(active) = existing.as_ref().map(|input| input.active())
             && spec.as_ref().is_some_and(|spec| spec.reads_elsewhere(&active.spec))
@@ -67,7 +72,11 @@ pub(super) async fn plan(
         spec.quota_bytes = check_quota(app, caller, spec.quota_bytes, previous.as_ref())?;
         let current = previous.as_ref().zip(current_decoder).map(|(previous, decoder)| render(app, previous, decoder));
         let desired = render(app, &spec, decoder.as_ref().map(PlannedPluginRef::canonical).unwrap_or_default());
+        if let Err(error) = ports.claim(&name, &spec) {
+            planner.errors.add_invalid(&path, error);
+        }
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
+        spec.check_grant(&caller.principal)?;
         if let Some(stream) = spec.source.stream_name() {
             streams.check_use(planner, &path.join(spec.source.kind().name), stream)?;
         }
@@ -88,10 +97,23 @@ pub(super) async fn plan(
     Ok(())
 }
 
-/// The decoder that the field `discovery` stands for.
+/// The serial ports of the inputs that the site neither describes nor prunes.
+fn ports_of_other_inputs(planner: &Planner<'_>, items: &[SiteItem]) -> PortClaims {
+    let described: BTreeSet<_> = items.iter().map(|item| item.name.as_str()).collect();
+    let inputs = planner.app.inputs.list(Some(planner.tenant));
+    PortClaims::of(inputs.into_iter().filter(|input| !planner.prune && !described.contains(&*input.queue.name)))
+}
+
+/// Returns the driver or decoder, and leaves a valid stand-in. It is parsed on its own, so that it is checked even if
+/// another field is invalid.
+fn take_plugin(fields: &mut Fields) -> (World, Option<Value>) {
+    let world = if fields.contains_key(World::Driver.name()) { World::Driver } else { World::Decoder };
+    let written = fields.get_mut(world.name()).map(|plugin| std::mem::replace(plugin, json!({"plugin": "json"})));
+    (world, written.or_else(|| default_decoder(fields)))
+}
+
 fn default_decoder(fields: &Fields) -> Option<Value> {
-    let format: DiscoveryFormat = serde_json::from_value(fields.get("discovery")?.clone()).ok()?;
-    Some(json!(format.decoder()))
+    Some(json!(InputSpec::default_decoder_of(&to_text(fields)).ok()??))
 }
 
 fn parse(
@@ -152,19 +174,24 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         let (name, spec) = (&input.queue.name, &input.active().spec);
-        let mut fields = Value::Object(render(app, spec, labels.render(&spec.decoder)));
+        let plugin =
+            if spec.source.has_driver() { labels.render_driver(&spec.decoder) } else { labels.render(&spec.decoder) };
+        let is_default = spec.default_decoder().is_some_and(|default| labels.render(&default) == plugin);
+        let mut fields = render(app, spec, plugin);
+        if is_default {
+            fields.remove("decoder");
+        }
+        let mut fields = Value::Object(fields);
         replace_secrets(&mut fields, &schema, &["input", &**name], |path| SecretPath::new(path, "").reference());
         items.push((name.to_string(), into_fields(fields)));
     }
     items
 }
 
-/// The fields that differ from their defaults, including secrets.
+/// The plugin, and the fields that differ from their defaults, including secrets.
 fn render(app: &AdminState, spec: &InputSpec, decoder: Value) -> Fields {
     let mut fields = into_fields(spec.to_site());
-    if default_decoder(&fields).as_ref() != Some(&decoder) {
-        fields.insert("decoder".to_owned(), decoder);
-    }
+    fields.insert(spec.world().name().to_owned(), decoder);
     if spec.quota_bytes == Some(app.config.backlog.quota_bytes) {
         fields.remove("quotaBytes");
     }

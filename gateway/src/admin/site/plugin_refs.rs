@@ -99,7 +99,7 @@ impl PluginCatalog {
         };
         match loader.check(world, &named, candidate, FIELD).await {
             Ok((world, instance)) => {
-                planner.commands.add_plugin(&instance);
+                planner.commands.add_plugin(world, &instance);
                 return Ok(Some((world, instance.command_topics().to_vec())));
             }
             Err(PluginLoadError::Invalid(mut error)) => {
@@ -154,6 +154,24 @@ impl PluginLabels {
     pub(super) fn render(&self, named: &PluginRef) -> Value {
         let label = named.version.and_then(|version| self.0.get(&(named.plugin.clone(), version)));
         render_ref(label.unwrap_or(&named.plugin), named)
+    }
+
+    /// Like [`Self::render`], but keeps the site file's reader from taking a setting for a reference to a file.
+    pub(super) fn render_driver(&self, named: &PluginRef) -> Value {
+        let rendered = self.render(named);
+        if resembles_file_reference(&rendered["settings"]) {
+            return json!({"plugin": rendered["plugin"], "settingsJson": named.settings.as_str()});
+        }
+        rendered
+    }
+}
+
+fn resembles_file_reference(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) if fields.len() == 1 && value["file"].is_string() => true,
+        Value::Object(fields) => fields.values().any(resembles_file_reference),
+        Value::Array(elements) => elements.iter().any(resembles_file_reference),
+        _ => false,
     }
 }
 

@@ -10,6 +10,7 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields};
 use super::plan::{ChangeAction, Planner, SiteChange};
 use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
+use crate::access::Role;
 use crate::admin::AdminState;
 use crate::admin::plugins::handlers::{delete_versions, parse_world};
 use crate::core::error::ApiError;
@@ -108,6 +109,7 @@ fn parse(planner: &mut Planner<'_>, path: &SitePath, name: &str, mut fields: Fie
         name: name.to_owned(),
         language,
         world: world.ok()?,
+        is_by_operator: planner.caller.principal.allows(Role::TidegateOperator),
         settings: None,
         author,
         body: body.into(),

@@ -15,8 +15,21 @@ const MAX_LINE_CHARS: usize = 120;
 const SECTION_ORDER: &[&str] =
     &["site", "plugins", "inputs", "rules", "subscriptions", "topics", "outputs", "streams", "bridges", "mqtt"];
 /// The fields that say what an item is come first.
-const FIELD_ORDER: &[&str] =
-    &["file", "plugin", "subscription", "uri", "url", "format", "topic", "device", "apis", "user", "password"];
+const FIELD_ORDER: &[&str] = &[
+    "file",
+    "plugin",
+    "subscription",
+    "uri",
+    "url",
+    "connect",
+    "poll",
+    "format",
+    "topic",
+    "device",
+    "apis",
+    "user",
+    "password",
+];
 /// The fields of a rule and of its actions, in the order in which people say them.
 const RULE_FIELD_ORDER: &[&str] = &[
     "description",

@@ -75,6 +75,12 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
     }
     if let Some(error) = &statistics.connection_error {
         problems.push(("failing", format!("cannot read its {peer}, and keeps trying{}", cause(error))));
+    } else if let Some(driver) = &statistics.driver
+        && let Some(first) = driver.problems.first()
+    {
+        let count = pluralize(driver.problems.len(), "problem");
+        let text = format!("the driver reports {count}{}; see `tidegate input show {name}`", cause(first));
+        problems.push(("failing", text));
     }
     // While the store fails, messages wait however fast the decoder is.
     if statistics.store_error.is_none()

@@ -487,8 +487,36 @@ const INPUTS: &[Metric] = &[
     },
     metric! {
         Gauge "tidegate_input_failing", labels: [tenant, input], unit: "0 or 1",
-        help: "1 if the input cannot read the other broker or the stream, or cannot store its results.",
+        help: "1 if the input cannot read its source or store its results, or if its driver reports a problem.",
         alert: "1 for minutes.",
+    },
+    metric! {
+        Gauge "tidegate_driver_connected", labels: [tenant, input], unit: "0 or 1",
+        help: "1 if the driver's TCP connection or serial port is open.",
+    },
+    metric! {
+        Gauge "tidegate_driver_problems", labels: [tenant, input], unit: "problems",
+        help: "Problems that the driver reports at present, such as units that do not answer.",
+    },
+    metric! {
+        Counter "tidegate_driver_connections_total", labels: [tenant, input], unit: "connections",
+        help: "Connections that were opened for the driver.",
+    },
+    metric! {
+        Counter "tidegate_driver_restarts_total", labels: [tenant, input], unit: "restarts",
+        help: "Restarts of the driver after it had failed.",
+    },
+    metric! {
+        Counter "tidegate_driver_sent_bytes_total", labels: [tenant, input], unit: "bytes",
+        help: "Bytes sent to the equipment.",
+    },
+    metric! {
+        Counter "tidegate_driver_received_bytes_total", labels: [tenant, input], unit: "bytes",
+        help: "Bytes received from the equipment.",
+    },
+    metric! {
+        Counter "tidegate_driver_throttled_total", labels: [tenant, input], unit: "delays",
+        help: "How often the driver was slowed down at its limit on calls, messages or bytes.",
     },
 ];
 

@@ -15,7 +15,8 @@ pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
         let status = &input["status"];
         let source = sources::from_response(input).map_or_else(|_| "unknown".to_owned(), |source| source.summary());
         let topic = input["discovery"].as_str().map_or_else(|| cell(&input["topic"]), |format| format!("({format})"));
-        let mut row = vec![cell(&input["name"]), source, topic, plugin_name(&input["decoder"])];
+        let plugin = plugin_name(&input[sources::plugin_world(input).name()]);
+        let mut row = vec![cell(&input["name"]), source, topic, plugin];
         row.extend(["received", "decoded", "waitingMessages", "heldMessages"].map(|name| cell(&status[name])));
         let dropped = status["dropped"].as_object().into_iter().flatten();
         row.push(dropped.filter_map(|(_, count)| count.as_u64()).sum::<u64>().to_string());
@@ -53,7 +54,7 @@ fn definition_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
         if name == "decoder" {
             lines.extend(source_lines(fields)?);
             let version = decoder.version.map(|version| format!(" {version}")).unwrap_or_default();
-            lines.push(format!("decoder: {}{version}", decoder.plugin));
+            lines.push(format!("{}: {}{version}", sources::plugin_world(fields).name(), decoder.plugin));
             lines.push(format!("settings: {}", decoder.settings.as_str()));
         } else {
             lines.extend(lines_of(fields, "", &[&name]));
@@ -87,9 +88,13 @@ pub(super) fn input_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
         lines_of(status, "", &["waitingMessages", "behindSeconds", "heldMessages", "setAsideMessages", "bytes"]),
         lines_of(status, "", &["largestSender", "sourcesWithState", "createdDevices"]),
         lines_of(&status["discovery"], "entities.", &ENTITY_STATES),
+        lines_of(&status["driver"], "driver.", &["isConnected", "connections", "restarts"]),
+        lines_of(&status["driver"], "driver.", &["sentBytes", "receivedBytes", "throttled"]),
         lines_of(status, "", &["connectionError", "storeError"]),
     ]
     .concat();
+    let problems = status["problems"].as_array().into_iter().flatten();
+    lines.extend(problems.map(|problem| format!("problem: {}", text(problem))));
     lines.extend(status["notices"].as_array().into_iter().flatten().map(notice_line));
     if let Some(fault) = status.get("lastFault") {
         lines.push(format!("last fault: {} {}", text(&fault["time"]), text(&fault["reason"])));

@@ -1,11 +1,13 @@
 //! `tidegate input`: manage inputs, and look at their raw messages.
 
 mod display;
+mod equipment;
 mod options;
+mod plugin_options;
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -15,20 +17,18 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use self::display::{entity_table, input_lines, input_table, message_lines};
-use self::options::{DecoderChoice, InputOptions};
+use self::equipment::TestRead;
+use self::options::InputOptions;
+use self::plugin_options::resolve_plugin;
 use super::client::{self, ClientArgs, GatewayClient};
-use super::output::{cell, eprint, print, print_result, text};
-use super::plugin::arguments::detect_language;
-use super::plugin::upload;
+use super::output::{eprint, print, print_result, text};
+use super::plugin::arguments::parse_raw_json;
 use crate::admin::inputs::INPUTS_PATH;
 use crate::admin::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
 use crate::admin::inputs::input_json::InputJson;
-use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
-use crate::engine::plugin_registry::PluginLanguage;
-use crate::engine::subscription_extension::{PluginRef, PluginSettings};
+use crate::engine::subscription_extension::PluginRef;
 use crate::http::request::encode_path_segment;
-use crate::input::{DiscoveryFormat, sources};
-use crate::plugin::World;
+use crate::input::sources;
 
 /// `tidegate input`
 #[derive(Args, Debug)]
@@ -48,7 +48,7 @@ enum InputCommand {
     List,
     /// Show an input's fields, counters and errors, and its last fault with the payload
     Show(InputName),
-    /// Create an input; --decoder or --discovery is required
+    /// Create an input; most sources need --decoder or --driver
     Create(Box<DefinitionArgs>),
     /// Change the given options of an input, and decode its held messages again
     Update(Box<DefinitionArgs>),
@@ -84,6 +84,25 @@ enum InputCommand {
     },
     /// Approve all announced entities that wait for an administrator
     Approve(InputName),
+    /// Read a Modbus register now, and show it in every type and byte order
+    Read {
+        #[command(flatten)]
+        input: InputName,
+        #[command(flatten)]
+        request: TestRead,
+    },
+    /// Send a query to an input's driver, and print its answer
+    Query {
+        #[command(flatten)]
+        input: InputName,
+        /// JSON object, in the form that the driver defines
+        #[arg(value_parser = parse_raw_json)]
+        request: Box<RawValue>,
+    },
+    /// Print what a driver last sent and received, in the form that `tidegate plugin try` replays
+    Frames(InputName),
+    /// List the serial ports of the gateway's machine, under their stable names
+    Ports,
 }
 
 #[derive(Args, Debug)]
@@ -137,6 +156,10 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
             let found: InputJson = request(&client, Method::GET, &input.path(""), None).await?;
             if json { print(&[found.to_text()]) } else { print(&input_lines(&found)?) }
         }
+        InputCommand::Read { input, request } => equipment::read(&client, &input.path("/query"), &request, json).await,
+        InputCommand::Query { input, request } => equipment::query(&client, &input.path("/query"), &request).await,
+        InputCommand::Frames(input) => equipment::print_frames(&client, &input.path("/frames"), json).await,
+        InputCommand::Ports => equipment::print_ports(&client, json).await,
         InputCommand::Create(definition) => create(&client, &definition, json).await,
         InputCommand::Update(definition) => update(&client, &definition, json).await,
         InputCommand::Delete(input) => {
@@ -231,21 +254,6 @@ async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
     if json { print(&[updated.to_text()]) } else { Ok(()) }
 }
 
-/// Replaces the top-level fields that `changes` has, and removes those that it sets to null. Settings that are not
-/// objects are replaced as a whole.
-fn merge_settings(before: &PluginSettings, changes: &str) -> anyhow::Result<PluginSettings> {
-    let parse = |text| JsonFields::parse(str::as_bytes(text), &JsonLimits::default());
-    let (Ok(before), Ok(changed)) = (parse(before.as_str()), parse(changes)) else {
-        return Ok(PluginSettings::new(changes)?);
-    };
-    let kept = before.iter().filter(|field| changed.iter().all(|change| change.name != field.name));
-    let mut merged = Vec::new();
-    for field in kept.chain(changed.iter().filter(|change| !is_null(change.raw))) {
-        write_field(&field.name, field.raw, &mut merged);
-    }
-    Ok(PluginSettings::new(&format!("{{{}}}", String::from_utf8(merged)?))?)
-}
-
 /// Applies the options to an input's fields and decoder, and stores the result.
 async fn store(
     client: &GatewayClient,
@@ -254,43 +262,17 @@ async fn store(
     mut fields: Value,
     decoder: Option<PluginRef>,
 ) -> anyhow::Result<InputJson> {
+    let previous_world = sources::plugin_world(&fields);
     let generated_secret = options.apply(&mut fields)?;
-    let format = serde_json::from_value(fields["discovery"].clone()).ok();
-    let decoder = decoder.or(format.map(DiscoveryFormat::decoder));
-    let before = decoder.as_ref().map(|decoder| decoder.settings.clone()).unwrap_or_default();
-    let settings = match &options.settings {
-        Some(changes) => merge_settings(&before, changes.get())?,
-        None => before,
-    };
-    let (plugin, version) = match (&options.decoder, decoder) {
-        (Some(choice), _) => resolve_decoder(client, choice, &settings).await?,
-        (None, Some(decoder)) => (decoder.plugin, decoder.version),
-        (None, None) => bail!("--decoder is required, such as --decoder json; `tidegate plugin list` lists them"),
-    };
-    let body = InputJson { fields, decoder: PluginRef { plugin, version, settings } };
+    // The plugin of the previous source may not suit the new one.
+    let kept = decoder.filter(|_| sources::plugin_world(&fields) == previous_world && !options.host);
+    let decoder = resolve_plugin(client, options, &fields, kept).await?;
+    let body = InputJson { fields, decoder };
     let mut stored: InputJson = request(client, Method::PUT, &input.path(""), Some(&body)).await?;
     if let Some(secret) = generated_secret {
         stored.fields["webhook"]["secret"] = secret.into();
     }
     Ok(stored)
-}
-
-/// Returns the decoder's name and version. A file is uploaded first.
-async fn resolve_decoder(
-    client: &GatewayClient,
-    choice: &DecoderChoice,
-    settings: &PluginSettings,
-) -> anyhow::Result<(String, Option<u32>)> {
-    let file = match choice {
-        DecoderChoice::Named(name, version) => return Ok((name.clone(), *version)),
-        DecoderChoice::File(file) => file,
-    };
-    let world = (detect_language(file) == PluginLanguage::JavaScript).then_some(World::Decoder);
-    let settings = RawValue::from_string(settings.as_str().to_owned())?;
-    let uploaded = upload(client, file, None, world, Some(settings)).await?;
-    let (name, version) = (text(&uploaded["name"]), cell(&uploaded["version"]));
-    eprint(&format!("uploaded {} as {name} {version}", file.display()));
-    Ok((name.to_owned(), Some(version.parse().context("the gateway's response has no version")?)))
 }
 
 fn stored_lines(verb: &str, InputJson { fields, .. }: &InputJson) -> Vec<String> {
@@ -326,19 +308,4 @@ async fn request<T: DeserializeOwned>(
     body: Option<&InputJson>,
 ) -> anyhow::Result<T> {
     client.send_unlimited(method, path, body.map(|body| Bytes::from(body.to_text())).unwrap_or_default()).await
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use super::*;
-
-    #[test]
-    fn changed_settings_keep_the_others() {
-        let before = PluginSettings::new(r#"{"device":"{1}","root":"/a","n":1.10}"#).unwrap();
-        let merged = merge_settings(&before, r#"{"root":null,"time":"/t"}"#).unwrap();
-        assert_eq!(merged.as_str(), r#"{"device":"{1}","n":1.10,"time":"/t"}"#);
-        assert_eq!(merge_settings(&before, "7").unwrap().as_str(), "7");
-    }
 }

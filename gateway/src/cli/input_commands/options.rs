@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use clap::{ArgGroup, Args};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;
 use crate::input::{DiscoveryFormat, sources};
+use crate::plugin::World;
 
 /// The value of an option that resets its field.
 const DEFAULT: &str = "default";
@@ -21,18 +22,24 @@ const SOURCE_HEADING: &str = "Source";
 
 /// The fields of an input. Those without an option keep their value.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("source").args(["local", "webhook", "broker", "stream"])))]
+#[command(group(ArgGroup::new("source").args(["local", "webhook", "broker", "stream", "connect", "poll", "host"])))]
 pub(super) struct InputOptions {
     /// Read the devices that announce themselves in this format; needs no --topic or --decoder
     #[arg(long, value_name = "FORMAT", value_parser = DiscoveryFormat::ALL.map(DiscoveryFormat::name))]
     discovery: Option<String>,
-    /// MQTT filter, such as 'tele/+/SENSOR'; a webhook or stream needs none
+    /// MQTT filter, such as 'tele/+/SENSOR'; only needed to read a broker
     #[arg(long, value_name = "FILTER")]
     topic: Option<String>,
     /// Plugin name for its latest version, NAME@VERSION, or a .js or .wasm file to upload first
     #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder)]
-    pub(super) decoder: Option<DecoderChoice>,
-    /// JSON settings of the decoder; update changes only the given fields, and null removes one
+    decoder: Option<DecoderChoice>,
+    /// Like --decoder, for an input with --connect: modbus, sunspec, p1 or your own
+    #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder, conflicts_with = "decoder")]
+    driver: Option<DecoderChoice>,
+    /// Read a register map from a CSV file into the driver's setting maps.NAME; can be repeated
+    #[arg(long = "map", value_name = "NAME=FILE", value_parser = parse_map)]
+    pub(super) maps: Vec<(String, PathBuf)>,
+    /// JSON settings of the decoder or driver; update changes only the given fields, and null removes one
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(super) settings: Option<Box<RawValue>>,
     /// What happens to a message that cannot be decoded (default for a new input: set-aside)
@@ -86,9 +93,21 @@ pub(super) struct InputOptions {
     /// Read a stream
     #[arg(long, help_heading = SOURCE_HEADING, value_name = "NAME")]
     stream: Option<String>,
+    /// Talk to equipment with --driver, at tcp://HOST:PORT or 'serial:///dev/ttyUSB0?baud=9600&parity=even'
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "ADDRESS")]
+    connect: Option<String>,
+    /// Fetch an HTTP URL regularly; for a login, add --set poll.user=USER --set poll.password=@FILE
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "URL")]
+    poll: Option<String>,
+    /// Read the CPU, memory, disk, temperature and uptime of the gateway's own machine
+    #[arg(long, help_heading = SOURCE_HEADING)]
+    pub(super) host: bool,
+    /// Seconds between the readings of --poll or --host
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "N")]
+    seconds: Option<u32>,
 }
 
-/// The value of `--decoder`.
+/// The value of `--decoder` or `--driver`.
 #[derive(Clone, Debug)]
 pub(super) enum DecoderChoice {
     /// A plugin of the gateway. Without a version, it is the latest.
@@ -117,14 +136,27 @@ impl InputOptions {
         let previous_kind = sources::field_names().find(|name| !fields[name].is_null());
         self.select_source(fields);
         self.remove_replaced_kind(fields, previous_kind);
+        self.apply_seconds(fields)?;
         self.apply_to_broker(fields)?;
         let generated_secret = self.apply_to_webhook(fields)?;
         self.assignments.apply(fields)?;
-        ensure!(fields.get("decoder").is_none(), "--set cannot change the decoder: use --decoder and --settings");
+        for name in ["decoder", "driver"] {
+            ensure!(fields.get(name).is_none(), "--set cannot change the {name}: use --{name} and --settings");
+        }
         self.remove_replaced_kind(fields, previous_kind);
         let is_secret_kept = generated_secret.as_ref().is_none_or(|secret| fields["webhook"]["secret"] == *secret);
         ensure!(is_secret_kept, "--set would replace the secret of --new-secret: use only one of them");
         Ok(generated_secret)
+    }
+
+    /// The plugin that the options choose, for an input that needs one of this world.
+    pub(super) fn plugin(&self, world: World) -> anyhow::Result<Option<&DecoderChoice>> {
+        if world == World::Driver {
+            ensure!(self.decoder.is_none(), "an input with --connect takes --driver instead of --decoder");
+            return Ok(self.driver.as_ref());
+        }
+        ensure!(self.driver.is_none() && self.maps.is_empty(), "--driver and --map need --connect ADDRESS");
+        Ok(self.decoder.as_ref())
     }
 
     /// Removes the field of the input's previous kind, if an option has selected another kind.
@@ -136,13 +168,31 @@ impl InputOptions {
     }
 
     fn select_source(&self, fields: &mut Value) {
+        // These sources take no filter, but the previous one may have had one.
+        if self.connect.is_some() || self.poll.is_some() || self.host {
+            fields["topic"] = json!(self.topic);
+        }
         if self.webhook {
             fields["webhook"] = json!({});
         } else if let Some(url) = &self.broker {
             fields["broker"]["url"] = url.as_str().into();
         } else if let Some(stream) = &self.stream {
             fields["stream"] = stream.as_str().into();
+        } else if let Some(address) = &self.connect {
+            fields["connect"] = address.as_str().into();
+        } else if let Some(url) = &self.poll {
+            fields["poll"]["url"] = url.as_str().into();
+        } else if self.host && fields["host"].is_null() {
+            fields["host"] = json!({});
         }
+    }
+
+    fn apply_seconds(&self, fields: &mut Value) -> anyhow::Result<()> {
+        let Some(seconds) = self.seconds else { return Ok(()) };
+        let kind = ["poll", "host"].into_iter().find(|kind| fields[kind].is_object());
+        let kind = kind.context("--seconds needs --poll or --host; a driver has its interval in --settings")?;
+        fields[kind]["seconds"] = seconds.into();
+        Ok(())
     }
 
     fn apply_to_broker(&self, fields: &mut Value) -> anyhow::Result<()> {
@@ -182,6 +232,11 @@ fn parse_decoder(text: &str) -> Result<DecoderChoice, &'static str> {
         (Some(_), None) => Err("the name of a decoder's file must end in .js or .wasm"),
         (None, None) => Ok(DecoderChoice::Named(text.to_owned(), None)),
     }
+}
+
+fn parse_map(text: &str) -> Result<(String, PathBuf), &'static str> {
+    let (name, file) = text.split_once('=').ok_or("expected the map's name and its file, such as sdm=sdm.csv")?;
+    Ok((name.to_owned(), file.into()))
 }
 
 fn parse_quota(text: &str) -> Result<Value, &'static str> {

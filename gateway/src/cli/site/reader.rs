@@ -15,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::admin::site::toml_writer::format_key;
 use crate::admin::site::{FieldError, PLUGIN_CONTENT};
-use crate::base::text_encoding::read_text;
+use crate::base::text_encoding::{read_spreadsheet_text, read_text};
 use crate::cli::output::eprint;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 
@@ -236,7 +236,7 @@ impl Converter<'_> {
         let (mut fields, errors_before) = (Map::new(), self.errors.len());
         for (key, value) in table {
             let key: &str = key.get_ref();
-            // Settings are free-form, and the API shows them. A table in them is therefore never a reference.
+            // Settings are free-form, and the API shows them. A table in them therefore never refers to a secret.
             let in_settings = in_settings || (key == "settings" && table.contains_key("plugin"));
             fields.insert(key.to_owned(), self.convert_at(key, value, in_settings));
         }
@@ -279,16 +279,28 @@ impl Converter<'_> {
                 items.map(|(index, item)| self.convert_at(&index.to_string(), item, in_settings)).collect()
             }
             DeValue::Table(table) => {
+                if let Some(file) = self.driver_file(table) {
+                    let text = self.read_file(file, read_spreadsheet_text)?;
+                    self.reserve(text.len())?;
+                    return Ok(text.into());
+                }
                 let is_field = self.path.len() >= FIELD_DEPTH || matches!(&self.path[..], [site, _] if site == "site");
                 let may_be_reference = !in_settings && is_field && table.len() == 1;
                 let argument = |key: &str| table.get(key).filter(|_| may_be_reference)?.get_ref().as_str();
                 match (argument("env"), argument("file")) {
                     (Some(name), _) => self.include_secret(self.read_variable(name)?)?,
-                    (_, Some(file)) => self.include_secret(self.read_file(file)?)?,
+                    (_, Some(file)) => self.include_secret(self.read_file(file, read_text_with_lf)?)?,
                     (None, None) => Value::Object(self.convert_table(table, in_settings)),
                 }
             }
         })
+    }
+
+    /// The path in a `{ file = "PATH" }` among a driver's settings, such as that of a register map.
+    fn driver_file<'t>(&self, table: &'t DeTable<'_>) -> Option<&'t str> {
+        let [section, _, field, settings, _, ..] = &self.path[..] else { return None };
+        let is_reference = [section, field, settings] == ["inputs", "driver", "settings"] && table.len() == 1;
+        table.get("file").filter(|_| is_reference)?.get_ref().as_str()
     }
 
     fn read_variable(&self, name: &str) -> Result<String, String> {
@@ -299,12 +311,12 @@ impl Converter<'_> {
         (self.variable)(name).ok_or_else(|| format!("the environment variable {name} is not set, or is empty"))
     }
 
-    fn read_file(&self, file: &str) -> Result<String, String> {
+    fn read_file(&self, file: &str, read: fn(&Path) -> io::Result<String>) -> Result<String, String> {
         if file.contains('\n') {
             return Err("file must be the path of a file, not its content".to_owned());
         }
         let file = self.directory.join(file);
-        let text = read_text_with_lf(&file).map_err(|error| describe_read_error(&file, &error))?;
+        let text = read(&file).map_err(|error| describe_read_error(&file, &error))?;
         match text.strip_suffix('\n').unwrap_or(&text) {
             "" => Err(format!("{} is empty", file.display())),
             text => Ok(text.to_owned()),

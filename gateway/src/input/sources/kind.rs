@@ -15,6 +15,7 @@
 //! given to schemars but not to serde, which tolerates the fields of a newer gateway.
 
 use std::any::Any;
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
@@ -30,6 +31,7 @@ use crate::base::message::Tenant;
 use crate::base::spec;
 use crate::core::App;
 use crate::core::error::ApiError;
+use crate::engine::subscription_extension::PluginRef;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
 use crate::input::remote_outbox::RemoteOutbox;
@@ -81,6 +83,21 @@ pub(crate) trait InputSource: SourceData {
         None
     }
 
+    /// The `decoder` of an input that has none. `None` makes it required.
+    fn default_decoder(&self) -> Option<PluginRef> {
+        None
+    }
+
+    /// Whether the input's plugin is a driver, which also sends its commands.
+    fn has_driver(&self) -> bool {
+        false
+    }
+
+    /// Whether the source belongs to the box and not to a tenant, so that only an operator may define the input.
+    fn needs_operator(&self) -> bool {
+        false
+    }
+
     /// Refuses a filter that this kind cannot read.
     fn check_topic(&self, _filter: &str) -> Result<(), &'static str> {
         Ok(())
@@ -114,6 +131,11 @@ pub(crate) trait InputSource: SourceData {
 
     /// The stream that it reads, which a site must provide and must not prune.
     fn stream_name(&self) -> Option<&str> {
+        None
+    }
+
+    /// The serial port that it uses. Links are resolved if the port is plugged in.
+    fn serial_port(&self) -> Option<PathBuf> {
         None
     }
 

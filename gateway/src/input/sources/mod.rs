@@ -4,8 +4,12 @@
 //! file, the command line and the reference page follow from that struct; see `kind.rs`.
 
 mod broker;
+mod connect;
+mod host;
 mod kind;
 mod local;
+mod periodic;
+mod poll;
 mod stream;
 pub(crate) mod stream_source;
 pub(crate) mod webhook;
@@ -17,9 +21,11 @@ use serde_json::Value;
 pub(crate) use self::kind::{GeneratedSecret, InputAddress, InputSource, SourceKind, SpecOrigin};
 pub(super) use self::kind::{ReaderContext, SourceRequest};
 use crate::base::json::{InvalidInput, JsonFields};
+use crate::plugin::World;
 
 /// The kinds that an input selects with a field of the kind's name.
-pub(super) static KINDS: &[&SourceKind] = &[&webhook::KIND, &broker::KIND, &stream::KIND];
+pub(super) static KINDS: &[&SourceKind] =
+    &[&webhook::KIND, &broker::KIND, &stream::KIND, &connect::KIND, &poll::KIND, &host::KIND];
 
 /// The source of an input that has none of the fields of [`KINDS`].
 pub(super) fn default_source() -> Box<dyn InputSource> {
@@ -37,6 +43,11 @@ pub(super) fn find_kind(name: &str) -> Option<&'static SourceKind> {
 /// The fields of an input that select its kind.
 pub(crate) fn field_names() -> impl Iterator<Item = &'static str> {
     KINDS.iter().map(|kind| kind.name)
+}
+
+/// The world of the plugin of an input in JSON form. The world's name is also the field that names the plugin.
+pub(crate) fn plugin_world(input: &Value) -> World {
+    if input[connect::KIND.name].is_null() { World::Decoder } else { World::Driver }
 }
 
 /// Checks that some kind of input produces raw messages with this `transport`.
