@@ -84,9 +84,10 @@ async fn resolve_choice(
         DecoderChoice::Named(name, version) => return Ok((name.clone(), *version)),
         DecoderChoice::File(file) => file,
     };
+    // An upload has the settings to try in its URL, where the maps of a driver would not fit.
+    let settings = (world != World::Driver).then(|| RawValue::from_string(settings.as_str().to_owned())).transpose()?;
     let world = (detect_language(file) == PluginLanguage::JavaScript).then_some(world);
-    let settings = RawValue::from_string(settings.as_str().to_owned())?;
-    let uploaded = upload(client, file, None, world, Some(settings)).await?;
+    let uploaded = upload(client, file, None, world, settings).await?;
     let (name, version) = (text(&uploaded["name"]), cell(&uploaded["version"]));
     eprint(&format!("uploaded {} as {name} {version}", file.display()));
     Ok((name.to_owned(), Some(version.parse().context("the gateway's response has no version")?)))
