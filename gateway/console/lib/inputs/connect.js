@@ -27,11 +27,21 @@ function serialPortField(current) {
   return [field("Serial port", control, hint), options];
 }
 
+/**
+ * Reads the settings of a serial address as the gateway does: in any letter case, and with spaces around them.
+ * @param {string} query
+ */
+function lineSettings(query = "") {
+  const given = new URLSearchParams(query.toLowerCase().replace(/\s|\+|%20/g, ""));
+  const names = ["baud", ...Object.keys(SERIAL_DEFAULTS)];
+  return Object.fromEntries(names.map((name) => [name, given.get(name.toLowerCase()) ?? SERIAL_DEFAULTS[name]]));
+}
+
 /** @param {{connect?: string}} current */
 function controls({ connect = "" }) {
-  const [, host, port = "502"] = /^tcp:\/\/(.*):(\d+)/i.exec(connect) ?? [];
-  const [, path, query] = /^serial:\/\/([^?]*)\??(.*)/i.exec(connect) ?? [];
-  const line = { ...SERIAL_DEFAULTS, ...Object.fromEntries(new URLSearchParams(query)) };
+  const [, host, port = "502"] = /^tcp:\/\/(.*):(\d+)/i.exec(connect.trim()) ?? [];
+  const [, path, query] = /^serial:\/\/([^?]*)\??(.*)/i.exec(connect.trim()) ?? [];
+  const line = lineSettings(query);
   const whole = { type: "number", min: 1, required: true };
   return [
     field("Connection", select("link", [["tcp", "Network (TCP)"], ["serial", "Serial port"]], path ? "serial" : "tcp")),

@@ -7,6 +7,7 @@ import { muted, notice } from "../ui.js";
 /** @import { InputKind } from "../inputs.js" */
 
 const POLL_SECONDS = 10;
+const TIMEOUT_SECONDS = 10;
 const HOST_SECONDS = 60;
 const PEM = { rows: 2, placeholder: "PEM text" };
 
@@ -16,7 +17,7 @@ const PEM = { rows: 2, placeholder: "PEM text" };
  * @param {number} placeholder The default.
  */
 function secondsInput(name, value, placeholder) {
-  return input(name, value, { type: "number", min: 1, max: 86_400, placeholder });
+  return input(name, value, { type: "number", min: 1, placeholder });
 }
 
 /** @param {any} current */
@@ -26,7 +27,7 @@ function pollControls({ poll }) {
     field("URL", urlInput("pollUrl", poll?.url, { required: true, placeholder: "http://192.168.1.30/status" })),
     fields(
       field("Seconds between requests", secondsInput("pollSeconds", poll?.seconds, POLL_SECONDS)),
-      field("Timeout in seconds", secondsInput("timeoutSeconds", poll?.timeoutSeconds, POLL_SECONDS))),
+      field("Timeout in seconds", secondsInput("timeoutSeconds", poll?.timeoutSeconds, TIMEOUT_SECONDS))),
     notice("warning", "Another URL, user or CA removes the stored password, token, headers and key. Enter them again."),
     folded("Login, headers and TLS",
       poll && muted("Leave the password, token, headers and key blank to keep the stored ones."),

@@ -18,6 +18,12 @@ import { framesCard } from "./frames.js";
 import { droppedMessages, justSaved, stateBadge } from "./summary.js";
 import { testReadCard } from "./test-read.js";
 
+/** @param {{isConnected: boolean, connections: number, restarts: number}} driver */
+function connectionStat({ isConnected, connections, restarts }) {
+  const detail = [`opened ${count(connections, "time")}`, restarts > 0 && `, ${count(restarts, "driver restart")}`];
+  return stat("Connection", isConnected ? "Open" : "Closed", { tone: isConnected ? "good" : "bad", detail });
+}
+
 /** @param {any} input */
 function counters({ status, quotaBytes }) {
   const [held, dropped] = [status.heldMessages, droppedMessages(status)];
@@ -25,12 +31,13 @@ function counters({ status, quotaBytes }) {
   const reasons = Object.entries({ failed, evicted, discarded })
     .flatMap(([reason, total]) => (total > 0 ? `${number(total)} ${reason}` : []));
   return [
+    status.driver && connectionStat(status.driver),
     stat("Received", number(status.received), { detail: "since startup" }),
     stat("Decoded", number(status.decoded), { detail: `into ${count(status.objects, "object")}` }),
     stat("Waiting", number(status.waitingMessages), { detail: `${bytes(status.bytes)} of ${bytes(quotaBytes)} used` }),
     stat("Held", number(held), { tone: held > 0 ? "warning" : "neutral", detail: count(status.faults, "fault") }),
     stat("Dropped", number(dropped), { tone: dropped > 0 ? "warning" : "neutral", detail: reasons.join(", ") }),
-    stat("Devices created", number(status.createdDevices)),
+    !status.driver && stat("Devices created", number(status.createdDevices)),
   ];
 }
 

@@ -61,7 +61,7 @@ function fieldsFor(fields, trigger) {
  */
 export function optionFacts(rule) {
   return Object.entries(OPTIONS).map(([key, { label, type }]) =>
-    [label, Array.isArray(type) ? Object.fromEntries(type)[rule[key]] : rule[key]]);
+    [label, Array.isArray(type) ? type.find(([value]) => value === rule[key])?.[1] : rule[key]]);
 }
 
 /**

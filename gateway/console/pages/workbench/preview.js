@@ -169,7 +169,7 @@ export function createPreview({ target, draft, signal, onProblems, remedies, onE
   }
 
   function paste() {
-    askForMessage(draft.fields.filter ?? null, (message) => {
+    askForMessage(target.world === "driver" ? "#" : draft.fields.filter ?? null, (message) => {
       draft.pasted = [...draft.pasted, message].slice(-MAX_PASTED);
       onEdit();
     });
