@@ -64,7 +64,7 @@ async fn rule_status(gateway: &Gateway, name: &str) -> Value {
 }
 
 /// Waits until the part of a resource at a JSON pointer has all fields of `expected`, and returns that part.
-async fn wait_for_json(gateway: &Gateway, path: &str, pointer: &str, expected: &Value) -> Value {
+pub(crate) async fn wait_for_json(gateway: &Gateway, path: &str, pointer: &str, expected: &Value) -> Value {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let body = gateway.get(path).await.json();
