@@ -94,7 +94,7 @@ async fn set_with_timeout(gateway: &Gateway, name: &str, value: Value, timeout: 
 }
 
 /// Waits until a command has finished, checks its state, and returns it.
-async fn expect_result(gateway: &Gateway, path: &str, state: &str) -> Value {
+pub(crate) async fn expect_result(gateway: &Gateway, path: &str, state: &str) -> Value {
     let command = eventually(&format!("{path} is {state}"), async || {
         let command = gateway.get(&format!("{path}?wait=5")).await.expect(200).json();
         (command["state"] != "pending").then_some(command)

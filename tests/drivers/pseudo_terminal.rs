@@ -17,8 +17,8 @@ use crate::harness::eventually;
 pub(crate) struct PseudoTerminal {
     pub(crate) path: PathBuf,
     equipment: AsyncFd<PtyMaster>,
-    /// Without it, `equipment` would report a hang-up while the gateway has the port closed.
-    _port: File,
+    /// The gateway's end. If nobody had it open, `equipment` would report a hang-up.
+    pub(crate) port: File,
 }
 
 impl PseudoTerminal {
@@ -31,7 +31,7 @@ impl PseudoTerminal {
         let mut settings = tcgetattr(&port).unwrap();
         cfmakeraw(&mut settings);
         tcsetattr(&port, SetArg::TCSANOW, &settings).unwrap();
-        Self { path, equipment: AsyncFd::new(equipment).unwrap(), _port: port }
+        Self { path, equipment: AsyncFd::new(equipment).unwrap(), port }
     }
 
     pub(crate) fn url(&self) -> String {

@@ -72,7 +72,6 @@ pub(crate) use self::devices::{CreatedDevices, DevicePlan, PlannedDevice, genera
 pub(crate) use self::discovery::entry::{CatalogEntry, EntryState};
 pub(crate) use self::discovery::format::DiscoveryFormat;
 pub(crate) use self::discovery::shared::Discovery;
-pub(crate) use self::driver::link::DriverStatus;
 pub(crate) use self::handle::Input;
 pub(crate) use self::held::HeldMessage;
 pub(crate) use self::notices::InputNotice;

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::batch_queues::BatchQueues;
 use super::lifecycle::{Lifecycle, TransmissionState};
 use super::limits::CommandPermit;
-use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState};
+use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState, RuleResult};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::Transmission;
@@ -63,9 +63,20 @@ impl PendingCommand {
 pub(super) struct FinishedCommand {
     pub(super) command: Arc<Command>,
     pub(super) outcome: CommandOutcome,
+    /// Whether it waited for a driver that never started it.
+    is_unwritten: bool,
 }
 
 impl FinishedCommand {
+    /// A rule may set a value again that a driver has not written, for example once the equipment is back.
+    pub(super) fn into_rule_result(self) -> Option<RuleResult> {
+        let mut result = self.command.rule_result(self.outcome)?;
+        if self.is_unwritten && self.command.replaceable_target().is_some() {
+            result.at_most_once = false;
+        }
+        Some(result)
+    }
+
     /// Whether a user or an alarm waits for the result. Other results share a later commit.
     pub(super) fn is_urgent(&self) -> bool {
         let is_of_rule = matches!(self.command.body.origin, CommandIssuer::Rule { .. });
@@ -112,10 +123,11 @@ impl Outbox {
 
     /// Ends a command and withdraws its message. Returns false if it is not pending.
     pub(super) fn finish(&mut self, id: u64, outcome: CommandOutcome) -> bool {
-        let Some(pending) = self.pending.remove(&id) else { return false };
+        let Some(mut pending) = self.pending.remove(&id) else { return false };
         self.schedule.remove(&(pending.next_step, id));
         self.remove_from_indexes(&pending.command);
-        let finished = FinishedCommand { command: pending.command, outcome };
+        let is_unwritten = pending.lifecycle.is_for_driver && !pending.progress().was_sent();
+        let finished = FinishedCommand { command: pending.command, outcome, is_unwritten };
         if finished.is_urgent() {
             std::mem::take(&mut self.expedite).cancel();
         }

@@ -58,7 +58,7 @@ impl Commands {
                 outbox.uncommitted.remove(&finished.command.id);
             }
         });
-        let rule_results = batch.into_iter().filter_map(|finished| finished.command.rule_result(finished.outcome));
+        let rule_results = batch.into_iter().filter_map(FinishedCommand::into_rule_result);
         self.rule_results.lock().extend(rule_results);
         self.results_stored.send_replace(());
     }
@@ -67,7 +67,7 @@ impl Commands {
         let caller = Caller::internal(tenant, &self.base_url);
         let mut request = ProcessingOptions::skipping_full_topics().into_request();
         let mut unreported = Vec::new();
-        for FinishedCommand { command, outcome } in batch {
+        for FinishedCommand { command, outcome, .. } in batch {
             if !command.is_reported_to_rule(outcome.state) {
                 unreported.push(command.id);
             }

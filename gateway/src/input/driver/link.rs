@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::Serialize;
 use tokio::sync::watch;
 
 use super::commands::DriverCommands;
@@ -13,8 +12,7 @@ use crate::core::error::ApiError;
 use crate::plugin::{ExchangeEntry, ExchangeLine, PluginInstance};
 
 /// The counters start at 0 with the gateway.
-#[derive(Clone, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Default)]
 pub(crate) struct DriverStatus {
     pub(crate) is_connected: bool,
     /// What the driver has reported on this connection.

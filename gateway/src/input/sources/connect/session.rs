@@ -15,8 +15,6 @@ use crate::input::driver::limits::{DriverRates, DriverUsage};
 use crate::input::queue::InputQueue;
 use crate::plugin::{DriverEvent, DriverStep, ExchangeEntry, LiveDriver, PluginFault, WaitingCommand};
 
-/// The `transport` of a driver's messages.
-pub(super) const TRANSPORT: &str = "driver";
 /// How many reads may go before another event, so that endless noise cannot keep a timer from firing.
 const MAX_READS_AHEAD: usize = 4;
 /// A connection without messages clears the input's error only after this time, because a busy peer closes it at once.
@@ -98,7 +96,7 @@ impl<'a> RunningDriver<'a> {
         for message in step.messages.drain(..) {
             self.usage.messages += 1;
             self.usage.bytes += message.topic.len() + message.payload.len();
-            self.queue.append_polled(TRANSPORT, message.topic, message.payload);
+            self.queue.append_polled(super::KIND.transport, message.topic, message.payload);
         }
     }
 
