@@ -56,7 +56,7 @@ fn json_lines(out: &str) -> Value {
 }
 
 /// A value for `XDG_CACHE_HOME` that lets local trials use the code that the gateway has compiled.
-fn shared_cache(gateway: &Gateway) -> PathBuf {
+pub(crate) fn shared_cache(gateway: &Gateway) -> PathBuf {
     let cache = gateway.path("cache");
     if !cache.exists() {
         fs::create_dir_all(cache.join("tidegate")).unwrap();

@@ -34,3 +34,4 @@ pub(crate) async fn set_value(gateway: &Gateway, target: &str, value: Value, tim
     let command = gateway.put(&format!("{DEVICES}/{device}/values/{name}"), &request).await.expect(202).json();
     format!("{DEVICES}/{device}/commands/{}", command["id"].as_str().unwrap())
 }
+mod authoring;

@@ -37,9 +37,22 @@ impl Exchange {
         self.0.iter().find_map(|(_, line)| line.time_ms)
     }
 
+    /// Whether older frames have been dropped. An input then keeps only the line `opened`, without its time.
+    fn lacks_start(&self) -> bool {
+        let mut lines = self.0.iter().map(|(_, line)| line);
+        matches!(lines.next(), Some(ExchangeLine { time_ms: None, entry: ExchangeEntry::Opened { .. } }))
+            && lines.all(|line| line.time_ms.is_some())
+    }
+
     /// Fails at the first line where the driver fails, or sends something else than the exchange has.
-    pub(super) async fn replay(self, input: &mut SimulatedInput<'_>) -> anyhow::Result<()> {
-        let mut replay = Replay { input, lines: self.0, recorded_ms: None, has_matched: false, transaction: None };
+    pub(super) async fn replay(mut self, input: &mut SimulatedInput<'_>) -> anyhow::Result<()> {
+        let may_skip = self.lacks_start();
+        let first_request = self.0.iter().position(|(_, line)| matches!(line.entry, ExchangeEntry::Sent(_)));
+        if may_skip && let Some(first_request) = first_request {
+            // The driver would take an answer to a missing request for that of its own first one.
+            self.0.drain(1..first_request);
+        }
+        let mut replay = Replay { input, lines: self.0, recorded_ms: None, may_skip, transaction: None };
         while let Some((number, line)) = replay.lines.pop_front() {
             replay.play(line).await.with_context(|| format!("line {number}"))?;
         }
@@ -52,8 +65,8 @@ struct Replay<'a, 'b> {
     lines: VecDeque<(usize, ExchangeLine)>,
     /// The time of the previous line.
     recorded_ms: Option<i64>,
-    /// Whether the driver has sent one of the exchange's requests.
-    has_matched: bool,
+    /// Set if the exchange lacks its start, until the driver's first request is found.
+    may_skip: bool,
     /// The id of the unanswered Modbus TCP request: as recorded, and as sent now.
     transaction: Option<([u8; 2], [u8; 2])>,
 }
@@ -62,7 +75,7 @@ impl Replay<'_, '_> {
     async fn play(&mut self, ExchangeLine { time_ms, entry }: ExchangeLine) -> anyhow::Result<()> {
         let delay_ms = time_ms.zip(self.recorded_ms).map_or(0, |(time_ms, previous_ms)| time_ms - previous_ms);
         self.recorded_ms = time_ms;
-        if !matches!(entry, ExchangeEntry::Sent(_)) {
+        if !matches!(entry, ExchangeEntry::Sent(_) | ExchangeEntry::Set { .. }) {
             self.wait(delay_ms.max(0).cast_unsigned()).await?;
         }
         if !matches!(entry, ExchangeEntry::Opened { .. } | ExchangeEntry::Closed) {
@@ -72,7 +85,10 @@ impl Replay<'_, '_> {
             ExchangeEntry::Opened { baud } => self.input.open(baud).await,
             ExchangeEntry::Sent(bytes) => self.expect_request(bytes).await,
             ExchangeEntry::Received(bytes) => self.receive(bytes).await,
-            ExchangeEntry::Set { device, name, value } => self.input.set(device, name, value).await,
+            ExchangeEntry::Set { device, name, value } => {
+                self.input.add_command(device, name, value);
+                self.input.offer_commands().await
+            }
             ExchangeEntry::Query(request) => self.input.query(request).await,
             ExchangeEntry::Wait(time) => self.wait(time.as_millis().try_into()?).await,
             ExchangeEntry::Closed => self.input.close().await,
@@ -106,14 +122,14 @@ impl Replay<'_, '_> {
         if !is_same_request(&recorded, &sent) {
             recorded = self.skip_to_first_request(&sent).with_context(|| mismatch(&format_bytes(&sent)))?;
         }
-        self.has_matched = true;
+        self.may_skip = false;
         self.transaction = transaction_id(&recorded).zip(transaction_id(&sent));
         Ok(())
     }
 
     /// An input's last frames can begin in the middle of a round of requests. Returns the request as it was recorded.
     fn skip_to_first_request(&mut self, sent: &[u8]) -> Option<Bytes> {
-        if self.has_matched || self.recorded_ms.is_none() {
+        if !self.may_skip {
             return None;
         }
         loop {
@@ -132,7 +148,15 @@ impl Replay<'_, '_> {
         if let Some((_, sent)) = self.transaction.take_if(|(recorded, _)| bytes.starts_with(recorded)) {
             bytes = [&sent[..], &bytes[sent.len()..]].concat().into();
         }
-        self.input.handle(DriverEvent::Received(bytes)).await
+        // A command is recorded when it starts. It may have waited for this answer, and gone before the next request.
+        if let Some((_, ExchangeLine { time_ms: Some(_), entry })) = self.lines.front()
+            && let ExchangeEntry::Set { device, name, value } = entry.clone()
+        {
+            self.lines.pop_front();
+            self.input.add_command(device, name, value);
+        }
+        self.input.handle(DriverEvent::Received(bytes)).await?;
+        self.input.offer_commands().await
     }
 }
 

@@ -106,10 +106,13 @@ impl<'a> SimulatedInput<'a> {
         Ok(())
     }
 
-    pub(super) async fn set(&mut self, device: String, name: String, value: Option<DeviceValue>) -> anyhow::Result<()> {
+    pub(super) fn add_command(&mut self, device: String, name: String, value: Option<DeviceValue>) {
         self.command_count += 1;
         self.commands.push(WaitingCommand { id: self.command_count, external_id: device, name, value });
-        self.handle(DriverEvent::Command).await
+    }
+
+    pub(super) async fn offer_commands(&mut self) -> anyhow::Result<()> {
+        if self.commands.is_empty() { Ok(()) } else { self.handle(DriverEvent::Command).await }
     }
 
     pub(super) async fn query(&mut self, request: String) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 mod built_in;
 mod commands;
 mod discovery;
+mod drivers;
 mod expressions;
 mod limits;
 mod named_plugins;
