@@ -14,13 +14,16 @@ const MAX_JOINED_BYTES: usize = 4 << 10;
 #[derive(Default)]
 pub(super) struct RecentFrames {
     lines: VecDeque<ExchangeLine>,
+    /// How the connection of the oldest line was opened, if that line is gone. A replay needs it.
+    opening: Option<ExchangeEntry>,
     bytes: usize,
     last_ms: i64,
 }
 
 impl RecentFrames {
     pub(super) fn list(&self) -> Vec<ExchangeLine> {
-        self.lines.iter().cloned().collect()
+        let opening = self.opening.clone().map(|entry| ExchangeLine { time_ms: None, entry });
+        opening.into_iter().chain(self.lines.iter().cloned()).collect()
     }
 
     pub(super) fn push(&mut self, entry: ExchangeEntry, time_ms: i64) {
@@ -36,7 +39,17 @@ impl RecentFrames {
         }
         self.last_ms = time_ms;
         while self.lines.len() > MAX_FRAMES || (self.bytes > MAX_BYTES && self.lines.len() > 1) {
-            self.bytes -= self.lines.pop_front().map_or(0, |oldest| size(&oldest.entry));
+            self.remove_oldest();
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        let Some(ExchangeLine { entry, .. }) = self.lines.pop_front() else { return };
+        self.bytes -= size(&entry);
+        match entry {
+            ExchangeEntry::Opened { .. } => self.opening = Some(entry),
+            ExchangeEntry::Closed => self.opening = None,
+            _ => {}
         }
     }
 }
@@ -68,7 +81,9 @@ mod tests {
         let mut frames = RecentFrames::default();
         (0..=MAX_FRAMES).for_each(|_| frames.push(ExchangeEntry::Closed, 0));
         assert_eq!(frames.list().len(), MAX_FRAMES);
+        frames.push(ExchangeEntry::Opened { baud: None }, 0);
         (0..100).for_each(|_| frames.push(ExchangeEntry::Received(vec![0; 1 << 10].into()), 0));
-        assert_eq!(frames.list().len(), MAX_BYTES / MAX_JOINED_BYTES);
+        assert_eq!(frames.list().len(), 1 + MAX_BYTES / MAX_JOINED_BYTES);
+        assert_eq!(frames.list()[0].entry, ExchangeEntry::Opened { baud: None });
     }
 }
