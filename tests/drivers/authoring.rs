@@ -116,13 +116,13 @@ async fn only_an_operator_changes_the_code_on_a_connection() {
         format!("export function onData() {{}}\nexport function onOpen(context) {{ context.send([{version}]); }}")
     };
     for version in [1, 2] {
-        assert_eq!(upload_script(&gateway, "name=scale", &script(version)).await.expect(201).json()["world"], "driver");
+        assert_eq!(upload_script(&gateway, "scale", &script(version)).await.expect(201).json()["world"], "driver");
     }
     let address = format!("tcp://{}", equipment.local_addr().unwrap());
     create_input(&gateway, "dock", &json!({"connect": address, "driver": {"plugin": "scale"}})).await;
     let _first = expect_version(2).await;
 
-    for name in ["name=scale", "name=modbus"] {
+    for name in ["scale", "modbus"] {
         upload_script(&gateway, name, &script(3)).user("ann", PASSWORD).await.expect_error(403, "OPERATOR");
     }
     let canary = json!({"plugin": "scale", "version": 1, "share": 1});
