@@ -4,6 +4,7 @@ mod connections;
 mod definitions;
 mod guide;
 mod javascript;
+mod modbus;
 mod modbus_mock;
 mod polling;
 mod pseudo_terminal;
