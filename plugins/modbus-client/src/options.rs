@@ -53,7 +53,7 @@ fn parse_framing(text: &str) -> Result<Framing, String> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Ok(Framing::Tcp),
         "rtu" => Ok(Framing::Rtu),
-        _ => Err(format!("`{}` is unknown; use `tcp`, or `rtu` for RTU and RTU over TCP", excerpt(text))),
+        _ => Err(format!("{} is unknown; use `tcp`, or `rtu` for RTU and RTU over TCP", excerpt(text))),
     }
 }
 
