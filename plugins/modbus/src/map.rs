@@ -97,8 +97,10 @@ fn describe_overlap(earlier: &Register, later: &Register) -> String {
 
 fn collect_fields(registers: &[Rc<Register>]) -> Vec<Field> {
     let mut spans: Vec<_> = registers.iter().map(|register| register.span).collect();
-    spans.extend(registers.iter().filter_map(|register| register.scale_register));
-    spans.sort_unstable();
+    for scale in registers.iter().filter_map(|register| register.scale_register) {
+        let position = spans.partition_point(|span| *span < scale);
+        spans.insert(position, scale);
+    }
     let mut fields: Vec<Field> = Vec::new();
     for span in spans {
         match fields.last_mut() {

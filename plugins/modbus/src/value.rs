@@ -60,12 +60,11 @@ impl Register {
 
     /// What `encode` needs: the scale register, and the bits that must stay as they are. Sorted by address.
     pub(crate) fn reads_before_write(&self) -> Vec<Span> {
-        let mut spans = Vec::from_iter(self.scale_register);
-        if self.part.is_some() {
-            spans.push(self.span);
+        match (self.scale_register, self.part) {
+            (Some(scale), Some(_)) => vec![scale.min(self.span), scale.max(self.span)],
+            (None, Some(_)) => vec![self.span],
+            (scale, None) => Vec::from_iter(scale),
         }
-        spans.sort_unstable();
-        spans
     }
 
     /// Returns the new contents. The gateway has checked the value, but possibly against older settings.
