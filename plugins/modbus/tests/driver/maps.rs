@@ -11,7 +11,8 @@ const SPREADSHEETS: [&str; 4] = [
     "name,table,address,type,scale\nVoltage_L1,input,1026,u16,0.1",
     "\u{feff}Meter, rev. 2;;;\r\n;;;\r\nNAME;Register Type;Address;Data type;Factor;Writable;\r\n\
      Voltage L1;Input Registers;0X402;UINT16;0,1;FALSCH;\r\n;;;\r\n",
-    "\u{feff}\"Address\",Description,Name,Table,Type,Scale\r# Grid\r0402H,\"a \"\"b\"\",\nc\", Voltage/L1 ,3x,Word,\"0,1\"",
+    "\u{feff}\"Address\",Description,Name,Table,Type,Scale\r# Grid\r\
+     0402H,\"a \"\"b\"\",\nc\", Voltage/L1 ,3x,Word,\"0,1\"",
     "\tname\ttable\taddress\ttype\tscale\tunit\n\tVoltage.L1\u{a0}\tFC04\t1.026\tU16\t1,00E-01\t-\n",
 ];
 
