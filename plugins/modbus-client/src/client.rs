@@ -30,8 +30,9 @@ enum Framer {
 struct Attempt {
     request: Request,
     retries: u8,
-    sent_at: u64,
     deadline: u64,
+    /// When not even a late answer is expected any more.
+    forget_at: u64,
 }
 
 #[derive(Debug)]
@@ -122,8 +123,9 @@ impl Client {
         };
         let transmission_ms = self.transmission_ms(frame.len() + request.answer_len() + rtu::OVERHEAD_BYTES);
         let deadline = now + transmission_ms + self.options.timeout_ms;
-        self.in_flight = Some(Attempt { request, retries, sent_at: now, deadline });
-        self.unanswered.retain(|old| now <= old.deadline + LATE_TIMEOUTS * self.options.timeout_ms);
+        let forget_at = deadline + LATE_TIMEOUTS * self.options.timeout_ms;
+        self.in_flight = Some(Attempt { request, retries, deadline, forget_at });
+        self.unanswered.retain(|old| now < old.forget_at);
         frame
     }
 
@@ -145,10 +147,9 @@ impl Client {
         if !attempt.request.is_read() {
             return Some(response);
         }
-        if let Some(sent_at) = self.take_lookalikes(&attempt.request) {
-            // If the unit is that slow, the real answer will be just as late.
-            let lateness = now - sent_at;
-            self.pause(now + lateness);
+        if self.is_ambiguous(&attempt.request) {
+            // Either answer may still be to come, so outwait both.
+            self.pause(attempt.forget_at);
         } else if attempt.retries < MAX_RETRIES && response.as_ref().is_err_and(|failure| failure.is_busy()) {
             self.delay_until(now + BUSY_DELAY_MS);
         } else {
@@ -158,11 +159,10 @@ impl Client {
         None
     }
 
-    /// Forgets the unanswered requests whose answers look like that of `request`. Returns when the oldest was sent.
-    fn take_lookalikes(&mut self, request: &Request) -> Option<u64> {
-        let is_alike =
-            |old: &mut Attempt| old.request.unit == request.unit && old.request.answer_prefix == request.answer_prefix;
-        self.unanswered.extract_if(.., is_alike).map(|old| old.sent_at).min()
+    /// Whether an unanswered request would get an answer that looks the same.
+    fn is_ambiguous(&self, request: &Request) -> bool {
+        let mut unanswered = self.unanswered.iter().map(|attempt| &attempt.request);
+        unanswered.any(|old| old.unit == request.unit && old.answer_prefix == request.answer_prefix)
     }
 
     /// Fails the request in flight if its deadline has passed.

@@ -1,0 +1,4 @@
+//! Checks that only a whole Modbus RTU frame that fits the request counts as its answer.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| modbus_client::fuzzing::check_rtu(data));
