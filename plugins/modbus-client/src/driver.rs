@@ -147,7 +147,7 @@ impl<P: Profile> Driver<P> {
         if self.client.is_ready(now) {
             let Some(frame) = self.client.send_retry(now).or_else(|| self.send_next(commands, now, step)) else {
                 let poll_at = self.polls.next_due().map(|(time, _)| time);
-                step.wake_at = poll_at.into_iter().chain(self.writes.wake_at).min();
+                step.wake_at = poll_at.into_iter().chain(self.writes.wake_at()).min();
                 return;
             };
             step.send = frame;

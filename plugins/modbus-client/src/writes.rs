@@ -3,7 +3,7 @@
 //! A command is started only in the step that sends its first write. Until then it stays with the gateway, where it can
 //! expire or be replaced, so a rate limit delays the newest value and does not queue old ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::polls::Polls;
 use crate::profile::{Profile, WritePlan};
@@ -33,18 +33,29 @@ struct ActiveCommand {
     writes: VecDeque<Write>,
 }
 
+/// A value that was written too recently to be written again.
+#[derive(Debug)]
+struct Cooldown {
+    target: usize,
+    name: String,
+    until: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
     active: Option<ActiveCommand>,
-    /// The earliest time for the next write, by target and name. The settings bound its size.
-    allowed_at: BTreeMap<(usize, String), u64>,
-    /// When the rate limit releases the next waiting command.
-    pub(crate) wake_at: Option<u64>,
+    /// At most one for each writable value.
+    cooldowns: Vec<Cooldown>,
 }
 
 impl Writes {
     pub(crate) fn is_active(&self) -> bool {
         self.active.is_some()
+    }
+
+    /// Returns when the rate limit next releases a value.
+    pub(crate) fn wake_at(&self) -> Option<u64> {
+        self.cooldowns.iter().map(|cooldown| cooldown.until).min()
     }
 
     pub(crate) fn close(&mut self) {
@@ -72,7 +83,8 @@ impl Writes {
                     }
                 }
                 active.phase = Phase::Writing;
-                self.allowed_at.insert((active.plan.target, command.name.clone()), now + active.plan.interval_ms);
+                let until = now + active.plan.interval_ms;
+                self.cooldowns.push(Cooldown { target: active.plan.target, name: command.name.clone(), until });
                 step.started = Some(command.id);
             }
             return Some(self.active.insert(active).request());
@@ -88,7 +100,7 @@ impl Writes {
         now: u64,
         step: &mut Step,
     ) -> Option<ActiveCommand> {
-        self.wake_at = None;
+        self.cooldowns.retain(|cooldown| cooldown.until > now);
         for command in commands {
             if step.results.iter().any(|result| result.id == command.id) {
                 continue;
@@ -101,9 +113,8 @@ impl Writes {
                 }
             };
             let Some(unit) = polls.online_unit(plan.target) else { continue };
-            match self.allowed_at.get(&(plan.target, command.name.clone())) {
-                Some(&time) if time > now => self.wake_at = Some(self.wake_at.map_or(time, |other| other.min(time))),
-                _ => return Some(ActiveCommand::new(command.id, unit, plan)),
+            if !self.cooldowns.iter().any(|cooldown| cooldown.target == plan.target && cooldown.name == command.name) {
+                return Some(ActiveCommand::new(command.id, unit, plan));
             }
         }
         None
