@@ -1,6 +1,6 @@
 //! `tidegate plugin try` for a driver: plays the part of the equipment in an exchange, and prints what the driver does.
 //!
-//! Time is simulated. The driver decides when it sends, and each other line keeps its recorded distance from the line
+//! Time is simulated. The driver decides when it sends, and each other line keeps its recorded distance from the one
 //! before. So the delays of a real gateway do not add up to timeouts that never happened.
 
 use std::collections::VecDeque;
@@ -28,7 +28,7 @@ impl Exchange {
                 lines.push_back((number, line.with_context(|| format!("line {number}"))?));
             }
         }
-        ensure!(!lines.is_empty(), "the exchange is empty; the line `wait 1` shows what the driver sends first");
+        ensure!(!lines.is_empty(), "the exchange is empty; `wait 1` shows what the driver sends first");
         Ok(Self(lines))
     }
 
@@ -37,7 +37,7 @@ impl Exchange {
         self.0.iter().find_map(|(_, line)| line.time_ms)
     }
 
-    /// Whether older frames have been dropped. An input then keeps only the line `opened`, without its time.
+    /// Whether older frames have been dropped. An input then keeps only `opened`, without its time.
     fn lacks_start(&self) -> bool {
         let mut lines = self.0.iter().map(|(_, line)| line);
         matches!(lines.next(), Some(ExchangeLine { time_ms: None, entry: ExchangeEntry::Opened { .. } }))
