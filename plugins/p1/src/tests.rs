@@ -1,5 +1,7 @@
 //! The sample telegrams are made up, in the layout of each standard.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 use serde_json::{Value, json};
 
 use crate::decoder::{DecodedMessage, decode};
