@@ -1,8 +1,8 @@
 //! Carries out one request at a time, with timeouts, pauses and retries. A write is never repeated.
 //!
 //! An RTU answer names neither its request nor its address, so a late one can pass for the next one. There are two
-//! defences. After a timeout, the client drains the line for another timeout. And it remembers the unanswered request
-//! for longer: if an answer would fit that one too, the client discards it, drains the line and asks again.
+//! defences. After a timeout, the client drains the bus for another timeout. And it remembers the unanswered request
+//! for longer: if an answer would fit that one too, the client discards it, drains the bus and asks again.
 
 use crate::options::{Framing, Options};
 use crate::request::{Failure, Request, Response};
@@ -91,7 +91,7 @@ impl Client {
         if let Some(attempt) = &self.in_flight {
             return attempt.deadline;
         }
-        // Endless noise must not block the line for ever.
+        // Endless noise must not block the bus for ever.
         let quiet_at = self.received_at + self.frame_gap_ms();
         quiet_at.clamp(self.not_before, self.not_before + self.options.timeout_ms)
     }

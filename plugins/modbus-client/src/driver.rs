@@ -142,7 +142,7 @@ impl<P: Profile> Driver<P> {
         }
     }
 
-    /// Sends the next request if the line is free, and sets the timer.
+    /// Sends the next request if the bus is free, and sets the timer.
     fn proceed(&mut self, commands: &[WaitingCommand], now: u64, step: &mut Step) {
         if self.client.is_ready(now) {
             let Some(frame) = self.client.send_retry(now).or_else(|| self.send_next(commands, now, step)) else {
@@ -157,7 +157,7 @@ impl<P: Profile> Driver<P> {
 
     fn send_next(&mut self, commands: &[WaitingCommand], now: u64, step: &mut Step) -> Option<Vec<u8>> {
         let tasks = match self.task {
-            // A command keeps the line until it ends, so that what it has read is still current when it writes.
+            // A command keeps the bus until it ends, so that what it has read is still current when it writes.
             Task::Write if !self.writes.is_active() => [Task::Query, Task::Poll, Task::Write],
             Task::Query => [Task::Poll, Task::Write, Task::Query],
             Task::Write | Task::Poll => [Task::Write, Task::Query, Task::Poll],

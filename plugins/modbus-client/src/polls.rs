@@ -1,7 +1,7 @@
 //! Schedules the polls of all units, one after the other, and tracks which units are online.
 //!
 //! A poll that is overdue is skipped, not queued. A dead unit is polled with a backoff, and all dead units together
-//! take at most half of the line's time from the others.
+//! take at most half of the bus's time from the others.
 
 use std::mem;
 

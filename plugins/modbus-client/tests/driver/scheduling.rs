@@ -1,4 +1,4 @@
-//! When requests are sent, and how units share the line.
+//! When requests are sent, and how units share the bus.
 
 use modbus_client::wit::{Event, Link, Query};
 use modbus_client::{Driver, Table};
