@@ -32,6 +32,7 @@ mod device_tokens;
 mod devices;
 mod discovery;
 mod documents;
+mod drivers;
 mod explain;
 mod harness;
 mod held_messages;
