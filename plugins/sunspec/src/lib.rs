@@ -7,8 +7,6 @@ mod model;
 mod point;
 mod power_limit;
 
-use std::collections::BTreeSet;
-
 use modbus_client::wit::{AnnouncedValue, WaitingCommand};
 use modbus_client::{
     Block, Output, Poll, Profile, QueryStep, ReadResult, Series, Setup, Span, Target, Write, WritePlan,
@@ -89,12 +87,13 @@ impl Profile for SunSpec {
 
     fn decode(&self, poll: &Poll, output: &mut Output) {
         let models = Model::all(&Location::decode_all(&poll.context));
-        let mut reported = BTreeSet::new();
+        let mut reported = Vec::new();
         for model in &models {
             for point in &model.points {
                 let Some((reading, _)) = model.read(point, &poll.blocks) else { continue };
                 // Several models can have the same value.
-                if reported.insert(&point.name) {
+                if let Err(index) = reported.binary_search(&&point.name) {
+                    reported.insert(index, &point.name);
                     report(model.role, point, reading, output);
                 }
             }
