@@ -8,15 +8,13 @@ use std::path::PathBuf;
 use nix::fcntl::OFlag;
 use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 
 use crate::harness::eventually;
 
 /// Dropping it is like unplugging an adapter. The gateway discards what was written before it opened the port.
 pub(crate) struct PseudoTerminal {
     pub(crate) path: PathBuf,
-    equipment: AsyncFd<PtyMaster>,
+    equipment: PtyMaster,
     /// The gateway's end. If nobody had it open, `equipment` would report a hang-up.
     pub(crate) port: File,
 }
@@ -31,7 +29,7 @@ impl PseudoTerminal {
         let mut settings = tcgetattr(&port).unwrap();
         cfmakeraw(&mut settings);
         tcsetattr(&port, SetArg::TCSANOW, &settings).unwrap();
-        Self { path, equipment: AsyncFd::new(equipment).unwrap(), port }
+        Self { path, equipment, port }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -39,17 +37,19 @@ impl PseudoTerminal {
     }
 
     pub(crate) async fn write(&self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let written = self.equipment.async_io(Interest::WRITABLE, |mut end| end.write(bytes)).await.unwrap();
+        eventually("the serial port takes the bytes", async || {
+            let written = (&self.equipment).write(bytes).unwrap_or(0);
             bytes = &bytes[written..];
-        }
+            bytes.is_empty().then_some(())
+        })
+        .await;
     }
 
     pub(crate) async fn read(&self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
         let mut filled = 0;
         eventually("the gateway writes to the serial port", async || {
-            filled += self.equipment.get_ref().read(&mut bytes[filled..]).unwrap_or(0);
+            filled += (&self.equipment).read(&mut bytes[filled..]).unwrap_or(0);
             (filled == count).then_some(())
         })
         .await;
