@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use serde_json::json;
 
-use super::find_input;
+use super::{ROLE, find_input};
 use crate::access::Role;
 use crate::admin::request_body::read_object;
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -26,8 +26,9 @@ pub(crate) async fn query(
     request: Request,
 ) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
-    let input = find_driver_input(&app, &caller, &name)?;
+    caller.require(ROLE)?;
     let body = read_object(&app, request, &[]).await?;
+    let input = find_driver_input(&app, &caller, &name)?;
     let answer = input.queue.driver.query(body).await?;
     Ok(([(CONTENT_TYPE, "application/json")], answer).into_response())
 }
