@@ -107,7 +107,8 @@ fn ports_of_other_inputs(planner: &Planner<'_>, items: &[SiteItem]) -> PortClaim
 /// Returns the driver or decoder, and leaves a valid stand-in. It is parsed on its own, so that it is checked even if
 /// another field is invalid.
 fn take_plugin(fields: &mut Fields) -> (World, Option<Value>) {
-    let world = if fields.contains_key(World::Driver.name()) { World::Driver } else { World::Decoder };
+    let has_driver = fields.contains_key("driver") || fields.contains_key("connect");
+    let world = if has_driver { World::Driver } else { World::Decoder };
     let written = fields.get_mut(world.name()).map(|plugin| std::mem::replace(plugin, json!({"plugin": "json"})));
     (world, written.or_else(|| default_decoder(fields)))
 }
