@@ -95,6 +95,8 @@ def convert(point):
     unit = point.pdef.get("units", "")
     if point.pdef["type"] == "enum16" and "symbols" in point.pdef:
         name = next(symbol["name"] for symbol in point.pdef["symbols"] if symbol["value"] == value)
+        # The definition of model 111 has this prefix on its states.
+        name = name.removeprefix("gg")
         return {"value": SYMBOLS.get(name, name.lower())}
     if unit.lower() == "wh":
         return {"value": value / 1000, "unit": "kWh"}
