@@ -74,7 +74,7 @@ async fn commands_of_users_operations_and_rules_wait_for_the_equipment() {
         wait_for_device(&gateway, "heater", &json!({"online": false})).await;
     };
     disconnect().await;
-    let expired = set_value(&gateway, "heater/limit", json!(1), "1s").await;
+    let expired = set_value(&gateway, "heater/limit", json!(1), "2s").await;
     expect_result(&gateway, &expired, "failed").await;
     let cancelled = set_limit(&gateway, 2).await;
     gateway.delete(&cancelled).await;

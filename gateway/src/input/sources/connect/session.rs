@@ -17,7 +17,8 @@ use crate::plugin::{DriverEvent, DriverStep, ExchangeEntry, LiveDriver, PluginFa
 
 /// How many reads may go before another event, so that endless noise cannot keep a timer from firing.
 const MAX_READS_AHEAD: usize = 4;
-/// A connection without messages clears the input's error only after this time, because a busy peer closes it at once.
+/// An outage ends with the first message, or once a connection has lasted this long. Commands wait until then, because
+/// busy equipment accepts a connection and closes it at once, which would use up their only attempt.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) enum SessionEnd {
@@ -121,14 +122,15 @@ struct DriverSession<'a, 'b> {
     driver: &'b mut RunningDriver<'a>,
     connection: EquipmentConnection,
     wake_at: Option<Instant>,
-    /// When to clear the input's error. `None` once that is done.
+    /// When the outage ends, if there is one.
     established_at: Option<Instant>,
     has_messages: bool,
 }
 
 impl<'a, 'b> DriverSession<'a, 'b> {
     fn new(driver: &'b mut RunningDriver<'a>, connection: EquipmentConnection) -> Self {
-        let established_at = Some(Instant::now() + ESTABLISHED_AFTER);
+        let has_outage = driver.queue.inspect(|state| state.statistics.connection_error.is_some());
+        let established_at = has_outage.then(|| Instant::now() + ESTABLISHED_AFTER);
         Self { driver, connection, wake_at: None, established_at, has_messages: false }
     }
 
@@ -139,7 +141,7 @@ impl<'a, 'b> DriverSession<'a, 'b> {
             tokio::select! {
                 bytes = self.connection.read() => self.handle(DriverEvent::Received(bytes?)).await?,
                 () = wait_until(self.wake_at) => self.wake(Wakeup::Timer).await?,
-                () = link.commands.wakeup.notified() => self.wake(Wakeup::Command).await?,
+                () = link.commands.wakeup.notified(), if self.established_at.is_none() => self.wake(Wakeup::Command).await?,
                 () = link.queries.wait_for_new() => self.wake(Wakeup::Query).await?,
                 () = wait_until(self.established_at) => self.mark_established(),
             }
@@ -169,7 +171,8 @@ impl<'a, 'b> DriverSession<'a, 'b> {
             DriverEvent::Query { request, .. } => self.record(ExchangeEntry::Query(request.clone())),
             _ => {}
         }
-        let commands = self.driver.queue.driver.commands.waiting();
+        let link = &self.driver.queue.driver;
+        let commands = if self.established_at.is_none() { link.commands.waiting() } else { Vec::new() };
         let step = self.driver.call(event, commands).await.map_err(SessionEnd::Fault)?;
         self.apply(step).await?;
         self.driver.wait_for_limits().await;
@@ -229,6 +232,7 @@ impl<'a, 'b> DriverSession<'a, 'b> {
     fn mark_established(&mut self) {
         if self.established_at.take().is_some() {
             self.driver.queue.set_connection_error(None);
+            self.driver.queue.driver.commands.wakeup.notify_one();
         }
     }
 }
