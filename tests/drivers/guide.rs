@@ -182,9 +182,9 @@ async fn other_examples_read_and_control_their_equipment() {
     let weight = json!({"value": 12.5, "unit": "kg"});
     wait_for_device(&gateway, "scale", json!({"online": true, "values": {"weight": weight}})).await;
     run(&gateway, "tidegate device set scale tare on");
+    assert!(run(&gateway, "tidegate input frames scale").contains("TARE"));
     while scale.read(1).await != b"T" {}
     assert_eq!(scale.read(5).await, b"ARE\r\n");
-    assert!(run(&gateway, "tidegate input frames scale").contains("TARE"));
 
     wait_for_device(&gateway, "heater", json!({"values": {"power": {"value": 230.5}}})).await;
     let printed: String = example(GUIDE, "input read").lines().map(|line| run(&gateway, line)).collect();
