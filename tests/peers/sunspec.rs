@@ -62,7 +62,7 @@ async fn models_values_and_power_limits_agree_with_pysunspec2() {
         compare_values(&gateway, unit).await;
     }
     compare_models(&gateway, units).await;
-    wait_for_device(&gateway, "sample", &json!({"values": {"firmware": {"diagnostic": true}}})).await;
+    wait_for_device(&gateway, "sample", &json!({"descriptions": {"firmware": {"diagnostic": true}}})).await;
 
     for (device, percent) in [("m123", 42.5), ("m704", 60.5)] {
         let command = set_value(&gateway, &format!("{device}/power_limit"), json!(percent), "10m").await;
