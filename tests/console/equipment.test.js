@@ -91,6 +91,7 @@ test("equipment", async (t) => {
     await enter({ Table: "input", Address: "9" });
     await click("Read");
     await see(/exception 2/i, page.getByRole("alert"));
+    await see("01 84 02");
     await enter({ Address: "0x34" });
     await click("Read");
     await see("8000 4366 00d7 0007");

@@ -7,7 +7,7 @@ import { parseExactly } from "./json.js";
 /** @typedef {Parameters<typeof select>[1]} Options */
 
 /** @type {Options} */
-const YES_OR_NO = [["", "Default"], ["true", "Yes"], ["false", "No"]];
+const YES_OR_NO = [["true", "Yes"], ["false", "No"]];
 
 /**
  * @typedef {object} FieldSpec
@@ -72,6 +72,8 @@ export function onEdit(write) {
 
 /** @param {string} text */
 function parseLiteral(text) {
+  // 1E2 is more likely a hexadecimal address than a way to write 100.
+  if (/^\s*\d+e\d+\s*$/i.test(text)) return text;
   try {
     return parseExactly(text);
   } catch {
@@ -115,7 +117,8 @@ export function boundFields(model, object, specs) {
     const value = type === "list" ? object[key]?.join?.(", ") : object[key];
     const needsQuotes = type === "literal" && parseField(type, value) !== value;
     const text = typeof value === "string" && !needsQuotes ? value : JSON.stringify(value);
-    const options = type === "boolean" ? YES_OR_NO : type;
+    /** @type {FieldSpec["type"]} */
+    const options = type === "boolean" ? [["", example ?? "Default"], ...YES_OR_NO] : type;
     if (Array.isArray(options)) return field(label, select("", withCurrent(options, text), text, attributes), hint);
     if (text?.includes("\n")) return field(label, textArea("", text, attributes), hint);
     const numeric = type === "number" && { type, step: "any", max: null };

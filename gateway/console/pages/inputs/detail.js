@@ -141,7 +141,7 @@ export async function renderInput(page, name) {
     onDeleted: () => navigate("#/inputs"),
   });
   const input = await refresh();
-  const frames = isAdmin && input.driver && await framesCard(target, input, signal);
+  const frames = isAdmin && input.driver ? await framesCard(target, input, signal) : null;
   fill(root,
     pageHeader(name, { parent: ["Inputs", "#/inputs"], status: state, actions: isAdmin && [
       linkButton("Trace a message", path`#/trace?input=${name}`, { icon: "trace" }),
@@ -153,9 +153,9 @@ export async function renderInput(page, name) {
     stats,
     isAdmin && held.element,
     input.discovery && entities.element,
-    canEdit(input) && testReadCard(target, input),
+    frames && canEdit(input) && testReadCard(target, input, frames.refresh),
     settings,
-    frames,
+    frames?.element,
     commandsCard(input),
     isAdmin && card({ title: "Last messages", class: "inputs-messages" }, samples.element));
   justSaved.delete(name);

@@ -24,11 +24,14 @@ const UNIT = {
 };
 
 /** @type {FieldSpecs} */
+const SUNSPEC_UNIT = { ...UNIT, writable: { label: "Allow control", type: "boolean", example: "Default: no" } };
+
+/** @type {FieldSpecs} */
 const CONNECTION = {
   timeoutMs: { label: "Timeout in ms", type: "number", example: "1000" },
   pauseMs: { label: "Delay between requests in ms", type: "number", example: "0" },
   connectDelayMs: { label: "Delay after connecting in ms", type: "number", example: "0" },
-  echo: { label: "The adapter echoes requests", type: "boolean" },
+  echo: { label: "The adapter echoes requests", type: "boolean", example: "Default: no" },
 };
 
 /** @type {FieldSpecs} */
@@ -49,7 +52,8 @@ const MODBUS_REQUESTS = {
 /** @type {FieldSpecs} */
 const P1 = {
   device: { label: "Device name", example: "meter" },
-  checksum: { label: "Require a checksum", type: "boolean", hint: "DSMR 2 and 3 have none." },
+  seconds: { label: "Seconds between stored telegrams", type: "number", example: "0" },
+  checksum: { label: "Require a checksum", type: "boolean", example: "Default: yes", hint: "DSMR 2 and 3 have none." },
   timeoutSeconds: { label: "Offline after seconds", type: "number", example: "30" },
 };
 
@@ -126,8 +130,7 @@ const BUILT_IN = {
   sunspec: {
     initial: { units: [{ id: 1, device: "inverter" }] },
     controls: (model, settings) => busFields(model, settings, REQUESTS),
-    unit: (model, _, unit) =>
-      fields(boundFields(model, unit, { ...UNIT, writable: { label: "Allow control", type: "boolean" } })),
+    unit: (model, _, unit) => fields(boundFields(model, unit, SUNSPEC_UNIT)),
   },
   p1: { initial: {}, controls: (model, settings) => fields(boundFields(model, settings, P1)) },
 };

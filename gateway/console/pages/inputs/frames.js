@@ -11,7 +11,6 @@ import { button, card, code, codeBlock, download, muted } from "../../lib/ui.js"
  * @param {AbortSignal} signal
  */
 export async function framesCard(target, { name, driver }, signal) {
-  const fileName = `${name}-frames.txt`;
   const block = codeBlock("");
   let text = "";
 
@@ -24,11 +23,12 @@ export async function framesCard(target, { name, driver }, signal) {
   await refresh();
   const actions = [
     button("Refresh", refresh, { small: true }),
-    button("Download", () => download(fileName, `${text}\n`), { small: true, icon: "download" }),
+    button("Download", () => download(`${name}-frames.txt`, `${text}\n`), { small: true, icon: "download" }),
   ];
-  const plugin = driver.version ? "FILE" : driver.plugin;
-  return card({ title: "Last frames", actions },
+  const element = card({ title: "Last frames", actions },
     block,
-    muted("The gateway sent the lines with >, and received those with <. To replay the download, run ",
-      code(`tidegate plugin try ${plugin} --input ${name} < ${fileName}`), "."));
+    muted("The gateway sent the lines with >, and received those with <. To replay them, run ",
+      code(`tidegate plugin try ${driver.plugin} --input ${name}`), ". Without ", code("--input"),
+      ", it reads a downloaded file from standard input."));
+  return { element, refresh };
 }

@@ -44,7 +44,7 @@ const MAIN_FIELDS = {
   type: { label: "Type", type: [["", "None: a coil or discrete input"], ...TYPES] },
   order: ORDER,
   scale: { label: "Multiply by", type: "number", example: "1" },
-  writable: { label: "Can be set", type: "boolean" },
+  writable: { label: "Can be set", type: "boolean", example: "Default: no" },
 };
 
 /** @type {Record<string, FieldSpec>} */

@@ -70,7 +70,7 @@ function readingTable(target, answer) {
     const reading = answer.values.find((reading) => typeOf(reading) === type && reading.order === order);
     if (!reading) return null;
     const rounded = type.startsWith("f") && withExponent(Number(reading.value), FLOAT_DIGITS);
-    const text = rounded || reading.value || "no value";
+    const text = rounded || reading.value?.replace(/\p{Cc}/gu, "\ufffd").trim() || "no value";
     const label = `${text}: add as ${type}, ${order}`;
     return button(text, () => offerRegister(target, answer, reading), { small: true, label });
   }
@@ -86,8 +86,9 @@ function readingTable(target, answer) {
  * Returns nothing for an input without the driver `modbus`.
  * @param {string} target
  * @param {any} current The input.
+ * @param {() => Promise<void>} onRead Also called if the read fails.
  */
-export function testReadCard(target, current) {
+export function testReadCard(target, current, onRead) {
   if (!usesModbus(current)) return null;
   const json = { unit: current.driver.settings?.units?.[0]?.id ?? 1, table: "holding" };
   const result = h("div", { class: "stack inputs-readings" });
@@ -95,7 +96,7 @@ export function testReadCard(target, current) {
   async function submit() {
     fill(result);
     /** @type {Answer} */
-    const answer = await request("POST", `${target}/query`, { json });
+    const answer = await request("POST", `${target}/query`, { json }).finally(onRead);
     const words = answer.registers.map((word) => word.toString(16).padStart(4, "0"));
     fill(result,
       muted(`Unit ${answer.unit} has `, code(words.join(" ")), ` at ${answer.table} ${answer.address}. `,
