@@ -98,7 +98,10 @@ async fn serve_plc(gateway: &Gateway, listener: &TcpListener, slot: u8, level: u
 async fn script_with_a_handshake_survives_hang_ups_crashes_and_changes() {
     let mut gateway = Gateway::start().await;
     let (listener, address) = listen().await;
-    let input = |version: u8, slot: u8| json!({"connect": address, "driver": {"plugin": "plc", "version": version, "settings": {"slot": slot}}});
+    let input = |version: u8, slot: u8| {
+        let driver = json!({"plugin": "plc", "version": version, "settings": {"slot": slot}});
+        json!({"connect": address, "driver": driver})
+    };
     upload_driver(&gateway, "plc", PLC_DRIVER).await;
     create_input(&gateway, "plc", &input(1, 2)).await;
     let first = serve_plc(&gateway, &listener, 2, 10).await;

@@ -6,7 +6,7 @@ use super::{ModbusMock, set_value, wait_for_device};
 use crate::commands::expect_result;
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{Gateway, eventually};
-use crate::inputs::{assert_notice, create_input, find_device, input_status, wait_for_status};
+use crate::inputs::{assert_notice, create_input, find_device, input_status, register_device, wait_for_status};
 
 async fn install_heater(gateway: &Gateway) -> ModbusMock {
     let mock = ModbusMock::start().await;
@@ -90,9 +90,13 @@ async fn commands_of_users_operations_and_rules_wait_for_the_equipment() {
 
     // A rule tries again, because its first command was never written.
     disconnect().await;
+    let room = register_device(&gateway, "room", "room").await;
     let action = json!({"set": "heater/limit", "to": 5, "timeout": "2s"});
-    let rule = json!({"values": {"t": "heater/temperature"}, "when": "t > 10", "then": [action]});
+    let rule = json!({"values": {"t": "room/t"}, "when": "t > 10", "then": [action]});
     gateway.put("/tidegate/v1/rules/protect", &rule).await.expect(201);
+    let time = jiff::Timestamp::now().to_string();
+    let reading = json!({"source": {"id": room}, "type": "climate", "time": time, "t": {"t": {"value": 30}}});
+    gateway.post_measurement(&reading).await.expect(201);
     let has_alarm = async || gateway.get("/alarm/alarms").await.text().find("the driver has not sent it");
     eventually("the rule's command fails", has_alarm).await;
     mock.set_reachable(true);

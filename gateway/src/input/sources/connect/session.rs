@@ -138,10 +138,11 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         let link = &self.driver.queue.driver;
         self.handle(DriverEvent::Opened { baud: self.connection.baud }).await?;
         loop {
+            let has_outage = self.established_at.is_some();
             tokio::select! {
                 bytes = self.connection.read() => self.handle(DriverEvent::Received(bytes?)).await?,
                 () = wait_until(self.wake_at) => self.wake(Wakeup::Timer).await?,
-                () = link.commands.wakeup.notified(), if self.established_at.is_none() => self.wake(Wakeup::Command).await?,
+                () = link.commands.wakeup.notified(), if !has_outage => self.wake(Wakeup::Command).await?,
                 () = link.queries.wait_for_new() => self.wake(Wakeup::Query).await?,
                 () = wait_until(self.established_at) => self.mark_established(),
             }
