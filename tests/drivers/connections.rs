@@ -105,8 +105,6 @@ async fn script_with_a_handshake_survives_hang_ups_crashes_and_changes() {
     upload_driver(&gateway, "plc", PLC_DRIVER).await;
     create_input(&gateway, "plc", &input(1, 2)).await;
     let first = serve_plc(&gateway, &listener, 2, 10).await;
-    let frames = gateway.get(&format!("{INPUTS}/plc/frames")).await.expect(200).json();
-    assert!(frames["frames"][1].as_str().unwrap().ends_with("> 03 00 00 06 e0 02"), "{frames}");
 
     drop(first);
     let unanswered = accept(&listener).await;
@@ -123,6 +121,8 @@ async fn script_with_a_handshake_survives_hang_ups_crashes_and_changes() {
 
     put_input(&gateway, "plc", &input(1, 3)).await.expect(200);
     let _reconfigured = serve_plc(&gateway, &listener, 3, 13).await;
+    let frames = gateway.get(&format!("{INPUTS}/plc/frames")).await.expect(200).json();
+    assert!(frames["frames"][1].as_str().unwrap().ends_with("> 03 00 00 06 e0 03"), "{frames}");
     upload_driver(&gateway, "plc", &PLC_DRIVER.replace("context.settings.slot", "7")).await;
     put_input(&gateway, "plc", &input(2, 3)).await.expect(200);
     let _upgraded = serve_plc(&gateway, &listener, 7, 14).await;

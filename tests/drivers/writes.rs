@@ -89,11 +89,11 @@ async fn commands_of_users_operations_and_rules_wait_for_the_equipment() {
     wait_for_device(&gateway, "heater", &json!({"online": true, "values": {"limit": {"value": 4}}})).await;
 
     // A rule tries again, because its first command was never written.
-    disconnect().await;
     let room = register_device(&gateway, "room", "room").await;
     let action = json!({"set": "heater/limit", "to": 5, "timeout": "2s"});
     let rule = json!({"values": {"t": "room/t"}, "when": "t > 10", "then": [action]});
     gateway.put("/tidegate/v1/rules/protect", &rule).await.expect(201);
+    disconnect().await;
     let time = jiff::Timestamp::now().to_string();
     let reading = json!({"source": {"id": room}, "type": "climate", "time": time, "t": {"t": {"value": 30}}});
     gateway.post_measurement(&reading).await.expect(201);

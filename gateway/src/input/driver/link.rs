@@ -60,6 +60,10 @@ impl DriverLink {
         }
     }
 
+    pub(in crate::input) fn clear_frames(&self) {
+        *self.frames.lock() = RecentFrames::default();
+    }
+
     /// Adds to the last frames and to the counters.
     pub(in crate::input) fn record(&self, entry: ExchangeEntry, time_ms: i64) {
         let mut status = self.status.lock();

@@ -29,6 +29,8 @@ pub(super) async fn run(address: ConnectAddress, reader: ReaderContext) {
     while !reader.stop.is_cancelled() {
         let Some(plugin) = plugins.borrow_and_update().clone() else { return };
         reader.queue.set_connection_error(None);
+        // They could not be replayed with the new settings.
+        link.clear_frames();
         let mut supervisor = DriverSupervisor { address: &address, reader: &reader, are_devices_offline: false };
         tokio::select! {
             biased;
