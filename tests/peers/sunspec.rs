@@ -22,7 +22,9 @@ fn value_names(device: &Value) -> Vec<&String> {
 
 async fn compare_values(gateway: &Gateway, unit: &Value) {
     let device = unit["device"].as_str().unwrap();
-    let shown = wait_for_device(gateway, device, &json!({"online": true})).await;
+    wait_for_device(gateway, device, &json!({"online": true})).await;
+    // That response may have read the values just before the first poll was committed.
+    let shown = gateway.get(&format!("/tidegate/v1/devices/{device}")).await.expect(200).json();
     assert_eq!(value_names(&shown), value_names(unit), "{device}");
     for (name, expected) in unit["values"].as_object().unwrap() {
         let actual = &shown["values"][name];
