@@ -8,7 +8,8 @@ use crate::crash::switches::FaultSwitches;
 use crate::harness::{Gateway, eventually};
 use crate::inputs::{assert_notice, create_input, find_device, input_status, register_device, wait_for_status};
 
-async fn install_heater(gateway: &Gateway) -> ModbusMock {
+/// The timeout also determines how soon the driver polls an offline unit again.
+async fn install_heater(gateway: &Gateway, timeout_ms: u32) -> ModbusMock {
     let mock = ModbusMock::start().await;
     mock.set(1, 0, &[20, 0]);
     let registers = json!([
@@ -16,7 +17,7 @@ async fn install_heater(gateway: &Gateway) -> ModbusMock {
         {"name": "limit", "table": "holding", "address": 1, "type": "u16", "writable": true},
     ]);
     let units = json!([{"id": 1, "device": "heater", "registers": registers}]);
-    let settings = json!({"seconds": 0.2, "writeSeconds": 0, "timeoutMs": 60_000, "units": units});
+    let settings = json!({"seconds": 0.2, "writeSeconds": 0, "timeoutMs": timeout_ms, "units": units});
     let input = json!({"connect": mock.url(), "driver": {"plugin": "modbus", "settings": settings}});
     create_input(gateway, "cellar", &input).await;
     wait_for_device(gateway, "heater", &json!({"online": true})).await;
@@ -38,7 +39,7 @@ async fn expect_writes(mock: &ModbusMock, expected: &[u16]) {
 async fn write_is_not_repeated_after_a_hang_up_or_a_crash() {
     let switches = FaultSwitches::new();
     let mut gateway = switches.gateway().start().await;
-    let mock = install_heater(&gateway).await;
+    let mock = install_heater(&gateway, 60_000).await;
     // A write of one register is the only request that equals its response.
     mock.on_response(|request, response| if request == response { Vec::new() } else { response });
     let interrupted = set_limit(&gateway, 1).await;
@@ -67,7 +68,7 @@ async fn write_is_not_repeated_after_a_hang_up_or_a_crash() {
 #[tokio::test]
 async fn commands_of_users_operations_and_rules_wait_for_the_equipment() {
     let gateway = Gateway::start().await;
-    let mock = install_heater(&gateway).await;
+    let mock = install_heater(&gateway, 1_000).await;
     let disconnect = async || {
         mock.set_reachable(false);
         wait_for_status(&gateway, "cellar", &json!({"driver": {"isConnected": false}})).await;
