@@ -40,9 +40,10 @@ pub(crate) async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) 
         |entry: &DeviceEntry, role: Role| principal.allows(role) || entry.owner.as_deref() == Some(&*principal.user);
     let readable: Vec<u64> =
         entries.iter().filter(|entry| may_read(entry, Role::MeasurementRead)).map(|entry| entry.id).collect();
-    let mut all_values = current_values(app, &readable).await?.into_iter();
     let ids: Vec<u64> = entries.iter().map(|entry| entry.id).collect();
+    // In this order, a device that has just come online also has the values of that message.
     let all_online = reported_online(app, &ids).await?;
+    let mut all_values = current_values(app, &readable).await?.into_iter();
     let mut all_descriptions = descriptions::load(&app.store, &ids).await?;
     let mut devices = Vec::with_capacity(entries.len());
     for entry in entries {
