@@ -42,7 +42,7 @@ impl ActiveInput {
 
 impl InputSpec {
     /// Checks that the user may store an input with this source.
-    pub(crate) fn check_grant(&self, principal: &Principal) -> Result<(), ApiError> {
+    pub(crate) fn check_operator_role(&self, principal: &Principal) -> Result<(), ApiError> {
         if !self.source.needs_operator() || principal.allows(Role::TidegateOperator) {
             return Ok(());
         }

@@ -122,7 +122,7 @@ impl Inputs {
     ) -> Result<(Arc<Input>, bool), ApiError> {
         InputSpec::check_name(name)?;
         let (app, tenant) = (&self.context.app, &principal.tenant);
-        spec.check_grant(principal)?;
+        spec.check_operator_role(principal)?;
         spec.source.check_allowed(app)?;
         let source_position = spec.source.start_position(&self.context, principal)?;
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;

@@ -76,7 +76,7 @@ pub(super) async fn plan(
             planner.errors.add_invalid(&path, error);
         }
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
-        spec.check_grant(&caller.principal)?;
+        spec.check_operator_role(&caller.principal)?;
         if let Some(stream) = spec.source.stream_name() {
             streams.check_use(planner, &path.join(spec.source.kind().name), stream)?;
         }

@@ -45,7 +45,7 @@ pub(super) async fn run(
     while let Some(fetched) = stop.run_until_cancelled(source.fetch(&reader)).await {
         let elapsed = due.elapsed();
         due += next_fetch_after(interval, elapsed, fetched.as_ref().err());
-        queue.set_connection_error(fetched.as_ref().err().map(|failure| failure.reason.clone()));
+        queue.set_connection_error(fetched.as_ref().err().map(describe_failure));
         if let Ok(payload) = fetched {
             if elapsed >= interval {
                 queue.notices.report("skipped polls", SKIPPED, queue.clock.now_ms());
@@ -55,6 +55,13 @@ pub(super) async fn run(
             }
         }
         stop.run_until_cancelled(sleep_until(due)).await;
+    }
+}
+
+fn describe_failure(failure: &PushFailure) -> String {
+    match failure.retry_after {
+        Some(pause) => format!("{}; polling pauses for {} s because of Retry-After", failure.reason, pause.as_secs()),
+        None => failure.reason.clone(),
     }
 }
 
@@ -93,5 +100,6 @@ mod tests {
         assert_eq!(next(3600, 2, Some(&overloaded)), 3600);
         overloaded.retry_after = Some(Duration::from_secs(120));
         assert_eq!(next(10, 2, Some(&overloaded)), 130);
+        assert!(describe_failure(&overloaded).contains("pauses for 120 s"));
     }
 }

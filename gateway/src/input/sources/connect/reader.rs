@@ -20,7 +20,7 @@ const BACKOFF: ExponentialBackoff = ExponentialBackoff::new(MIN_RETRY_DELAY, Dur
 /// A driver that has run this long is restarted with the shortest delay again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// How long a slow decoder or disk may hold up the next attempt.
-const OFFLINE_TIMEOUT: Duration = Duration::from_secs(5);
+const MARK_OFFLINE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until `reader.stop` is cancelled.
 pub(super) async fn run(address: ConnectAddress, reader: ReaderContext) {
@@ -95,7 +95,7 @@ impl DriverSupervisor<'_> {
         queue.set_connection_error(Some(reason));
         if !self.are_devices_offline {
             // After a failure, which the writer logs, this is repeated with the next attempt.
-            let marked = timeout(OFFLINE_TIMEOUT, mark_devices_offline(context, queue)).await;
+            let marked = timeout(MARK_OFFLINE_TIMEOUT, mark_devices_offline(context, queue)).await;
             self.are_devices_offline = matches!(marked, Ok(Ok(())));
         }
         sleep(MIN_RETRY_DELAY).await;
