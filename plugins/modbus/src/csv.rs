@@ -98,6 +98,21 @@ fn find_header(text: &str, delimiter: char) -> Option<(Vec<String>, Records<'_>)
     None
 }
 
+/// An unknown column could be a scale or a byte order, so ignoring it would store wrong values.
+fn check_titles(titles: &[String]) -> Result<(), String> {
+    let is_comment = |title: &str| title.starts_with('#') || COMMENT_COLUMNS.contains(&&*keyword(title));
+    let unknown = titles.iter().filter(|title| field_of(title).is_none() && !is_comment(title));
+    let unknown: Vec<_> = unknown.map(|title| excerpt(title)).collect();
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "unknown columns: {}; start a title with # to ignore its column, or change it to one of {}",
+        unknown.join(", "),
+        FIELDS.join(", ")
+    ))
+}
+
 /// A file whose header has been read.
 pub(crate) struct Sheet<'a> {
     records: Records<'a>,
@@ -116,6 +131,7 @@ impl<'a> Sheet<'a> {
                 excerpt(text)
             ));
         };
+        check_titles(&titles).map_err(|reason| format!("row {}: {reason}", records.number))?;
         let fields: Vec<_> = titles.iter().map(|title| field_of(title)).collect();
         for (index, field) in fields.iter().enumerate() {
             if let Some(name) = field
@@ -164,19 +180,9 @@ impl<'a> Sheet<'a> {
     }
 
     /// Describes what has been ignored, in case it was meant to count.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let is_unknown = |title: &&String| field_of(title).is_none() && !COMMENT_COLUMNS.contains(&&*keyword(title));
-        let unknown: Vec<_> = self.titles.iter().filter(is_unknown).map(|title| excerpt(title)).collect();
-        if !unknown.is_empty() {
-            warnings.push(format!("ignored columns: {}; the known ones are {}", unknown.join(", "), FIELDS.join(", ")));
-        }
-        if let Some(first) = self.headings.first() {
-            warnings.push(format!(
-                "row {first}: ignored because it has only one cell ({} such in all); start a heading with #",
-                self.headings.len()
-            ));
-        }
-        warnings
+    pub(crate) fn warning(&self) -> Option<String> {
+        let first = self.headings.first()?;
+        let count = self.headings.len();
+        Some(format!("row {first}: ignored because it has only one cell ({count} such in all); start a heading with #"))
     }
 }

@@ -46,7 +46,7 @@ impl MapReader {
         if registers.is_empty() {
             return Err(format!("{path}: has no registers; write one per row, with the same delimiter as the header"));
         }
-        self.warnings.extend(sheet.warnings().iter().map(|warning| format!("{path}: {warning}")));
+        self.warnings.extend(sheet.warning().map(|warning| format!("{path}: {warning}")));
         Ok(registers)
     }
 

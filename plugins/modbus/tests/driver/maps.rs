@@ -98,10 +98,16 @@ fn contradictory_fields_are_refused() {
 }
 
 #[test]
+fn unknown_columns_are_refused_together() {
+    let error = refusal("name;table;address;Datentyp;Faktor;倍率\na;input;1;f32;0,001;1");
+    assert_contains(&error, "row 1: unknown columns: `Datentyp`, `Faktor`, `倍率`; start a title with #");
+}
+
+#[test]
 fn doubtful_maps_get_warnings() {
     assert_contains(&warnings(&words_at([1, 40001])), "row 3: address: 40001 is sent as it is");
     assert_eq!(warnings(&(words_at([30001]) + "a,holding,0x9c41,u16\nb,holding,40002,u16")), "");
-    assert_contains(&warnings("name,table,address,Gain\na,coil,1,10"), "ignored columns: `Gain`");
+    assert_eq!(warnings("name,table,address,#Gain,#scale\na,coil,1,10,x"), "");
     assert_contains(&warnings(&(words_at([1]) + "Battery,,,")), "row 3: ignored");
 }
 
