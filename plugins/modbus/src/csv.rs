@@ -72,6 +72,7 @@ fn is_blank(char: char) -> bool {
 
 fn field_of(title: &str) -> Option<&'static str> {
     match keyword(title).as_str() {
+        _ if title.starts_with('#') => None,
         "registertype" => Some("table"),
         "addr" => Some("address"),
         "datatype" => Some("type"),
