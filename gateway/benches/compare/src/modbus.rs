@@ -158,10 +158,21 @@ fn poll_with_gateway(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result
         testbed.run.slow_disk.run(Disk::Slow, &[gateway.process.id()], || observe(&gateway.process))?;
     ensure!(flushes.len() as u64 >= ROUND_DURATION.as_secs(), "the gateway flushed only {} times", flushes.len());
     sleep(COMMIT_WAIT);
-    let Range { start, end } = observation.period;
-    let path = format!("/measurement/measurements?pageSize=2000&dateFrom={start:.3}&dateTo={end:.3}");
-    let page = exchange(&mut HttpClient::connect(gateway.http)?, &http_client::get(USER, &path))?;
-    PollRound::new(observation, page.matches("\"value\":").count(), load).context("Tidegate")
+    let stored_values = count_values(&mut HttpClient::connect(gateway.http)?, &observation.period)?;
+    PollRound::new(observation, stored_values, load).context("Tidegate")
+}
+
+fn count_values(client: &mut HttpClient, Range { start, end }: &Range<Timestamp>) -> Result<usize> {
+    let mut total = 0;
+    for page in 1.. {
+        let path =
+            format!("/measurement/measurements?pageSize=10&currentPage={page}&dateFrom={start:.3}&dateTo={end:.3}");
+        match exchange(client, &http_client::get(USER, &path))?.matches("\"value\":").count() {
+            0 => break,
+            count => total += count,
+        }
+    }
+    Ok(total)
 }
 
 fn site(url: &str, load: PollLoad) -> Value {
