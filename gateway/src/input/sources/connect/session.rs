@@ -154,10 +154,14 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         for _ in 0..MAX_READS_AHEAD {
             let Some(bytes) = self.connection.read_pending()? else { break };
             self.handle(DriverEvent::Received(bytes)).await?;
+            // The driver's next timer must get its own reads ahead.
+            if matches!(wakeup, Wakeup::Timer) && self.wake_at.is_none_or(|due| due > Instant::now()) {
+                return Ok(());
+            }
         }
         let link = &self.driver.queue.driver;
         let event = match wakeup {
-            Wakeup::Timer => self.wake_at.is_some_and(|due| due <= Instant::now()).then_some(DriverEvent::Timer),
+            Wakeup::Timer => Some(DriverEvent::Timer),
             Wakeup::Command => link.commands.has_waiting().then_some(DriverEvent::Command),
             Wakeup::Query => link.queries.take_new().map(|(id, request)| DriverEvent::Query { id, request }),
         };
