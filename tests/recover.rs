@@ -411,7 +411,9 @@ async fn kill_at_any_step_loses_nothing() {
             .for_each(|(name, content)| fs::write(gateway.data_dir().join(name), content).unwrap());
         let fault = format!("kill-at:recover-{step}");
         let (finished, report, errors) = run(&gateway, "recover", &[("TIDEGATE_FAULT", &fault)]).await;
-        assert!(!finished && errors.is_empty(), "{step}: {report}{errors}");
+        // A slow machine prints progress.
+        let has_error = errors.lines().any(|line| !line.ends_with(" ..."));
+        assert!(!finished && !has_error, "{step}: {report}{errors}");
         let (finished, report, errors) = run(&gateway, "recover", &[]).await;
         assert!(finished, "{step}: {errors}");
         assert_contains(&report, &[if step == "install:4" { "is sound" } else { "has been recovered" }]);
