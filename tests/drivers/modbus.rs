@@ -53,7 +53,7 @@ async fn expect_only_gaps(gateway: &Gateway, name: &str, connect: &str, recovery
     let units = json!([{"id": 1, "device": name, "map": "m"}]);
     let settings = json!({"seconds": 0.05, "timeoutMs": 500, "maps": {"m": MAP}, "units": units});
     create_input(gateway, name, &input(connect, &settings)).await;
-    with_timeout("the line recovers", recovery).await.unwrap();
+    with_timeout("polling recovers", recovery).await.unwrap();
     // There have been at most 27 polls, so the 28th measurement comes after all faults.
     let polls = eventually("polls are complete again", async || {
         let measurements = measurements_of(gateway, name).await;

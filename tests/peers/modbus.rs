@@ -205,7 +205,7 @@ async fn write(gateway: &Gateway, device: &str) {
     assert!(refused["reason"].as_str().unwrap().contains("illegal data address"), "{refused}");
 }
 
-/// Stops polling and makes a test read before it deletes the input, so that no answer is left on the line for mbpoll.
+/// Stops polling and makes a test read before it deletes the input, so that no answer is left on the bus for mbpoll.
 async fn release(gateway: &Gateway, server: &Server) {
     let path = format!("/tidegate/v1/inputs/{}", server.name);
     let driver = json!({"plugin": "modbus", "settings": {"framing": server.framing}});

@@ -62,7 +62,7 @@ pub(super) struct InputWorker {
     has_failed: bool,
     created_devices: CreatedDevices,
     catalog: Option<CatalogUpdater>,
-    /// Those of a driver. A catalog has its own.
+    /// The value descriptions of a driver. A catalog has its own.
     described: StoredDescriptions,
     /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,

@@ -76,7 +76,7 @@ impl EquipmentConnection {
             Endpoint::Tcp(stream) => timeout(STALL_TIMEOUT, stream.write_all(bytes)).await,
             Endpoint::Serial(serial) => timeout(STALL_TIMEOUT, serial.port.write_all(bytes)).await,
         };
-        let result = result.map_err(|_| "the driver sends more than the equipment or the line takes")?;
+        let result = result.map_err(|_| "the driver sends more than the equipment or the port takes")?;
         result.map_err(|error| self.explain_loss(&error))
     }
 

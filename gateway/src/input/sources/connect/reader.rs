@@ -45,7 +45,7 @@ pub(super) async fn run(address: ConnectAddress, reader: ReaderContext) {
 struct DriverSupervisor<'a> {
     address: &'a ConnectAddress,
     reader: &'a ReaderContext,
-    /// Whether they have been marked since the driver's last message.
+    /// Whether the devices have been marked offline since the driver's last message.
     are_devices_offline: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Opens and locks a serial port.
 //!
 //! Merely opening some devices has effects: a watchdog would restart the machine. So the device's class is checked
-//! first. The lock is taken before the line is configured, because the settings are shared with the port's other users.
+//! first. The lock is taken before the port is configured, because its other users share the settings.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read as _};
@@ -43,7 +43,7 @@ impl LockedPort {
         let kind = terminal_kind(&path)?;
         let lock = lock(&path)?;
         let port = SerialPort::open(&path, |settings| configure(settings, address, kind))
-            .map_err(|error| format!("it refuses the line settings ({error}); check baud, parity and the bits"))?;
+            .map_err(|error| format!("it refuses the port settings ({error}); check baud, parity and the bits"))?;
         if address.rs485 {
             port.set_rs4xx_mode(Rs485Config::new()).map_err(|error| {
                 format!("it has no RS-485 mode ({error}); remove rs485=true, which USB adapters do not need")

@@ -85,7 +85,7 @@ impl<'a> RunningDriver<'a> {
         let offered: Vec<u64> = commands.iter().map(|command| command.id).collect();
         let step = self.instance.handle(event, self.started.elapsed().as_millis() as u64, commands).await;
         if let Err(fault) = &step {
-            // One of them may be the cause, and would crash each new instance until it expires.
+            // An offered command may be the cause, and would crash each new instance until it expires.
             for id in offered {
                 self.queue.driver.commands.finish(id, Some(format!("it was not sent, because {fault}")));
             }
