@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Uri};
 use super::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
 use super::inputs::{discovery, drivers, handlers as inputs, serial_ports};
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
-use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, handlers as rules, trials};
+use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, firings, handlers as rules, trials};
 use super::site::handlers as site;
 use super::{
     AdminState, backup, bridges, console, dead_letters, destinations, device_registration as devices, health,
@@ -254,6 +254,7 @@ fn input_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
 fn rule_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route(RULES_PATH, "GET", get(rules::list)),
+        route("/tidegate/v1/firings", "GET", get(firings::list)),
         route(
             format!("{RULES_PATH}/{{name}}"),
             "GET, PUT, DELETE",

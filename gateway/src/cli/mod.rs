@@ -3,6 +3,7 @@
 mod api_client_commands;
 mod backup_check_recover;
 mod bridge;
+mod chart;
 pub(crate) mod client;
 mod context_commands;
 mod demo;
@@ -37,6 +38,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use self::api_client_commands::ApiClientArgs;
 use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
 use self::bridge::BridgeArgs;
+use self::chart::ChartArgs;
 use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
 use self::destination_commands::DestinationArgs;
@@ -81,6 +83,8 @@ enum Command {
     Demo(DemoArgs),
     /// Manage devices and show and set their values, or send data as a device
     Device(DeviceArgs),
+    /// Pin charts to the console's first page
+    Chart(ChartArgs),
     /// Manage users, their roles and their passwords
     User(UserArgs),
     /// Add, remove and list tenants
@@ -163,6 +167,7 @@ pub fn main() -> ExitCode {
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
         Some(Command::Bridge(args)) => run(bridge::run(args)),
+        Some(Command::Chart(args)) => run(chart::run(args)),
         Some(Command::Import(args)) => run(import::run(args)),
         Some(Command::Input(args)) => run(input_commands::run(args)),
         Some(Command::Rule(args)) => run(rule::run(args)),

@@ -7,3 +7,4 @@ pub(super) mod pins;
 
 pub(crate) const DEVICES_PATH: &str = "/tidegate/v1/devices";
 pub(crate) const PINS_PATH: &str = "/tidegate/v1/pins";
+pub(crate) const CHARTS_PATH: &str = "/tidegate/v1/pins/charts";

@@ -8,6 +8,7 @@ use crate::base::generated_docs::check_file;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::spec;
 use crate::broker::bridge::BridgeDefinition;
+use crate::core::devices::pinned_charts::ChartSpec;
 use crate::engine::subscription_extension::PluginRef;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
@@ -35,10 +36,11 @@ fn allow_other_fields(mut schema: Value) -> Value {
     schema
 }
 
-fn schemas() -> [(&'static str, Value); 7] {
+fn schemas() -> [(&'static str, Value); 8] {
     let target = json!({"description": "Where and how an output sends.", "anyOf": output::kinds::schemas()});
     [
         ("NewBridge", allow_other_fields(BridgeDefinition::schema().clone())),
+        ("NewChart", allow_other_fields(spec::schema::<ChartSpec>())),
         ("NewInput", input::schema()),
         ("NewPluginUse", spec::schema::<PluginRef>()),
         ("NewRule", allow_other_fields(spec::schema::<RuleSpec>())),

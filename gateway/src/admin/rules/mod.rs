@@ -1,6 +1,7 @@
 //! The HTTP API of rules, and the checks that it shares with the site file.
 
 mod device_checks;
+pub(super) mod firings;
 pub(super) mod handlers;
 mod likely_mistakes;
 mod rights;

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use super::document::{self, ItemKind, SiteItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::plan::{ChangeAction, PlannedStep, Planner, SiteChange};
-use super::{bridges, destinations, inputs, mqtt_permissions, outputs, plugins, rules, streams, subscriptions, topics};
+use super::{
+    bridges, charts, destinations, inputs, mqtt_permissions, outputs, plugins, rules, streams, subscriptions, topics,
+};
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
@@ -96,6 +98,7 @@ async fn plan(
     outputs::plan(planner, take(ItemKind::Output), &catalog, &site_streams, &topic_items).await?;
     mqtt_permissions::plan(planner, take(ItemKind::MqttPermissions)).await?;
     bridges::plan_and_prune(planner, take(ItemKind::Bridge));
+    charts::plan_and_prune(planner, take(ItemKind::Chart)).await?;
     rules::plan_and_prune(planner, take(ItemKind::Rule), take(ItemKind::Site).pop(), &catalog).await?;
 
     inputs::prune(planner);

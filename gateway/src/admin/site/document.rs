@@ -27,12 +27,13 @@ pub(super) enum ItemKind {
     Input,
     MqttPermissions,
     Bridge,
+    Chart,
     Site,
     Rule,
 }
 
 impl ItemKind {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Plugin,
         Self::Stream,
         Self::Topic,
@@ -44,6 +45,7 @@ impl ItemKind {
         Self::Rule,
         Self::Bridge,
         Self::Destination,
+        Self::Chart,
     ];
 
     /// The names that lead to the section.
@@ -58,6 +60,7 @@ impl ItemKind {
             Self::Input => &["inputs"],
             Self::MqttPermissions => &["mqtt", "permissions"],
             Self::Bridge => &["bridges"],
+            Self::Chart => &["charts"],
             Self::Site => &["site"],
             Self::Rule => &["rules"],
         }
@@ -72,6 +75,7 @@ impl ItemKind {
             Self::Output | Self::Subscription => Role::Notification2Admin,
             Self::Input => Role::TidegateInputAdmin,
             Self::MqttPermissions | Self::Bridge => Role::TidegateMqttAdmin,
+            Self::Chart => Role::InventoryAdmin,
             Self::Site | Self::Rule => Role::TidegateRuleAdmin,
         }
     }

@@ -7,6 +7,7 @@ use super::{
     bridges, destinations, inputs, mqtt_permissions, outputs, plugins, rules, settings, streams, subscriptions, topics,
 };
 use crate::admin::AdminState;
+use crate::core::devices::pinned_charts;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 
@@ -26,6 +27,7 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
         (ItemKind::Bridge, bridges::export(app, tenant)),
+        (ItemKind::Chart, pinned_charts::load(app, tenant).await?.into_iter().collect()),
         (ItemKind::Site, settings::export(app, tenant)),
         (ItemKind::Rule, rules::export(app, tenant, &labels)),
     ];

@@ -12,6 +12,7 @@
 
 mod apply;
 mod bridges;
+mod charts;
 mod destinations;
 mod document;
 mod export;

@@ -7,6 +7,7 @@ use crate::base::generated_docs::check_section;
 use crate::base::spec;
 use crate::base::spec::markdown::{rows, table};
 use crate::broker::bridge::BridgeDefinition;
+use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
 use crate::{input, output};
@@ -21,6 +22,12 @@ fn describe(schema: &Value, rows: &[String]) -> String {
 fn reference_of_bridges_is_up_to_date() {
     let schema = BridgeDefinition::schema();
     check_section(PAGE, "bridges", &describe(schema, &rows(schema, "")));
+}
+
+#[test]
+fn reference_of_charts_is_up_to_date() {
+    let schema = spec::schema::<ChartSpec>();
+    check_section(PAGE, "charts", &describe(&schema, &rows(&schema, "")));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::admin::openapi;
 use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::base::spec;
 use crate::broker::bridge::BridgeDefinition;
+use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
 use crate::{input, output};
@@ -75,6 +76,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
             with_fields_of(selection, &api["NewSubscriptionExtension"])
         }
         ItemKind::Bridge => BridgeDefinition::schema().clone(),
+        ItemKind::Chart => spec::schema::<ChartSpec>(),
         ItemKind::Input => input::schema(),
         ItemKind::Site => spec::schema::<SiteSettings>(),
         ItemKind::Rule => spec::schema::<RuleSpec>(),

@@ -12,8 +12,19 @@ use crate::base::telemetry::escape_controls;
 /// Longer values are spread over several lines.
 const MAX_LINE_CHARS: usize = 120;
 /// In the order in which a message passes them.
-const SECTION_ORDER: &[&str] =
-    &["site", "plugins", "inputs", "rules", "subscriptions", "topics", "outputs", "streams", "bridges", "mqtt"];
+const SECTION_ORDER: &[&str] = &[
+    "site",
+    "plugins",
+    "inputs",
+    "rules",
+    "subscriptions",
+    "topics",
+    "outputs",
+    "streams",
+    "bridges",
+    "mqtt",
+    "charts",
+];
 /// The fields that say what an item is come first.
 const FIELD_ORDER: &[&str] = &[
     "file",

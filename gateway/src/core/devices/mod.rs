@@ -15,6 +15,7 @@ pub(crate) mod links;
 pub(crate) mod listing;
 pub mod managed_object;
 pub(crate) mod object_shares;
+pub(crate) mod pinned_charts;
 pub(crate) mod pins;
 pub mod relation;
 pub(crate) mod retained_values;

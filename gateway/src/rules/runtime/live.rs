@@ -8,6 +8,7 @@ use super::actions::{StagedActions, finished_event};
 use super::context::RuleContext;
 use super::current_values;
 use super::devices::KnownDevices;
+use super::firing_times;
 use super::firings::{ActionOutcome, FiringRecord};
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
@@ -286,6 +287,12 @@ impl LiveRules {
         fired.sort_by(|(first, _), (second, _)| first.rule.cmp(&second.rule));
         for of_rule in fired.chunk_by(|(first, _), (second, _)| first.rule == second.rule) {
             rule_firings().increment(of_rule.len() as u64);
+            for (firing, _) in of_rule {
+                // A rule that only computes values fires with every reading, and its result has a history of its own.
+                if firing.effects.iter().any(|effect| !matches!(effect, Effect::Store { .. })) {
+                    self.states.add_firing_time(&firing.rule, &firing_times::encode(firing));
+                }
+            }
             // In a burst, do not render the firings that the later ones displace.
             for (firing, outcomes) in &of_rule[of_rule.len().saturating_sub(MAX_FIRINGS_PER_RULE)..] {
                 let mut record = FiringRecord::new(firing);

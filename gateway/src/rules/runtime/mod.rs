@@ -24,6 +24,7 @@ mod context;
 mod current_values;
 mod devices;
 mod edits;
+mod firing_times;
 pub(crate) mod firings;
 mod live;
 mod observer;

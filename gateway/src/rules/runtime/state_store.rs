@@ -10,6 +10,7 @@
 //! | 0 | `RULE/INSTANCE` | The state and timers, as the logic encodes them |
 //! | 1 | `RULE/NUMBER` | A [`FiringRecord`] as JSON. A rule's firings have ascending numbers. |
 //! | 2 | empty | The sum of the clock's jumps that the states include, in ms, as a big-endian `i64` |
+//! | 3 | `RULE/NUMBER` | A block of firing times (`firing_times.rs`). A rule's blocks are numbered from 0. |
 
 use std::collections::HashMap;
 use std::mem;
@@ -18,6 +19,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use sqlx::SqlitePool;
 
+use super::firing_times::TimeBlocks;
 use super::firings::{ActionOutcome, FiringRecord};
 use crate::engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
 use crate::rules::logic::StateChange;
@@ -27,20 +29,32 @@ use crate::store::{Statement, StoreError};
 const INSTANCES: usize = 0;
 const FIRINGS: usize = 1;
 const CLOCK: usize = 2;
+const TIMES: usize = 3;
 
 pub(super) const MAX_FIRINGS_PER_RULE: usize = 20;
 /// While a tenant's firings exceed this size, a rule that fires keeps only its newest one.
 const MAX_FIRING_BYTES: usize = 4 << 20;
+/// Small, because each firing writes its block again.
+const TIME_BLOCK_BYTES: usize = 256;
+/// About 2,000 firings, or fewer if they name an instance.
+const MAX_TIME_BLOCKS_PER_RULE: u64 = 128;
+/// For each tenant, in equal shares for the rules that have fired. A rule shrinks to its share when it starts a block.
+const MAX_TIME_BLOCKS: u64 = 2_048;
 
 pub(super) struct StateStore {
     table: StateTable,
     changes: StateChanges,
     firing_numbers: HashMap<Name, Range<u64>>,
     firing_bytes: usize,
+    time_blocks: HashMap<Name, Range<u64>>,
 }
 
 fn firing_key(rule: &str, number: u64) -> StateKey {
     (FIRINGS, format!("{rule}/{number}").as_str().into())
+}
+
+fn time_block_key(rule: &str, number: u64) -> StateKey {
+    (TIMES, format!("{rule}/{number}").as_str().into())
 }
 
 /// The rule, the rest of the key and the contents of each entry in a section.
@@ -51,21 +65,27 @@ fn entries(table: &StateTable, section: usize) -> impl Iterator<Item = (&str, &s
     })
 }
 
+/// The numbers of each rule's entries in a section.
+fn number_ranges(table: &StateTable, section: usize) -> HashMap<Name, Range<u64>> {
+    let mut by_rule = HashMap::<Name, Range<u64>>::new();
+    for (rule, number, _) in entries(table, section) {
+        let Ok(number) = number.parse::<u64>() else { continue };
+        let numbers = by_rule.entry(rule.into()).or_insert(number..number);
+        *numbers = numbers.start.min(number)..numbers.end.max(number + 1);
+    }
+    by_rule
+}
+
 impl StateStore {
     pub(super) async fn load(store: &SqlitePool, site_id: u64) -> Result<Self, StoreError> {
         Ok(Self::new(StateTable::load(store, site_id).await?))
     }
 
     fn new(table: StateTable) -> Self {
-        let mut firing_numbers = HashMap::<Name, Range<u64>>::new();
-        let mut firing_bytes = 0;
-        for (rule, number, bytes) in entries(&table, FIRINGS) {
-            let Ok(number) = number.parse::<u64>() else { continue };
-            let numbers = firing_numbers.entry(rule.into()).or_insert(number..number);
-            *numbers = numbers.start.min(number)..numbers.end.max(number + 1);
-            firing_bytes += bytes.len();
-        }
-        Self { table, changes: StateChanges::default(), firing_numbers, firing_bytes }
+        let firing_numbers = number_ranges(&table, FIRINGS);
+        let firing_bytes = entries(&table, FIRINGS).map(|(_, _, bytes)| bytes.len()).sum();
+        let time_blocks = number_ranges(&table, TIMES);
+        Self { table, changes: StateChanges::default(), firing_numbers, firing_bytes, time_blocks }
     }
 
     fn get(&self, key: &StateKey) -> Bytes {
@@ -145,7 +165,34 @@ impl StateStore {
         }
     }
 
+    pub(super) fn add_firing_time(&mut self, rule: &Name, line: &str) {
+        let Range { start, end } = self.time_blocks.get(rule).cloned().unwrap_or_default();
+        if let Some(newest) = end.checked_sub(1) {
+            let key = time_block_key(rule, newest);
+            let block = self.get(&key);
+            if block.len() < TIME_BLOCK_BYTES {
+                return self.set(key, [&block[..], line.as_bytes()].concat().into());
+            }
+        }
+        self.set(time_block_key(rule, end), Bytes::copy_from_slice(line.as_bytes()));
+        let share = MAX_TIME_BLOCKS / self.time_blocks.len().max(1) as u64;
+        let oldest = start.max((end + 1).saturating_sub(share.clamp(2, MAX_TIME_BLOCKS_PER_RULE)));
+        for number in start..oldest {
+            self.set(time_block_key(rule, number), Bytes::new());
+        }
+        self.time_blocks.insert(rule.clone(), oldest..end + 1);
+    }
+
+    pub(super) fn firing_times(&self, rule: &str) -> TimeBlocks {
+        let numbers = self.time_blocks.get(rule).cloned().unwrap_or_default();
+        let is_complete = numbers.start == 0;
+        TimeBlocks { blocks: numbers.map(|number| self.get(&time_block_key(rule, number))).collect(), is_complete }
+    }
+
     pub(super) fn remove_firings(&mut self, rule: &str) {
+        for number in self.time_blocks.remove(rule).unwrap_or_default() {
+            self.set(time_block_key(rule, number), Bytes::new());
+        }
         for number in self.firing_numbers.remove(rule).unwrap_or_default() {
             self.set_firing(rule, number, None);
         }
@@ -166,6 +213,31 @@ mod tests {
 
     fn numbers(store: &StateStore, rule: &str) -> Vec<u64> {
         store.firings(rule).map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn firing_times_are_limited_to_the_share_of_a_rule_also_after_loading() {
+        let half_block = "x".repeat(TIME_BLOCK_BYTES / 2);
+        let fire = |store: &mut StateStore, rule: &str, count: usize| {
+            for _ in 0..count {
+                store.add_firing_time(&rule.into(), &half_block);
+            }
+            store.write(&mut Vec::new());
+            let times = store.firing_times(rule);
+            (times.blocks.len(), times.is_complete)
+        };
+        let mut store = StateStore::new(StateTable::new(1));
+        assert_eq!(fire(&mut store, "busy", 256), (128, true));
+        assert_eq!(fire(&mut store, "busy", 2), (128, false));
+
+        let mut store = StateStore::new(store.table);
+        for rule in 0..31 {
+            fire(&mut store, &rule.to_string(), 1);
+        }
+        assert_eq!(fire(&mut store, "busy", 1), (64, false));
+        store.remove_firings("busy");
+        assert_eq!(fire(&mut store, "busy", 0), (0, true));
+        assert_eq!(store.table.source_count(), 31);
     }
 
     #[test]

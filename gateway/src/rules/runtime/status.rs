@@ -1,11 +1,13 @@
 //! What rules show of themselves: their states, timers, problems and last firings.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
+use super::firing_times::FiringTimes;
 use super::firings::FiringRecord;
 use super::live::LiveRules;
 use super::registry::Rules;
@@ -13,6 +15,7 @@ use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
+use crate::http::problem::Problem;
 use crate::rules::logic::RuleState;
 use crate::rules::spec::Name;
 
@@ -102,6 +105,38 @@ impl Rules {
             }
         }
         Ok(Some(RuleStatus { firings: Some(firings), ..status }))
+    }
+
+    /// When the rules have fired that read or set one of `values`, which are `DEVICE/VALUE` as the rules write them.
+    pub(crate) async fn firing_times(
+        &self,
+        tenant: &Tenant,
+        values: &[&str],
+        range: Range<i64>,
+    ) -> Result<FiringTimes, ApiError> {
+        let mut times = FiringTimes::default();
+        let Some(rules) = self.of_tenant(tenant) else { return Ok(times) };
+        let set = rules.committed();
+        for (name, definition) in &set.definitions {
+            let Ok(rule) = &definition.rule else { continue };
+            let mut concerns_all_instances = false;
+            let mut instances = Vec::new();
+            for watched in rule.watches() {
+                for value in values {
+                    match value.strip_suffix(&*watched.value).and_then(|rest| rest.strip_suffix('/')) {
+                        Some(device) if watched.is_wildcard() => instances.push(device),
+                        device => concerns_all_instances |= device == Some(&*watched.device),
+                    }
+                }
+            }
+            if !concerns_all_instances && instances.is_empty() {
+                continue;
+            }
+            let stored = Snapshot::take(&rules).await.live().map(|live| live.states.firing_times(name));
+            let stored = stored.ok_or_else(|| Problem::unavailable("The rules are waiting for the store."))?;
+            times.add(name, &stored, &range, &|instance| concerns_all_instances || instances.contains(&instance));
+        }
+        Ok(times)
     }
 
     /// The tenant, name and problem of each rule that has one, in one tenant or in all.

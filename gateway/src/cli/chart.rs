@@ -1,0 +1,107 @@
+//! `tidegate chart`: the charts on the console's first page.
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::client::{ClientArgs, GatewayClient};
+use super::output::{cell, print_result, table};
+use crate::admin::devices::CHARTS_PATH;
+use crate::http::request::encode_path_segment;
+
+/// `tidegate chart`
+#[derive(Args, Debug)]
+pub(crate) struct ChartArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// Print the pinned charts as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: ChartCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum ChartCommand {
+    /// List the pinned charts
+    List,
+    /// Pin a chart, or replace the one with this name
+    Pin(Box<PinChartArgs>),
+    /// Remove a pinned chart
+    Unpin(ChartName),
+}
+
+#[derive(Args, Debug)]
+struct ChartName {
+    /// The title of the chart
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+#[derive(Args, Debug)]
+struct PinChartArgs {
+    #[command(flatten)]
+    chart: ChartName,
+    /// The values to draw, such as inside/temperature
+    #[arg(value_name = "VALUE")]
+    values: Vec<String>,
+    /// A counter whose increase to draw as bars; can be repeated
+    #[arg(long, value_name = "VALUE")]
+    consumption: Vec<String>,
+    /// The time that one bar covers: hour, day, week or month
+    #[arg(long, value_name = "PERIOD")]
+    per: Option<String>,
+    /// The time up to now, such as 6h, 7d, 1y or all; by default, 24h
+    #[arg(long)]
+    range: Option<String>,
+    /// Instead of a range, a fixed start, such as 2026-01-01T00:00:00Z
+    #[arg(long, value_name = "TIME")]
+    from: Option<String>,
+    /// A fixed end; by default, now
+    #[arg(long, value_name = "TIME")]
+    to: Option<String>,
+    /// Do not mark rule firings and alarms
+    #[arg(long)]
+    no_marks: bool,
+}
+
+impl ChartName {
+    fn path(&self) -> String {
+        format!("{CHARTS_PATH}/{}", encode_path_segment(&self.name))
+    }
+}
+
+/// Runs `tidegate chart`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request.
+pub(crate) async fn run(args: ChartArgs) -> anyhow::Result<()> {
+    let client = args.gateway.client()?;
+    match args.command {
+        ChartCommand::List => {}
+        ChartCommand::Pin(args) => pin(&client, &args).await?,
+        ChartCommand::Unpin(chart) => client.delete(&chart.path()).await?,
+    }
+    let response = client.get(CHARTS_PATH).await?;
+    let lines = table(&["NAME", "RANGE", "VALUES"], 3, response["charts"].as_array().into_iter().flatten().map(row));
+    print_result(args.json, response, &lines, "no chart is pinned")
+}
+
+async fn pin(client: &GatewayClient, args: &PinChartArgs) -> anyhow::Result<()> {
+    let chart = json!({
+        "values": args.values, "consumption": args.consumption, "per": args.per,
+        "range": args.range, "from": args.from, "to": args.to, "marks": args.no_marks.then_some(false),
+    });
+    client.put(&args.chart.path(), &chart).await?;
+    Ok(())
+}
+
+fn row(chart: &Value) -> Vec<String> {
+    let range = match chart["from"].as_str() {
+        Some(from) => format!("{from} to {}", chart["to"].as_str().unwrap_or("now")),
+        None => chart["range"].as_str().unwrap_or("24h").to_owned(),
+    };
+    let lists = [&chart["values"], &chart["consumption"]];
+    let values: Vec<_> = lists.into_iter().filter_map(Value::as_array).flatten().map(cell).collect();
+    vec![cell(&chart["name"]), range, values.join(", ")]
+}
