@@ -26,6 +26,7 @@ use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatisti
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::plugin::{PluginFault, Plugins};
+use crate::store::{damaged_chunks, refresh_damaged_chunks};
 
 /// The content type of the Prometheus text exposition format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -40,6 +41,7 @@ pub(crate) async fn get(State(app): AdminStateExtractor, request: Request) -> Re
             caller.require(Role::TidegateMetricsRead)?;
         }
     }
+    refresh_damaged_chunks(&app.store).await;
     let usage = StoreUsage::read(&app).await;
     // Rendering thousands of series takes milliseconds, so keep it off the async runtime.
     let render = move || app.metrics.render(|| observe(&app, usage));
@@ -61,6 +63,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_database_limit_bytes").set(app.config.store.max_bytes as f64);
     let deletes_oldest = app.config.retention.when_full == FullStorePolicy::DeleteOldest;
     gauge!("tidegate_store_data_lost").set(f64::from(u8::from(app.data_loss.is_some())));
+    gauge!("tidegate_store_damaged_chunks").set(damaged_chunks().len() as f64);
     gauge!("tidegate_store_deletes_oldest").set(f64::from(u8::from(deletes_oldest)));
     gauge!("tidegate_stream_latest_limit_bytes").set(app.config.dsh.latest_bytes as f64);
     for stream in app.dsh.streams.list() {

@@ -122,8 +122,11 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     if file.metadata()?.len() == 0 {
         bail!("{} is empty: it contains no database", file.display());
     }
-    findings
-        .extend(store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?);
+    let report = store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?;
+    findings.extend(report.findings);
+    if report.newer_chunks > 0 {
+        eprint(&format!("chunks not verified because a newer version sealed them: {}", report.newer_chunks));
+    }
     if findings.is_empty() {
         return print(&[format!("{} passed the integrity check", file.display())]);
     }

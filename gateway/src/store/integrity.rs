@@ -11,6 +11,7 @@ use nix::unistd::{AccessFlags, access};
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 
+use super::chunk_check::{CHUNK_MIGRATION, ChunkCheck};
 use super::migrations::MIGRATIONS;
 use super::{StoreError, connect_options, wal_path, with_suffix};
 use crate::base::data_dir::KEYS_DIR;
@@ -34,7 +35,7 @@ struct ConsistencyRule {
     query: &'static str,
 }
 
-const RULES: [ConsistencyRule; 28] = [
+const RULES: [ConsistencyRule; 32] = [
     ConsistencyRule {
         since_migration: 1,
         violation: "a consumer without its topic",
@@ -75,9 +76,40 @@ const RULES: [ConsistencyRule; 28] = [
                 WHERE id >= (SELECT v FROM meta WHERE k = 'object_id')",
     },
     ConsistencyRule {
+        since_migration: CHUNK_MIGRATION,
+        violation: "a sealed measurement whose id would be assigned again",
+        query: "SELECT 'measurement ' || id FROM (SELECT max(max_id) AS id FROM measurement_chunk)
+                WHERE id >= (SELECT v FROM meta WHERE k = 'object_id')",
+    },
+    ConsistencyRule {
+        since_migration: CHUNK_MIGRATION,
+        violation: "chunks of sealed history that overlap",
+        query: "SELECT DISTINCT 'device id:' || source FROM (
+                  SELECT source, first_time, first_id, lag(last_time) OVER chunks AS time, lag(last_id) OVER chunks AS id
+                  FROM measurement_chunk WINDOW chunks AS (PARTITION BY source ORDER BY last_time, last_id))
+                WHERE (first_time, first_id) <= (time, id)",
+    },
+    ConsistencyRule {
+        since_migration: CHUNK_MIGRATION,
+        violation: "sealed history that is indexed under the wrong tenant, times or ids",
+        query: "SELECT DISTINCT 'device id:' || source FROM measurement_chunk
+                WHERE time_span NOT IN chunk_span OR time_span < last_time - first_time
+                  OR id_span NOT IN chunk_span OR id_span < max_id - min_id
+                  OR tenant <> (SELECT tenant FROM managed_object
+                                WHERE id = source AND tenant IN (SELECT name FROM tenant))",
+    },
+    ConsistencyRule {
         since_migration: 12,
-        violation: "a measurement that is missing or duplicated in the index by source",
+        violation: WRONG_INDEX_BY_SOURCE,
         query: "SELECT 'measurement ' || id FROM measurement AS m WHERE 1 <> (
+                  SELECT count(*) FROM measurement_place AS p \
+                    WHERE p.source = m.source AND p.time = m.time AND p.id = m.id)",
+    },
+    ConsistencyRule {
+        since_migration: CHUNK_MIGRATION,
+        violation: WRONG_INDEX_BY_SOURCE,
+        // Superseded rows have no entry. `ChunkCheck` verifies that chunks hold them.
+        query: "SELECT 'measurement ' || id FROM measurement_unsealed AS m WHERE 1 <> (
                   SELECT count(*) FROM measurement_place AS p \
                     WHERE p.source = m.source AND p.time = m.time AND p.id = m.id)",
     },
@@ -218,6 +250,7 @@ const RULES: [ConsistencyRule; 28] = [
     },
 ];
 
+const WRONG_INDEX_BY_SOURCE: &str = "a measurement that is missing or duplicated in the index by source";
 const ORPHANED_STATE: &str = "plugin state of an input or subscription that does not exist";
 
 /// Fails if the gateway cannot use the database. An absent or empty file is accepted on a first start.
@@ -259,59 +292,87 @@ pub(super) async fn ensure_usable(file: &Path) -> Result<(), StoreError> {
     usable
 }
 
-/// Checks the database `file` and returns one line per problem. A gateway may be using it at the same time.
+/// The result of [`check`].
+#[derive(Debug)]
+pub struct CheckReport {
+    /// One line per problem.
+    pub findings: Vec<String>,
+    /// Chunks that could not be verified because a newer version sealed them.
+    pub newer_chunks: u64,
+}
+
+/// Checks the database `file`. A gateway may be using it at the same time.
 ///
 /// # Errors
 /// Fails if the file cannot be read at all.
-pub async fn check(file: &Path) -> Result<Vec<String>, StoreError> {
+pub async fn check(file: &Path) -> Result<CheckReport, StoreError> {
     let file_state = || fs::metadata(file).and_then(|metadata| Ok((metadata.len(), metadata.modified()?))).ok();
     for _ in 0..MAX_ATTEMPTS {
         let (before, wal_was_empty) = (file_state(), is_empty(&wal_path(file)));
-        let findings = check_once(file).await;
+        let report = check_once(file).await;
         // Without a WAL, the file is read without locks. If a gateway has started writing in the meantime, the result
         // may be inconsistent, so retry.
         if !wal_was_empty || (file_state() == before && is_empty(&wal_path(file))) {
-            return findings;
+            return report;
         }
     }
     Err(StoreError::Locked)
 }
 
-async fn check_once(file: &Path) -> Result<Vec<String>, StoreError> {
+async fn check_once(file: &Path) -> Result<CheckReport, StoreError> {
     let mut connection = open_read_only(file).await?;
-    let findings: Result<Vec<String>, StoreError> = async {
-        let version = check_schema_version(&mut connection).await?;
-        let mut findings: Vec<String> = sqlx::query_scalar("PRAGMA integrity_check").fetch_all(&mut connection).await?;
-        findings.retain(|finding| finding != "ok");
-        // In a damaged file, the rules would only report consequences of the damage.
-        if findings.is_empty() {
-            let rules: Vec<_> = RULES.iter().filter(|rule| rule.since_migration <= version).collect();
-            // Of adjacent rules for the same violation, the last one is for the newest schema.
-            for versions in rules.chunk_by(|left, right| left.violation == right.violation) {
-                findings.extend(versions[versions.len() - 1].find_violations(&mut connection).await?);
-            }
-        }
-        Ok(findings)
-    }
-    .await;
+    let report = run_checks(&mut connection).await;
     connection.close().await?;
-    let findings = match findings {
+    let mut report = match report {
+        Err(StoreError::Damaged(finding)) => CheckReport { findings: vec![finding], newer_chunks: 0 },
+        report => report?,
+    };
+    for finding in &mut report.findings {
+        *finding = join_lines(finding);
+    }
+    Ok(report)
+}
+
+async fn run_checks(connection: &mut SqliteConnection) -> Result<CheckReport, StoreError> {
+    let version = check_schema_version(connection).await?;
+    let page_check = sqlx::query_scalar("PRAGMA integrity_check").fetch_all(&mut *connection).await;
+    let mut findings: Vec<String> = match page_check.map_err(StoreError::from) {
         Err(StoreError::Damaged(finding)) => vec![finding],
         findings => findings?,
     };
-    Ok(findings.iter().map(|finding| join_lines(finding)).collect())
+    findings.retain(|finding| finding != "ok");
+    let pages_are_intact = findings.is_empty();
+    // In a damaged file, the rules would only report consequences of the damage.
+    if pages_are_intact {
+        let rules: Vec<_> = RULES.iter().filter(|rule| rule.since_migration <= version).collect();
+        // Of adjacent rules for the same violation, the last one is for the newest schema.
+        for versions in rules.chunk_by(|left, right| left.violation == right.violation) {
+            findings.extend(versions[versions.len() - 1].find_violations(connection).await?);
+        }
+    }
+    let mut chunks = ChunkCheck::default();
+    if version >= CHUNK_MIGRATION {
+        let finished = chunks.run(connection, pages_are_intact).await;
+        // A damaged page can end this check early, and is already among the findings.
+        if pages_are_intact {
+            finished?;
+        }
+    }
+    findings.extend(abbreviate_findings("sealed history", &chunks.findings));
+    Ok(CheckReport { findings, newer_chunks: chunks.newer_chunks })
 }
 
 impl ConsistencyRule {
     async fn find_violations(&self, connection: &mut SqliteConnection) -> Result<Vec<String>, StoreError> {
         let rows: Vec<String> = sqlx::query_scalar(self.query).fetch_all(connection).await?;
-        let shown = rows.iter().take(MAX_FINDINGS_PER_RULE).map(|row| format!("{}: {row}", self.violation));
-        let more = rows
-            .len()
-            .checked_sub(MAX_FINDINGS_PER_RULE + 1)
-            .map(|more| format!("{}: and {} more", self.violation, more + 1));
-        Ok(shown.chain(more).collect())
+        Ok(abbreviate_findings(self.violation, &rows))
     }
+}
+
+fn abbreviate_findings(prefix: &str, findings: &[String]) -> Vec<String> {
+    let shown = findings.iter().take(MAX_FINDINGS_PER_RULE).map(|finding| format!("{prefix}: {finding}"));
+    let more = findings.len().checked_sub(MAX_FINDINGS_PER_RULE + 1);
+    shown.chain(more.map(|more| format!("{prefix}: and {} more", more + 1))).collect()
 }
 
 /// Opens the file as immutable if it has no WAL, so that SQLite creates no files next to it.

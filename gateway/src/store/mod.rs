@@ -6,6 +6,8 @@
 mod backup;
 mod bulk_insert;
 mod checkpoint;
+mod chunk_check;
+mod damaged_chunks;
 mod disk_space;
 mod installation;
 mod integrity;
@@ -36,9 +38,11 @@ use sqlx::sqlite::{
 use sqlx::{ConnectOptions as _, SqlitePool};
 
 pub use backup::{BackupError, back_up_running, back_up_stopped};
+pub use damaged_chunks::{DamagedChunk, report_damaged_chunk};
+pub(crate) use damaged_chunks::{damaged_chunks, refresh_damaged_chunks};
 pub use disk_space::{DatabaseSize, StoreFill};
 pub use installation::Installation;
-pub use integrity::check;
+pub use integrity::{CheckReport, check};
 pub use long_reads::LongReads;
 pub use measurement_watch::MeasurementWatch;
 pub use read_faults::{ReadFault, read_fault, wait_for_damage};

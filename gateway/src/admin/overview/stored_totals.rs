@@ -11,6 +11,7 @@ use crate::access::{Principal, Role};
 use crate::admin::store_forecast::StoreUsage;
 use crate::admin::{AdminState, status};
 use crate::base::message::Tenant;
+use crate::store::refresh_damaged_chunks;
 
 /// Totals are reused for this multiple of the time that reading them took. So a small site sees changes at once, and
 /// a large one spends about half a percent of a core.
@@ -67,6 +68,7 @@ impl StoredTotalsCache {
         }
         let counts = timeout(READ_TIMEOUT, read_counts(&app.store, tenant)).await.ok().and_then(Result::ok);
         let (devices, open_alarms) = counts.unzip();
+        refresh_damaged_chunks(&app.store).await;
         let totals = StoredTotals { devices, open_alarms, usage: StoreUsage::read(app).await };
         let until = Instant::now() + MAX_REUSE.min(started.elapsed() * REUSE_FACTOR);
         self.0.lock().insert(tenant.clone(), (totals, until));

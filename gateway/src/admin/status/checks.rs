@@ -38,6 +38,7 @@ use crate::http::json_response::ok;
 use crate::http::problem::Problem;
 use crate::ngsi::subscriptions::NgsiSubscription;
 use crate::plugin::{PluginId, QuarantineEntry};
+use crate::store::refresh_damaged_chunks;
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 const MAX_LISTED_ITEMS: usize = 5;
@@ -84,6 +85,7 @@ pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Resu
     if !sees_all_tenants {
         caller.require(Role::TenantStatisticsRead)?;
     }
+    refresh_damaged_chunks(&app.store).await;
     let usage = if sees_all_tenants { StoreUsage::read(&app).await } else { None };
     // With thousands of topics this takes milliseconds, so keep it off the async runtime.
     let collect = move || {

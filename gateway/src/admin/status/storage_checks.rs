@@ -1,8 +1,9 @@
-//! The status of stored data: an incomplete restore, and messages that have become unreadable.
+//! The status of stored data: an incomplete restore, and messages or history that have become unreadable.
 
 use super::{StatusProblems, pluralize};
 use crate::admin::AdminState;
 use crate::base::telemetry::{CORRUPT_REASON, MESSAGES_DROPPED};
+use crate::store::damaged_chunks;
 
 pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
     let mut problems = StatusProblems::new();
@@ -14,5 +15,6 @@ pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
         let messages = pluralize(usize::try_from(count).unwrap_or(usize::MAX), "corrupt held message");
         problems.push(("lost", format!("{messages} dropped since startup; check the disk")));
     }
+    problems.extend(damaged_chunks().iter().map(|chunk| ("damaged", chunk.to_string())));
     problems
 }

@@ -748,6 +748,12 @@ const DATABASE_AND_DISK: &[Metric] = &[
         alert: "1: check the disk.",
     },
     metric! {
+        Gauge "tidegate_store_damaged_chunks", labels: [], unit: "chunks",
+        help: "Stored chunks of sealed history that the gateway has failed to decode since it started, counted up to \
+            100.",
+        alert: "Above 0: check the disk. `tidegate status` names the devices and times.",
+    },
+    metric! {
         Gauge "tidegate_store_deletes_oldest", labels: [], unit: "0 or 1",
         help: "1 if the store is configured to delete the oldest measurements and events to free space \
             (`retention.when_full`).",

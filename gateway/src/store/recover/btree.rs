@@ -28,6 +28,8 @@ pub(super) struct BtreeRecord {
     pub(super) overflow_pages: HashSet<u32>,
     /// The last overflow page is all zeros, which indicates damage unless the row holds binary data.
     pub(super) ends_in_blank_page: bool,
+    /// Set by the scan if the record's page might be free.
+    pub(super) may_be_deleted: bool,
 }
 
 impl BtreePage {
@@ -94,6 +96,7 @@ impl BtreePage {
             values: decode_values(&payload)?,
             overflow_pages,
             ends_in_blank_page,
+            may_be_deleted: false,
         })
     }
 

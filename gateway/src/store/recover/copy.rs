@@ -7,14 +7,16 @@ use rusqlite::types::{Type, Value};
 use rusqlite::{Connection, params_from_iter};
 
 use super::btree::BtreeRecord;
+use super::chunks::{CHUNK_TABLE, ChunkRecovery};
 use super::page_usage::PageUsage;
 use super::pages::PageReader;
-use super::report::{RecoverySummary, TableOutcome};
+use super::report::{ChunkOutcome, RecoverySummary, TableOutcome};
 use super::scan::{DamagedFile, RecordLayout, ScanCounts, TreeSpec};
 use super::schema::{MIGRATIONS_TABLE, RecoveredSchema};
 use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, RestoreScope, TABLES, TableSpec, UNLISTED, UNREPORTED};
 use super::{RecoverError, RecoveryProgress, repairs};
 use crate::base::fault_points;
+use crate::store::chunk_check::CHUNK_MIGRATION;
 
 /// Rows between two updates of the progress and of the measurement index.
 const STEP_ROWS: u64 = 16_384;
@@ -40,6 +42,8 @@ pub(super) fn copy(
         database.execute(&format!("DELETE FROM \"{}\"", target.name), [])?;
     }
     repairs::prepare(&database, schema.version)?;
+    database.execute_batch(FALLBACK_TABLES)?;
+    let mut chunk_recovery = ChunkRecovery::default();
     let trees: Vec<_> = targets.iter().map(|target| target.tree(schema)).collect();
     let mut copied = 0;
     progress.set("copying rows");
@@ -50,7 +54,12 @@ pub(super) fn copy(
             progress.set(format!("copying {}, {copied} rows in total so far", targets[index].label()));
             repairs::index_measurements(&database, schema.version)?;
         }
-        targets[index].insert(&database, record)
+        let target = &targets[index];
+        if target.name == CHUNK_TABLE {
+            chunk_recovery.copy(&database, &record)
+        } else {
+            target.insert(&database, record)
+        }
     })?;
     if scan_counts.iter().all(|counts| counts.rows == 0) {
         return Err(RecoverError::NothingReadable);
@@ -58,6 +67,11 @@ pub(super) fn copy(
 
     progress.set("rebuilding derived data");
     let mut repaired = restore_from_indexes(&database, source, schema, &targets, &mut scan_counts)?;
+    let has_chunks = schema.version >= CHUNK_MIGRATION;
+    let chunks = if has_chunks { chunk_recovery.finish(&database)? } else { ChunkOutcome::default() };
+    if chunks.rebuilt > 0 {
+        repaired.push(("summaries of sealed history rebuilt from their measurements", chunks.rebuilt));
+    }
     repaired.extend(repairs::run(&database, schema.version)?);
     let mut tables = Vec::new();
     for (target, counts) in targets.iter().zip(scan_counts) {
@@ -65,7 +79,12 @@ pub(super) fn copy(
             let count_sql = format!("SELECT count(*) FROM \"{}\"", target.name);
             let remaining = database.query_row(&count_sql, [], |row| row.get::<_, i64>(0))?.cast_unsigned();
             let (label, advice) = (target.label().to_owned(), target.spec.advice);
-            tables.push(TableOutcome { label, advice, counts, removed: counts.rows.saturating_sub(remaining) });
+            // Measurements and chunks are removed only as duplicates, which is no loss.
+            let (saved, removed) = match &*target.name {
+                "measurement" | CHUNK_TABLE => (remaining, 0),
+                _ => (remaining.min(counts.rows), counts.rows.saturating_sub(remaining)),
+            };
+            tables.push(TableOutcome { label, advice, counts, saved, removed });
         }
     }
     let has_users = database.query_row("SELECT EXISTS (SELECT 1 FROM user)", [], |row| row.get(0))?;
@@ -73,6 +92,7 @@ pub(super) fn copy(
     Ok(RecoverySummary {
         tables,
         repaired,
+        chunks,
         has_users,
         unidentified_pages,
         missing_pages: pages.missing_pages(),
@@ -89,7 +109,6 @@ fn restore_from_indexes(
     targets: &[TargetTable],
     scan_counts: &mut [ScanCounts],
 ) -> rusqlite::Result<Vec<(&'static str, u64)>> {
-    database.execute_batch(FALLBACK_TABLES)?;
     let mut partly_restored = Vec::new();
     for fallback in &FALLBACKS {
         let table = targets.iter().position(|target| target.name == fallback.table);

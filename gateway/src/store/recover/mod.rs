@@ -11,6 +11,7 @@
 //! A new table may need an entry in `tables.rs`, and a new rule of `tidegate check` needs its repair in `repairs.rs`.
 
 mod btree;
+mod chunks;
 mod copy;
 mod file_swap;
 mod page_usage;
@@ -160,7 +161,7 @@ fn is_intact(file: &Path, pages: &PageReader) -> Result<bool, StoreError> {
         return Ok(false);
     }
     match Handle::current().block_on(check(file)) {
-        Ok(findings) => Ok(findings.is_empty()),
+        Ok(report) => Ok(report.findings.is_empty()),
         Err(error @ (StoreError::Newer | StoreError::Foreign | StoreError::Locked | StoreError::NotPermitted)) => {
             Err(error)
         }
@@ -182,7 +183,7 @@ fn build(
     let outcome = copy::copy(pages, page_usage, &schema, &target, progress)?;
     Handle::current().block_on(skip_ids(&target))?;
     progress.set("checking the new database");
-    match Handle::current().block_on(check(&target))?.into_iter().next() {
+    match Handle::current().block_on(check(&target))?.findings.into_iter().next() {
         Some(finding) => Err(RecoverError::Inconsistent(finding)),
         None => Ok(outcome.render(&files.damaged_name())),
     }

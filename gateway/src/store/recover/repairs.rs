@@ -5,6 +5,7 @@
 use rusqlite::Connection;
 
 use crate::base::fault_points;
+use crate::store::chunk_check::CHUNK_MIGRATION;
 
 /// The migration that added `measurement_recent`.
 const MEASUREMENT_INDEX_MIGRATION: i64 = 12;
@@ -112,6 +113,11 @@ const REPAIRS: &[Repair] = &[
         "",
         "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM command)) WHERE k = 'object_id'",
     ),
+    repair(
+        CHUNK_MIGRATION,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(max_id), 0) + 1 FROM measurement_chunk)) WHERE k = 'object_id'",
+    ),
     repair(RULE_MIGRATION, "", COUNT_RULE_IDS),
     repair(
         RULE_MIGRATION,
@@ -157,7 +163,25 @@ const REPAIRS: &[Repair] = &[
         "DELETE FROM msg WHERE held IS NOT NULL AND iif(json_valid(held), json_type(held, '$.subscription'), NULL) IS \
          NOT 'integer'",
     ),
-    // Inventory.
+    // Inventory. A chunk's checksum covers its source, so it proves that the device existed.
+    repair(
+        CHUNK_MIGRATION,
+        "lost devices created again for their sealed history",
+        r#"INSERT INTO managed_object(id, tenant, created, updated, body)
+           SELECT source, tenant, unixepoch() * 1000, unixepoch() * 1000, CAST('"c8y_IsDevice":{},"name":' || json_quote(
+             ifnull((SELECT min(value) FROM external_id WHERE object = source), 'Device ' || source)) AS BLOB)
+           FROM measurement_chunk
+           WHERE source NOT IN (SELECT id FROM managed_object) AND source NOT IN (SELECT source FROM gone)
+             AND tenant IN (SELECT name FROM tenant WHERE removed IS NULL)
+           GROUP BY source"#,
+    ),
+    // The checksum does not cover the tenant.
+    repair(
+        CHUNK_MIGRATION,
+        "chunks of sealed history returned to the tenant of their device",
+        "UPDATE measurement_chunk AS chunk SET tenant = device.tenant FROM managed_object AS device
+         WHERE device.id = chunk.source AND device.tenant <> chunk.tenant AND device.tenant IN (SELECT name FROM tenant)",
+    ),
     repair(
         2,
         "external ids removed because their managed object is lost",

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::scan::ScanCounts;
+use crate::store::damaged_chunks::ChunkExtent;
 
 /// The result of a successful recovery.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(super) struct RecoverySummary {
     pub(super) tables: Vec<TableOutcome>,
     /// Descriptions of repairs, with the number of rows.
     pub(super) repaired: Vec<(&'static str, u64)>,
+    pub(super) chunks: ChunkOutcome,
     pub(super) has_users: bool,
     pub(super) unidentified_pages: usize,
     /// Pages missing from the end of a truncated file.
@@ -34,10 +36,23 @@ pub(super) struct RecoverySummary {
     pub(super) has_unreadable_wal: bool,
 }
 
+/// What became of the sealed history.
+#[derive(Default)]
+pub(super) struct ChunkOutcome {
+    /// The measurements in the saved chunks.
+    pub(super) measurements: i64,
+    /// Chunks that were encoded again because only their measurements were intact.
+    pub(super) rebuilt: u64,
+    /// Chunks with an unknown format version.
+    pub(super) newer: usize,
+    pub(super) lost: Vec<ChunkExtent>,
+}
+
 pub(super) struct TableOutcome {
     pub(super) label: String,
     pub(super) advice: &'static str,
     pub(super) counts: ScanCounts,
+    pub(super) saved: u64,
     /// Rows that were readable, but were removed by a repair.
     pub(super) removed: u64,
 }
@@ -62,15 +77,20 @@ impl TableOutcome {
 impl RecoverySummary {
     /// `damaged_name` is the new name of the damaged database.
     pub(super) fn render(&self, damaged_name: &str) -> String {
-        let shown: Vec<_> = self.tables.iter().filter(|table| table.counts.rows > 0 || table.has_losses()).collect();
+        let shown: Vec<_> = self.tables.iter().filter(|table| table.saved > 0 || table.has_losses()).collect();
         let width = shown.iter().map(|table| table.label.len()).max().unwrap_or_default();
         let row = |label: &str, saved: &str, lost: &str| format!("{label:<width$}  {saved:>10}  {lost}");
         let mut lines = vec!["The database was damaged, and has been recovered.".to_owned(), String::new()];
         lines.push(row("DATA", "SAVED", "LOST"));
         for table in &shown {
-            lines.push(row(&table.label, &(table.counts.rows - table.removed).to_string(), &table.format_losses()));
+            lines.push(row(&table.label, &table.saved.to_string(), &table.format_losses()));
         }
         lines.push(String::new());
+        if !self.chunks.lost.is_empty() {
+            lines.push("Lost chunks of sealed history:".to_owned());
+            lines.extend(self.chunks.lost.iter().map(|extent| format!("- {extent}")));
+            lines.push(String::new());
+        }
         if !self.repaired.is_empty() {
             lines.push("Repairs:".to_owned());
             lines.extend(self.repaired.iter().map(|(description, rows)| format!("- {description}: {rows}")));
@@ -114,8 +134,14 @@ impl RecoverySummary {
         if notes.is_empty() && !self.tables.iter().any(TableOutcome::has_losses) {
             notes.push("No data was lost.".to_owned());
         }
+        if self.chunks.measurements > 0 {
+            notes.push(format!("Measurements in the saved chunks: {}.", self.chunks.measurements));
+        }
+        if self.chunks.newer > 0 {
+            notes.push(format!("Chunks kept unchanged because a newer version sealed them: {}.", self.chunks.newer));
+        }
         for table in &self.tables {
-            let (rows, label) = (table.counts.maybe_deleted.min(table.counts.rows - table.removed), &table.label);
+            let (rows, label) = (table.counts.maybe_deleted.min(table.saved), &table.label);
             if rows > 0 {
                 notes.push(format!("Of the saved {label}, up to {rows} may be outdated or may have been deleted."));
             }

@@ -155,7 +155,7 @@ impl Scanner<'_, '_> {
             let is_free = is_free.contains(&Some(true)) && !is_free.contains(&Some(false));
             if is_free || self.states.get(page as usize) != Some(&PageState::Unvisited) {
                 self.unreadable[tree].insert(page);
-            } else if let Some(node) = self.read(tree, page)? {
+            } else if let Some(node) = self.read(tree, page, false)? {
                 stack.extend(node.children().into_iter().rev());
             }
         }
@@ -176,7 +176,7 @@ impl Scanner<'_, '_> {
         let root = self.source.root_of(page);
         let tree = match self.trees.iter().position(|tree| root.is_some() && tree.root == root) {
             Some(tree) => {
-                self.read(tree, page)?;
+                self.read(tree, page, false)?;
                 tree
             }
             None if root.is_some_and(|root| known_roots.contains(&root)) => return Ok(()),
@@ -201,14 +201,7 @@ impl Scanner<'_, '_> {
                 match candidates[..] {
                     [] => return Ok(()),
                     [tree] if !(might_be_free && trees[tree].grants_access) => {
-                        let before = self.scan_counts[tree];
-                        self.read(tree, page)?;
-                        if might_be_free {
-                            let counts = &mut self.scan_counts[tree];
-                            counts.maybe_deleted += counts.rows - before.rows;
-                            // Free pages hold old copies of live rows, which are no loss.
-                            counts.lost_rows = before.lost_rows;
-                        }
+                        self.read(tree, page, might_be_free)?;
                         tree
                     }
                     _ => {
@@ -226,7 +219,7 @@ impl Scanner<'_, '_> {
     }
 
     /// Passes a page's records to the sink, unless the page is unreadable or clearly belongs to another tree.
-    fn read(&mut self, tree: usize, page: u32) -> rusqlite::Result<Option<BtreePage>> {
+    fn read(&mut self, tree: usize, page: u32, might_be_free: bool) -> rusqlite::Result<Option<BtreePage>> {
         let (pages, layout) = (self.source.pages, &self.trees[tree].layout);
         let node = BtreePage::read(pages, page).filter(|node| node.has_rowids == layout.has_rowids);
         let records = node.as_ref().map(|node| node.records(pages)).unwrap_or_default();
@@ -238,13 +231,19 @@ impl Scanner<'_, '_> {
         }
         self.states[page as usize] = PageState::Done;
         let mut saved = 0;
-        for record in records {
+        for mut record in records {
+            record.may_be_deleted = might_be_free;
             record.overflow_pages.iter().for_each(|&page| self.states[page as usize] = PageState::Done);
             saved += u64::from((self.sink)(tree, record)?);
         }
         let counts = &mut self.scan_counts[tree];
         counts.rows += saved;
-        counts.lost_rows += total - saved;
+        // Free pages hold old copies of live rows, which are no loss.
+        if might_be_free {
+            counts.maybe_deleted += saved;
+        } else {
+            counts.lost_rows += total - saved;
+        }
         counts.pages += u64::from(total > 0);
         Ok(node)
     }

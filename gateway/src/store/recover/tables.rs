@@ -7,11 +7,13 @@ use rusqlite::types::Value;
 use crate::base::raw_message::RawMessage;
 
 /// Tables that triggers, repairs or the running gateway rebuild from other tables.
-pub(super) const DERIVED: [&str; 9] = [
+pub(super) const DERIVED: [&str; 10] = [
     "measurement_by_tenant",
     "measurement_by_source",
     "measurement_recent",
     "measurement_series",
+    // Stays empty, because recovery deletes all superseded rows.
+    "measurement_sweep",
     "managed_object_key",
     "managed_object_shape",
     "ngsi_type",
@@ -48,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 64] = [
+pub(super) const TABLES: [TableSpec; 66] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -79,6 +81,8 @@ pub(super) const TABLES: [TableSpec; 64] = [
     },
     table("gone", "pending deletions", ANY),
     table("measurement", "measurements", FIELDS_BODY),
+    // `chunks.rs` validates and copies them.
+    table("measurement_chunk", "chunks of sealed history", ANY),
     table("discrete_value", "on/off and text values", DISCRETE_JSON),
     table("value_change", "changes of on/off and text values", DISCRETE_JSON),
     TableSpec {
@@ -88,6 +92,10 @@ pub(super) const TABLES: [TableSpec; 64] = [
     table("retained_value", "values without history", "json_valid(json)"),
     // Indistinguishable from several indexes.
     TableSpec { recognizes: |_| false, ..table("pinned_value", "pinned values", ANY) },
+    TableSpec {
+        recognizes: |values| starts_with(&values[2], "{\"values\":"),
+        ..table("pinned_chart", "pinned charts", "json_valid(spec)")
+    },
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),
     table("operation", "operations", FIELDS_BODY),
@@ -302,7 +310,7 @@ pub(super) enum RestoreScope {
     WholeRows,
     /// Part of each row, with a description for the report.
     Partly(&'static str),
-    /// Only prepares data for the next fallback.
+    /// Only prepares data for the next fallback or for the report.
     Nothing,
 }
 
@@ -310,9 +318,32 @@ const fn index(table: &'static str, tree: &'static str, types: &'static [Type], 
     FallbackIndex { table, tree, has_rowids: false, types, insert, restores: RestoreScope::WholeRows }
 }
 
-pub(super) const FALLBACK_TABLES: &str = "CREATE TEMP TABLE old_shape(id INTEGER PRIMARY KEY, tenant, names)";
+pub(super) const FALLBACK_TABLES: &str = "
+    CREATE TEMP TABLE old_shape(id INTEGER PRIMARY KEY, tenant, names);
+    CREATE TEMP TABLE lost_chunk(id INTEGER PRIMARY KEY, source NOT NULL, first_time, last_time NOT NULL)";
 
-pub(super) const FALLBACKS: [FallbackIndex; 8] = [
+pub(super) const FALLBACKS: [FallbackIndex; 10] = [
+    // These two indexes give the device and the times of the chunks on unreadable pages.
+    FallbackIndex {
+        restores: RestoreScope::Nothing,
+        ..index(
+            "measurement_chunk",
+            "measurement_chunk_by_source",
+            &[Integer, Integer, Integer, Integer],
+            "INSERT OR IGNORE INTO temp.lost_chunk(id, source, last_time) SELECT ?4, ?1, ?2
+             WHERE NOT EXISTS (SELECT 1 FROM measurement_chunk WHERE source = ?1 AND last_time = ?2 AND last_id = ?3)
+             ON CONFLICT DO UPDATE SET source = ?1, last_time = ?2 WHERE ?1 NOT NULL AND ?2 NOT NULL",
+        )
+    },
+    FallbackIndex {
+        restores: RestoreScope::Nothing,
+        ..index(
+            "measurement_chunk",
+            "measurement_chunk_by_start",
+            &[Text, Integer, Integer, Integer],
+            "UPDATE temp.lost_chunk SET first_time = ?2 WHERE id = ?4",
+        )
+    },
     index(
         "topic",
         "sqlite_autoindex_topic_1",
