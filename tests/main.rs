@@ -36,6 +36,7 @@ mod drivers;
 mod explain;
 mod harness;
 mod held_messages;
+mod history;
 #[cfg(target_os = "linux")]
 mod hostile_plugins;
 mod http;
