@@ -6,6 +6,7 @@
 mod backup;
 mod bulk_insert;
 mod checkpoint;
+pub mod chunk;
 mod chunk_check;
 mod damaged_chunks;
 mod disk_space;

@@ -26,6 +26,7 @@ use memchr::memchr;
 pub(crate) use self::compare::compare_numbers;
 pub use self::fields::{JsonField, JsonFieldReader, JsonFields, for_each_element, for_each_field, for_each_object};
 pub use self::numbers::{NumberToken, find_numbers};
+pub(crate) use self::scan::{literal_len, scalar_len};
 pub(crate) use self::syntax_errors::explain_syntax_error;
 pub use self::trees::{TreeBudget, TreeError};
 pub(crate) use self::trees::{count_plain_fields, parse, parse_pruned, parse_tree};
