@@ -305,10 +305,12 @@ impl From<StoreError> for Problem {
                  less busy.",
             );
         }
-        if let StoreError::Database(cause) = &error
-            && let Some(sqlx::Error::PoolClosed) = cause.downcast_ref()
-        {
-            return Self::unavailable("The gateway is stopping.");
+        if let StoreError::Database(cause) = &error {
+            match cause.downcast_ref() {
+                Some(sqlx::Error::PoolClosed) => return Self::unavailable("The gateway is stopping."),
+                Some(sqlx::Error::PoolTimedOut) => return Self::unavailable("Too many list queries are running."),
+                _ => {}
+            }
         }
         tracing::error!(%error, cause = ?error, "the store failed");
         Self::internal("the store failed")
@@ -342,9 +344,6 @@ impl From<BackupError> for Problem {
 
 impl From<sqlx::Error> for Problem {
     fn from(error: sqlx::Error) -> Self {
-        if matches!(error, sqlx::Error::PoolTimedOut) {
-            return Self::unavailable("Too many list queries are running.");
-        }
         StoreError::from(error).into()
     }
 }

@@ -6,20 +6,22 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use sqlx::pool::PoolConnection;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 use sqlx::{Sqlite, SqlitePool};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
-use crate::base::fault_points;
+use super::StoreError;
+use super::read_timer::ReadLimit;
+use super::snapshot::{ReadJob, ReadLength, Snapshot, SnapshotPool};
 
 /// Concurrent long reads per pool. Further ones are queued.
 const MAX_CONNECTIONS: u32 = 2;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for reads while the writer is waiting to reset the WAL.
-const WAL_PRESSURE_TIMEOUT: Duration = Duration::from_millis(100);
 /// SQLite VM instructions between two clock checks: well under a millisecond.
 const PROGRESS_STEPS: i32 = 1000;
 
@@ -29,28 +31,75 @@ pub struct LongReads {
     pool: SqlitePool,
     /// A separate pool for list queries that read in short steps, so that they do not queue behind single long reads.
     step_pool: SqlitePool,
-    time_limit: Duration,
-    /// Set while the writer is waiting for readers to finish.
-    wal_pressure: Arc<AtomicBool>,
+    snapshots: Arc<SnapshotPool>,
+    limit: ReadLimit,
 }
 
 impl LongReads {
-    pub(super) fn new(options: SqliteConnectOptions, time_limit: Duration) -> Self {
+    pub(super) fn new(options: SqliteConnectOptions, time_limit: Duration, snapshot_cache_bytes: u64) -> Self {
+        let limit = ReadLimit { duration: time_limit, wal_pressure: Arc::default() };
+        let snapshots = SnapshotPool::new(options.get_filename().to_owned(), snapshot_cache_bytes, limit.clone());
         let pool = SqlitePoolOptions::new()
             .max_connections(MAX_CONNECTIONS)
             .min_connections(0)
             .acquire_timeout(ACQUIRE_TIMEOUT);
         let (step_pool, pool) = (pool.clone().connect_lazy_with(options.clone()), pool.connect_lazy_with(options));
-        Self { pool, step_pool, time_limit, wal_pressure: Arc::default() }
+        Self { pool, step_pool, snapshots: Arc::new(snapshots), limit }
     }
 
-    /// Acquires a connection for one request. Its reads fail with [`super::StoreError::Interrupted`] after
+    /// Runs a whole request's read in one [`Snapshot`], on a blocking thread.
+    ///
+    /// # Errors
+    /// The error of `read`, or if no connection becomes free in time.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Snapshot) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.spawn_read(ReadLength::Long, read).await
+    }
+
+    /// Like [`LongReads::read`], for a short read or for one short step of a long one.
+    ///
+    /// # Errors
+    /// The error of `read`, or if no connection becomes free in time.
+    pub async fn read_step<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Snapshot) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.spawn_read(ReadLength::Step, read).await
+    }
+
+    async fn spawn_read<T: Send + 'static>(
+        &self,
+        length: ReadLength,
+        read: impl FnOnce(&Snapshot) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (sender, mut result) = oneshot::channel();
+        let job: ReadJob = Box::new(move |snapshot| {
+            let _ = sender.send(read(snapshot));
+        });
+        self.snapshots.clone().run(length, ACQUIRE_TIMEOUT, job).await?;
+        result.try_recv().expect("invariant: the job has run")
+    }
+
+    /// Like [`LongReads::read_step`], on the calling thread. It is not queued, so the caller must limit its threads.
+    ///
+    /// # Errors
+    /// The error of `read`, or if the database cannot be opened.
+    pub fn read_blocking<T>(&self, read: impl FnOnce(&Snapshot) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let snapshot = self.snapshots.begin(CancellationToken::new())?;
+        let result = read(&snapshot);
+        self.snapshots.end(snapshot);
+        result
+    }
+
+    /// Acquires a connection for one request. Its reads fail with [`StoreError::Interrupted`] after
     /// `store.read_seconds`, or earlier if they block the WAL.
     ///
     /// # Errors
     /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.begin_within(self.time_limit).await
+        self.begin_within(self.limit.duration).await
     }
 
     /// Like [`LongReads::begin`], for one short step of a list query. The caller must enforce [`LongReads::time_limit`]
@@ -59,13 +108,13 @@ impl LongReads {
     /// # Errors
     /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin_step(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.with_timeout(self.step_pool.acquire().await?, self.time_limit).await
+        self.with_timeout(self.step_pool.acquire().await?, self.limit.duration).await
     }
 
     /// The time limit for one request (`store.read_seconds`).
     #[must_use]
     pub fn time_limit(&self) -> Duration {
-        self.time_limit
+        self.limit.duration
     }
 
     /// Like [`LongReads::begin`], with a custom time limit.
@@ -78,19 +127,14 @@ impl LongReads {
         mut connection: PoolConnection<Sqlite>,
         time_limit: Duration,
     ) -> sqlx::Result<PoolConnection<Sqlite>> {
-        let (started, wal_pressure) = (Instant::now(), self.wal_pressure.clone());
-        connection.lock_handle().await?.set_progress_handler(PROGRESS_STEPS, move || {
-            fault_points::point("long-read");
-            let allowed =
-                if wal_pressure.load(Ordering::Relaxed) { WAL_PRESSURE_TIMEOUT.min(time_limit) } else { time_limit };
-            started.elapsed() < allowed
-        });
+        let timer = ReadLimit { duration: time_limit, ..self.limit.clone() }.start();
+        connection.lock_handle().await?.set_progress_handler(PROGRESS_STEPS, move || timer.has_time_left());
         Ok(connection)
     }
 
-    /// While set, reads are interrupted once they have run for [`WAL_PRESSURE_TIMEOUT`].
+    /// While set, all but the shortest reads are interrupted.
     pub(super) fn set_wal_pressure(&self, has_pressure: bool) {
-        self.wal_pressure.store(has_pressure, Ordering::Relaxed);
+        self.limit.wal_pressure.store(has_pressure, Ordering::Relaxed);
     }
 
     /// The database file.
@@ -103,5 +147,6 @@ impl LongReads {
         self.set_wal_pressure(true);
         self.pool.close().await;
         self.step_pool.close().await;
+        self.snapshots.close().await;
     }
 }

@@ -35,20 +35,20 @@ impl SeriesCache {
     }
 }
 
-/// Adds the series of stored measurements, unless the table already refers to an existing measurement with that series.
+/// Adds the series of stored measurements, unless the table already refers to an unsealed measurement with that series.
 pub(super) fn add(connection: &Connection, measurements: &[u64]) -> rusqlite::Result<()> {
     if measurements.is_empty() {
         return Ok(());
     }
     let mut insert = connection.prepare_cached(
-        "INSERT INTO measurement_series(source, fragment, name, measurement)
-         SELECT measurement.source, fragment.key, series.key, measurement.id
+        "INSERT INTO measurement_series(source, fragment, name, measurement, time)
+         SELECT measurement.source, fragment.key, series.key, measurement.id, measurement.time
          FROM measurement, json_each('{' || body || '}') AS fragment,
            json_each(CASE fragment.type WHEN 'object' THEN fragment.value ELSE '{}' END) AS series
          WHERE measurement.id = ?
            AND json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') \
              IN ('integer', 'real')
-         ON CONFLICT DO UPDATE SET measurement = excluded.measurement
+         ON CONFLICT DO UPDATE SET measurement = excluded.measurement, time = excluded.time
          WHERE NOT EXISTS (SELECT 1 FROM measurement WHERE id = measurement_series.measurement)",
     )?;
     for id in measurements {

@@ -18,7 +18,9 @@ mod measurement_series;
 mod measurement_watch;
 pub(crate) mod migrations;
 mod read_faults;
+mod read_timer;
 mod recover;
+mod snapshot;
 mod table_sizes;
 mod transaction;
 mod unclean_stop;
@@ -48,6 +50,7 @@ pub use long_reads::LongReads;
 pub use measurement_watch::MeasurementWatch;
 pub use read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use recover::{RecoverError, RecoveryReport, recover};
+pub use snapshot::Snapshot;
 pub(crate) use table_sizes::{estimate_table_bytes, estimate_table_bytes_without_rowid};
 pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
 pub use unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
@@ -240,7 +243,8 @@ impl Store {
             .read_only(true)
             .pragma("cache_size", cache_size_pragma(config.cache_bytes / 2))
             .pragma("temp_store", "MEMORY");
-        let long_reads = LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds));
+        let long_reads =
+            LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), config.cache_bytes / 8);
         let readers = SqlitePoolOptions::new().max_connections(4).min_connections(0).connect_lazy_with(read_options);
         let writer = WriteConnection::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
         read_faults::reset();

@@ -605,7 +605,7 @@ pub struct StoreConfig {
     /// [NGSI-LD scan](../compatibility/ngsi-ld-queries.md#limits) may take six times as long.
     pub read_seconds: u64,
     /// Size of the database page cache. The write connection gets this size or 2 MiB, whichever is smaller. Each of up
-    /// to 8 read connections gets half of this size.
+    /// to 8 read connections gets half of this size, and each of about 6 more for measurements gets an eighth.
     pub cache_bytes: u64,
     /// When data is flushed to disk. `commit` flushes before the gateway confirms a request. `second` flushes once per
     /// second, so [a power cut can lose the last second](storage.md#what-a-crash-can-lose).

@@ -1,10 +1,10 @@
-//! Selects measurements, events, alarms or operations. `filter_sql.rs` translates a filter to SQL.
-
-use std::fmt;
+//! Selects measurements, events, alarms or operations. `filter_sql.rs` translates a filter to SQL, and
+//! `core/history/selection.rs` to a selection of measurements.
 
 use crate::base::json::InvalidInput;
 use crate::core::devices::hierarchy::{InventoryIndex, TraversalLimitExceeded};
 use crate::core::devices::relation::LinkKind;
+use crate::store::chunk::Position;
 
 /// An id that no object has. Malformed ids map to it, so they match nothing.
 pub(crate) const NO_OBJECT: u64 = 0;
@@ -41,22 +41,7 @@ pub struct ObjectFilter {
     /// `revert`: reverses the order.
     pub revert: bool,
     /// `after`: only the measurements that follow this position in the list.
-    pub after: Option<ListPosition>,
-}
-
-/// The position of an object in a list that is ordered by time and id. Its text is `TIME_ID`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListPosition {
-    /// Milliseconds since the epoch.
-    pub time_ms: i64,
-    /// The id of the object.
-    pub id: u64,
-}
-
-impl fmt::Display for ListPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}_{}", self.time_ms, self.id)
-    }
+    pub after: Option<Position>,
 }
 
 /// A time range in milliseconds. The end is exclusive, so adjacent ranges do not overlap. As an exception, a range

@@ -1,4 +1,5 @@
 //! Reads objects for all APIs: one by id, a page of a collection, or the ids that match a filter.
+//! Measurements are not in one table, so `core/measurements/storage.rs` reads them.
 
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, SqliteConnection, SqliteExecutor};
@@ -7,6 +8,7 @@ use super::filter::ObjectFilter;
 use super::table_mapping::{StoredObject, id_column, id_list};
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
+use crate::http::shared_state::SharedState;
 use crate::store::StoreError;
 
 /// One page of a collection.
@@ -25,7 +27,7 @@ pub struct ListResult<T> {
 pub enum ListError {
     /// The store failed.
     #[error("the store could not be read")]
-    Store(#[from] sqlx::Error),
+    Store(#[from] StoreError),
     /// The page exceeds the memory limit. A smaller page may fit.
     #[error("pageSize: the page is larger than {max_bytes} bytes, ask for a smaller one")]
     TooLarge {
@@ -35,6 +37,12 @@ pub enum ListError {
     /// The query took longer than `store.read_seconds`.
     #[error("the list took too long to read")]
     TimedOut,
+}
+
+impl From<sqlx::Error> for ListError {
+    fn from(error: sqlx::Error) -> Self {
+        Self::Store(error.into())
+    }
 }
 
 impl From<ListError> for ApiError {
@@ -47,13 +55,61 @@ impl From<ListError> for ApiError {
     }
 }
 
+/// An object that clients can read, however it is stored.
+pub(crate) trait ReadableObject: Sized + Send {
+    /// Whether lists start with the newest object.
+    const LISTS_NEWEST_FIRST: bool;
+
+    /// The object's device.
+    fn source(&self) -> u64;
+
+    /// Reads one object of the tenant.
+    fn read_one(
+        app: &SharedState,
+        tenant: &str,
+        id: u64,
+    ) -> impl Future<Output = Result<Option<Self>, StoreError>> + Send;
+
+    /// Reads a page whose stored bodies total at most `max_bytes`.
+    fn read_page(
+        app: &SharedState,
+        tenant: &str,
+        filter: &ObjectFilter,
+        page: PageRequest,
+        max_bytes: usize,
+    ) -> impl Future<Output = Result<ListResult<Self>, ListError>> + Send;
+}
+
+impl<T: StoredObject> ReadableObject for T {
+    const LISTS_NEWEST_FIRST: bool = T::NEWEST_FIRST;
+
+    fn source(&self) -> u64 {
+        self.identity().1
+    }
+
+    async fn read_one(app: &SharedState, tenant: &str, id: u64) -> Result<Option<Self>, StoreError> {
+        Ok(get(&app.store, tenant, id).await?)
+    }
+
+    async fn read_page(
+        app: &SharedState,
+        tenant: &str,
+        filter: &ObjectFilter,
+        page: PageRequest,
+        max_bytes: usize,
+    ) -> Result<ListResult<Self>, ListError> {
+        let mut store = app.long_reads.begin().await?;
+        list(&mut store, tenant, filter, &page, max_bytes).await
+    }
+}
+
 /// Reads one object of the tenant.
 ///
 /// # Errors
 /// If the store fails.
 pub async fn get<T: StoredObject>(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx::Result<Option<T>> {
-    let mut sql = QueryBuilder::new(format!("SELECT {} FROM {}", T::COLUMNS, T::TABLE));
-    ObjectFilter::default().push_conditions::<T>(tenant, &mut sql);
+    let mut sql = QueryBuilder::new(format!("SELECT {}", T::COLUMNS));
+    ObjectFilter::default().push_where::<T>(tenant, &mut sql);
     sql.push(" AND id = ").push_bind(id.cast_signed());
     let row = sql.build().fetch_optional(store).await?;
     row.as_ref().map(T::from_row).transpose()
@@ -230,7 +286,6 @@ mod tests {
     use crate::core::alarms::alarm::Alarm;
     use crate::core::device_data::filter::TimeRange;
     use crate::core::events::event::Event;
-    use crate::core::measurements::measurement::Measurement;
     use crate::core::operations::operation::Operation;
 
     const MAX_BYTES: usize = 1 << 20;
@@ -249,7 +304,7 @@ mod tests {
         let mut store = SqliteConnection::connect("sqlite::memory:").await.unwrap();
         crate::store::migrations::MIGRATIONS.run(&mut store).await.unwrap();
         for (tenant, source, kind, time, body) in ROWS {
-            sqlx::query("INSERT INTO measurement(tenant, source, type, time, body) VALUES (?, ?, ?, ?, ?)")
+            sqlx::query("INSERT INTO event VALUES (NULL, ?, ?, ?, ?, 0, 0, ?)")
                 .bind(*tenant)
                 .bind(*source)
                 .bind(*kind)
@@ -270,17 +325,17 @@ mod tests {
         filter: &ObjectFilter,
         page: &PageRequest,
     ) -> (Vec<u64>, bool, Option<u64>) {
-        let result = list::<Measurement>(store, "a", filter, page, MAX_BYTES).await.unwrap();
+        let result = list::<Event>(store, "a", filter, page, MAX_BYTES).await.unwrap();
         (result.objects.iter().map(|m| m.id).collect(), result.has_more, result.total)
     }
 
     #[tokio::test]
     async fn get_is_scoped_to_the_tenant() {
         let mut store = store().await;
-        let found = get::<Measurement>(&mut store, "a", 1).await.unwrap().unwrap();
+        let found = get::<Event>(&mut store, "a", 1).await.unwrap().unwrap();
         assert_eq!((found.id, found.source, &found.body[..]), (1, 7, ROWS[0].4.as_bytes()));
-        assert_eq!(get::<Measurement>(&mut store, "b", 1).await.unwrap(), None);
-        assert_eq!(get::<Measurement>(&mut store, "a", 99).await.unwrap(), None);
+        assert_eq!(get::<Event>(&mut store, "b", 1).await.unwrap(), None);
+        assert_eq!(get::<Event>(&mut store, "a", 99).await.unwrap(), None);
     }
 
     #[tokio::test]
@@ -301,13 +356,9 @@ mod tests {
                 vec![2, 3, 4, 5],
             ),
             (ObjectFilter { fragment: text("c8y_T"), ..any() }, vec![1, 3]),
-            (ObjectFilter { fragment: text("c8y_S"), ..any() }, vec![2]),
-            (ObjectFilter { fragment: text("note"), ..any() }, vec![]),
-            (ObjectFilter { fragment: text("c8y_U"), ..any() }, vec![]),
-            (ObjectFilter { series: text("S"), ..any() }, vec![3, 2]),
-            (ObjectFilter { series: text("T"), ..any() }, vec![1]),
-            (ObjectFilter { fragment: text("c8y_T"), series: text("S"), ..any() }, vec![3]),
-            (ObjectFilter { fragment: text("odd\"'name"), series: text("x'y"), ..any() }, vec![5]),
+            (ObjectFilter { fragment: text("c8y_S"), ..any() }, vec![3, 2]),
+            (ObjectFilter { fragment: text("c8y_S"), fragment_value: text("text"), ..any() }, vec![3]),
+            (ObjectFilter { fragment: text("odd\"'name"), ..any() }, vec![5]),
             (ObjectFilter { kinds: vec!["' OR 1=1 --".into()], ..any() }, vec![]),
         ] {
             assert_eq!(list_ids(&mut store, &filter, &ALL).await.0, ids, "{filter:?}");
@@ -333,12 +384,11 @@ mod tests {
     async fn page_size_in_bytes_is_limited() {
         let mut store = store().await;
         let bytes = ROWS[..5].iter().map(|row| row.4.len()).sum::<usize>();
-        assert!(list::<Measurement>(&mut store, "a", &ObjectFilter::default(), &ALL, bytes).await.is_ok());
-        let result = list::<Measurement>(&mut store, "a", &ObjectFilter::default(), &ALL, bytes - 1).await;
+        assert!(list::<Event>(&mut store, "a", &ObjectFilter::default(), &ALL, bytes).await.is_ok());
+        let result = list::<Event>(&mut store, "a", &ObjectFilter::default(), &ALL, bytes - 1).await;
         assert!(matches!(result, Err(ListError::TooLarge { .. })));
         let still_usable =
-            list::<Measurement>(&mut store, "a", &ObjectFilter::default(), &PageRequest { size: 1, ..ALL }, MAX_BYTES)
-                .await;
+            list::<Event>(&mut store, "a", &ObjectFilter::default(), &PageRequest { size: 1, ..ALL }, MAX_BYTES).await;
         assert_eq!(still_usable.unwrap().objects.len(), 1);
     }
 
@@ -350,19 +400,19 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(list_ids(&mut store, &ObjectFilter::default(), &ALL).await.0, [3]);
-        assert_eq!(get::<Measurement>(&mut store, "a", 1).await.unwrap(), None);
-        assert_eq!(count::<Measurement>(&mut store, "a", &ObjectFilter::default()).await.unwrap(), 1);
+        assert_eq!(get::<Event>(&mut store, "a", 1).await.unwrap(), None);
+        assert_eq!(count::<Event>(&mut store, "a", &ObjectFilter::default()).await.unwrap(), 1);
     }
 
     #[tokio::test]
     async fn ids_are_read_in_chunks() {
         let mut store = store().await;
         let device_7 = ObjectFilter { source: Some(7), ..ObjectFilter::default() };
-        let next = ids_after::<Measurement>(&mut store, "a", &device_7, (1, 5), 9).await.unwrap();
+        let next = ids_after::<Event>(&mut store, "a", &device_7, (1, 5), 9).await.unwrap();
         assert_eq!(next, [(2, 7), (4, 7)]);
-        assert_eq!(matching_ids::<Measurement>(&mut store, "a", &device_7, &[3, 4, 6]).await.unwrap(), [4]);
+        assert_eq!(matching_ids::<Event>(&mut store, "a", &device_7, &[3, 4, 6]).await.unwrap(), [4]);
         let ids = async |store: &mut SqliteConnection, max_bytes| -> Vec<u64> {
-            let objects = load_matching::<Measurement>(store, "a", &device_7, &[1, 3, 4, 5], max_bytes).await.unwrap();
+            let objects = load_matching::<Event>(store, "a", &device_7, &[1, 3, 4, 5], max_bytes).await.unwrap();
             objects.iter().map(|object| object.id).collect()
         };
         assert_eq!(ids(&mut store, MAX_BYTES).await, [1, 4, 5]);
@@ -388,11 +438,11 @@ mod tests {
             }
         }
         let device_7 = || ObjectFilter { source: Some(7), ..ObjectFilter::default() };
-        assert_eq!(delete_in_steps::<Measurement>(&mut store().await, device_7()).await, [[2, 4], [5, 1]]);
+        assert_eq!(delete_in_steps::<Event>(&mut store().await, device_7()).await, [[2, 4], [5, 1]]);
         let typed = ObjectFilter { kinds: vec!["t".into()], ..ObjectFilter::default() };
-        assert_eq!(delete_in_steps::<Measurement>(&mut store().await, typed).await, [[3, 4], [5, 1]]);
+        assert_eq!(delete_in_steps::<Event>(&mut store().await, typed).await, [[3, 4], [5, 1]]);
         let mut store = store().await;
-        sqlx::raw_sql("INSERT INTO operation SELECT id, tenant, source, type, time, 'PENDING', body FROM measurement")
+        sqlx::raw_sql("INSERT INTO operation SELECT id, tenant, source, type, time, 'PENDING', body FROM event")
             .execute(&mut store)
             .await
             .unwrap();
@@ -418,24 +468,6 @@ mod tests {
         let range = ObjectFilter { time: TimeRange { from_ms: Some(1), to_ms: Some(2) }, ..any() };
         let both = ObjectFilter { source: Some(7), ..range.clone() };
         let open = ObjectFilter { resolved: Some(false), ..by_device.clone() };
-        for (filter, index, access) in [
-            (&by_device, "by_source", "(source=?)"),
-            (&ObjectFilter { revert: true, ..both.clone() }, "by_source", "(source=? AND time>? AND time<?)"),
-            (&any(), "by_tenant", "(tenant=?)"),
-            (&range, "by_tenant", "(tenant=? AND time>? AND time<?)"),
-        ] {
-            let plan = plan::<Measurement>(&mut store, filter).await;
-            // Only the bounded stages of the index are sorted. Each is sorted separately, and the results are merged.
-            let (merged, found) = plan.rsplit_once("USE TEMP B-TREE FOR ORDER BY; ").expect(&plan);
-            let sorts = if index == "by_source" { 2 } else { 1 };
-            assert!(merged.contains("MERGE (UNION ALL)") && plan.matches("TEMP").count() == sorts, "{plan}");
-            assert!(
-                merged.contains(&format!("SEARCH measurement_{index} USING PRIMARY KEY {access}; RIGHT")),
-                "{plan}"
-            );
-            assert!(merged.contains("SEARCH measurement USING INTEGER PRIMARY KEY (rowid>?)"), "{plan}");
-            assert!(found.contains("SEARCH measurement USING INTEGER PRIMARY KEY (rowid=?)"), "{plan}");
-        }
         for (plan, access) in [
             (plan::<Event>(&mut store, &any()).await, "event_tenant_time (tenant=?)"),
             (plan::<Event>(&mut store, &by_device).await, "event_source_time (source=?)"),

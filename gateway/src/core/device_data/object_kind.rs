@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::StatusCode;
 
-use super::list;
+use super::list::ReadableObject;
 use super::object::ApiNames;
-use super::table_mapping::{StoredObject, id_list};
+use super::table_mapping::id_list;
 use crate::access::{Principal, Role};
 use crate::base::message::{Action, Message, Tenant};
 use crate::core::api::Api;
@@ -30,7 +30,7 @@ pub(crate) struct ObjectKind {
 }
 
 /// An object that belongs to a device.
-pub(crate) trait DeviceObject: StoredObject + 'static {
+pub(crate) trait DeviceObject: ReadableObject + 'static {
     /// The description of its kind.
     const KIND: &'static ObjectKind;
 
@@ -98,19 +98,19 @@ impl ObjectKind {
     }
 
     /// Loads one object of the tenant, or fails with 404.
-    pub(crate) async fn load<T: StoredObject>(
+    pub(crate) async fn load<T: ReadableObject>(
         &self,
         app: &App,
         tenant: &Tenant,
         id: Option<u64>,
     ) -> Result<T, ApiError> {
         let id = self.id(id)?;
-        list::get(&app.store, tenant.as_str(), id).await?.ok_or_else(|| self.not_found(Some(id)))
+        T::read_one(app, tenant.as_str(), id).await?.ok_or_else(|| self.not_found(Some(id)))
     }
 
     /// Like [`ObjectKind::load`], but the user must have `role` or own the device. Other users cannot tell whether the
     /// object exists.
-    pub(crate) async fn load_authorized<T: StoredObject>(
+    pub(crate) async fn load_authorized<T: ReadableObject>(
         &self,
         app: &App,
         caller: &Caller,
@@ -122,7 +122,7 @@ impl ObjectKind {
         if found.as_ref().is_err_and(ApiError::is_temporary) {
             return found;
         }
-        ownership::require(app, caller, role, found.iter().map(|object| object.identity().1)).await?;
+        ownership::require(app, caller, role, found.iter().map(T::source)).await?;
         found
     }
 

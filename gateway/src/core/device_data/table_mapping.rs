@@ -7,14 +7,6 @@ use sqlx::sqlite::SqliteRow;
 
 use super::filter::ObjectFilter;
 
-/// The names of views that have the columns `time` and `id`, plus one column to search by.
-pub struct IndexViews {
-    /// Has the column `source`.
-    pub by_source: &'static str,
-    /// Has the column `tenant`.
-    pub by_tenant: &'static str,
-}
-
 /// An object stored in a table with the columns `id`, `tenant`, `source`, `time` and `body`.
 pub trait StoredObject: Sized + Send + Unpin {
     /// Name of the table.
@@ -23,10 +15,6 @@ pub trait StoredObject: Sized + Send + Unpin {
     const COLUMNS: &'static str;
     /// Whether lists start with the newest object.
     const NEWEST_FIRST: bool;
-    /// Whether fragment filters match only fragments that contain a series, which is an object with a numeric `value`.
-    const FRAGMENTS_HOLD_SERIES: bool = false;
-    /// The views that replace the indexes of a table that has none.
-    const INDEX_VIEWS: Option<IndexViews> = None;
 
     /// Whether a list is ordered by time rather than by creation.
     fn is_ordered_by_time(_: &ObjectFilter) -> bool {

@@ -7,23 +7,21 @@
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
 use bytes::Bytes;
-use sqlx::sqlite::SqliteRow;
 
 use crate::access::Role;
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::base::{json, timestamps};
 use crate::core::App;
 use crate::core::api::Api;
-use crate::core::device_data::filter::ListPosition;
 use crate::core::device_data::ingestible::Ingestible;
 use crate::core::device_data::object;
 use crate::core::device_data::object::{ApiNames, NewObject};
 use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
-use crate::core::device_data::table_mapping::{IndexViews, StoredObject, body_column, id_column, text_column};
 use crate::core::fields::check_name;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::store::ObjectRow;
+use crate::store::chunk::Position;
 
 /// The names that the API uses for measurements.
 pub const NAMES: ApiNames =
@@ -105,7 +103,7 @@ impl Measurement {
     }
 
     /// The measurement's position in a list.
-    pub(crate) fn position(&self) -> Result<ListPosition, InvalidInput> {
+    pub(crate) fn position(&self) -> Result<Position, InvalidInput> {
         let object = format!("{{{}}}", String::from_utf8_lossy(&self.body));
         let mut time_ms = None;
         json::for_each_field(&object, |name, raw| {
@@ -115,7 +113,7 @@ impl Measurement {
             Ok(())
         })?;
         let time_ms = time_ms.ok_or_else(|| InvalidInput::new("time", "is unreadable in a stored measurement"))?;
-        Ok(ListPosition { time_ms, id: self.id })
+        Ok(Position { time_ms, id: self.id })
     }
 
     /// Appends the measurement as one line of JSON, as used in both responses and notifications.
@@ -127,32 +125,6 @@ impl Measurement {
         object::push_object_start(self.id, base_url, PATH, out);
         object::push_source(self.source, None, base_url, out);
         object::push_object_end(&self.body, out);
-    }
-}
-
-impl StoredObject for Measurement {
-    const TABLE: &'static str = "measurement";
-    const COLUMNS: &'static str = "id, source, type, body";
-    const NEWEST_FIRST: bool = true;
-    const FRAGMENTS_HOLD_SERIES: bool = true;
-    const INDEX_VIEWS: Option<IndexViews> =
-        Some(IndexViews { by_source: "measurement_place", by_tenant: "measurement_of_tenant" });
-
-    fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
-        Ok(Self {
-            id: id_column(row, "id")?,
-            source: id_column(row, "source")?,
-            kind: text_column(row, "type")?,
-            body: body_column(row)?,
-        })
-    }
-
-    fn body_len(&self) -> usize {
-        self.body.len()
-    }
-
-    fn identity(&self) -> (u64, u64, Option<&str>) {
-        (self.id, self.source, Some(&self.kind))
     }
 }
 

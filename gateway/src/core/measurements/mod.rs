@@ -1,6 +1,9 @@
 //! Measurements: their fields and storage. [`crate::base::reading`] extracts their values.
 
 pub mod current_values;
+mod deletion;
 pub(crate) mod known_series;
 pub mod measurement;
+pub(crate) mod storage;
+mod value_reader;
 pub(crate) mod value_search;

@@ -9,13 +9,8 @@ use serde_json::Number;
 
 use crate::base::json::InvalidInput;
 use crate::base::reading::{DiscreteValue, NamedValue, Reading, ValueName, for_each_value};
+use crate::store::chunk::Position;
 
-/// The time and the id of a measurement. Of two measurements with the same time, the higher id is the newer.
-pub(super) type Position = (i64, i64);
-
-/// The cursor of a search that has read all measurements.
-pub(super) const OLDEST: Position = (i64::MIN, i64::MIN);
-const NEWEST: Position = (i64::MAX, i64::MAX);
 /// Longer units are cut off, to limit the memory of a value.
 const MAX_UNIT_CHARS: usize = 100;
 /// Estimated memory of a device and of a value, without their text.
@@ -96,12 +91,13 @@ struct Candidate {
 pub(super) struct ValueSearch {
     /// Sorted by fragment and name.
     series: Vec<SeriesState>,
+    /// [`Position::MIN`] once all measurements are read.
     pub(super) cursor: Position,
 }
 
 impl Default for ValueSearch {
     fn default() -> Self {
-        Self { series: Vec::new(), cursor: NEWEST }
+        Self { series: Vec::new(), cursor: Position::MAX }
     }
 }
 
@@ -122,7 +118,7 @@ impl ValueSearch {
 
     /// Forgets all that was found.
     pub(super) fn restart(&mut self) {
-        self.cursor = NEWEST;
+        self.cursor = Position::MAX;
         for series in &mut self.series {
             series.newest = None;
         }
@@ -131,25 +127,33 @@ impl ValueSearch {
     /// Takes the values of a measurement that are newer than those found so far.
     pub(super) fn apply(&mut self, position: Position, body: &str) -> Result<(), InvalidInput> {
         for_each_value(body, |value| {
-            let name = (value.name.fragment, value.name.series);
-            let found = self.series.binary_search_by(|series| (&*series.fragment, &*series.name).cmp(&name));
-            if let Ok(index) = found {
-                let newest = &mut self.series[index].newest;
-                if newest.as_ref().is_none_or(|newest| newest.position < position) {
-                    *newest = data_and_unit(&value).map(|(data, unit)| Candidate { position, data, unit });
-                }
+            if let Some(index) = self.outdated_series(value.name, position) {
+                self.series[index].newest =
+                    data_and_unit(&value).map(|(data, unit)| Candidate { position, data, unit });
             }
             Ok(())
         })
     }
 
-    /// The ids of the measurements that the values come from.
-    pub(super) fn measurement_ids(&self) -> impl Iterator<Item = u64> {
-        self.series.iter().filter_map(|series| Some(series.newest.as_ref()?.position.1.cast_unsigned()))
+    /// Whether [`ValueSearch::apply`] would take a value with this name and position.
+    pub(super) fn would_take(&self, name: ValueName<'_>, position: Position) -> bool {
+        self.outdated_series(name, position).is_some()
+    }
+
+    /// The index of a series, unless it has a value from `position` or later.
+    fn outdated_series(&self, name: ValueName<'_>, position: Position) -> Option<usize> {
+        let name = (name.fragment, name.series);
+        let index = self.series.binary_search_by(|series| (&*series.fragment, &*series.name).cmp(&name)).ok()?;
+        self.series[index].newest.as_ref().is_none_or(|newest| newest.position < position).then_some(index)
+    }
+
+    /// The measurements that the values come from.
+    pub(super) fn origins(&self) -> impl Iterator<Item = Position> {
+        self.series.iter().filter_map(|series| Some(series.newest.as_ref()?.position))
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.cursor == OLDEST || self.series.iter().all(|series| self.confirmed(series).is_some())
+        self.cursor == Position::MIN || self.series.iter().all(|series| self.confirmed(series).is_some())
     }
 
     /// The values that are known to be the newest.
@@ -161,7 +165,7 @@ impl ValueSearch {
                 series: series.name.clone(),
                 data: newest.data.clone(),
                 unit: newest.unit.clone(),
-                time_ms: newest.position.0,
+                time_ms: newest.position.time_ms,
                 is_retained: false,
             })
         });
@@ -200,13 +204,13 @@ mod tests {
     fn back_dated_value_is_withheld_until_the_search_reaches_it() {
         let mut search = ValueSearch::default();
         search.set_series(vec![("a".to_owned(), "b".to_owned())]);
-        search.cursor = (50, 1);
-        assert_eq!(search.apply((10, 9), r#"{"a":{"b":{"value":1}}}"#), Ok(()));
+        search.cursor = Position { time_ms: 50, id: 1 };
+        assert_eq!(search.apply(Position { time_ms: 10, id: 9 }, r#"{"a":{"b":{"value":1}}}"#), Ok(()));
         assert!(!search.is_complete());
         assert!(search.values().values.is_empty());
 
-        assert_eq!(search.apply((20, 2), r#"{"a":{"b":{"value":2}}}"#), Ok(()));
-        search.cursor = (20, 2);
+        assert_eq!(search.apply(Position { time_ms: 20, id: 2 }, r#"{"a":{"b":{"value":2}}}"#), Ok(()));
+        search.cursor = Position { time_ms: 20, id: 2 };
         assert!(search.is_complete());
         assert_eq!(search.values().values[0].data, ValueData::Number(2.into()));
     }

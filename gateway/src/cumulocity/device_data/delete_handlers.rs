@@ -7,14 +7,14 @@ use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::object_api::ApiObject;
 use crate::core::AppState;
-use crate::core::device_data::deletion::{delete_matching, delete_object};
+use crate::core::device_data::deletion::DeletableObject;
 use crate::core::error::ApiError;
 use crate::cumulocity::request::PathId;
 use crate::http::caller::Caller;
 use crate::http::request::query;
 
 /// DELETE: deletes one object.
-pub(crate) async fn delete<T: ApiObject>(
+pub(crate) async fn delete<T: ApiObject + DeletableObject>(
     State(app): AppState,
     caller: Caller,
     PathId(id): PathId,
@@ -23,12 +23,12 @@ pub(crate) async fn delete<T: ApiObject>(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(T::API.admin_role)?.tenant;
     let mode = T::API.mode(&headers, &extensions)?;
-    delete_object::<T>(&app, tenant, mode, id).await?;
+    T::delete_one(&app, tenant, mode, T::API.id(id)?).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// DELETE: deletes all objects that match the query parameters.
-pub(crate) async fn delete_all<T: ApiObject>(
+pub(crate) async fn delete_all<T: ApiObject + DeletableObject>(
     State(app): AppState,
     caller: Caller,
     uri: Uri,
@@ -38,6 +38,6 @@ pub(crate) async fn delete_all<T: ApiObject>(
     let principal = caller.require(T::API.admin_role)?;
     let mode = T::API.mode(&headers, &extensions)?;
     let filter = T::API.parse_delete_filter(&app, &query(&uri))?;
-    delete_matching::<T>(&app, &principal.tenant, mode, filter).await?;
+    T::delete_matching(&app, &principal.tenant, mode, filter).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -6,7 +6,6 @@ use hyper::{HeaderMap, Uri};
 
 use super::object_api::ApiObject;
 use crate::core::device_data::filter::ObjectFilter;
-use crate::core::device_data::list;
 use crate::core::device_data::list::ListResult;
 use crate::core::error::ApiError;
 use crate::core::ownership;
@@ -16,7 +15,7 @@ use crate::core::response::read_response;
 use crate::core::{App, AppState};
 use crate::cumulocity::request::PathId;
 use crate::http::caller::Caller;
-use crate::http::request::{acquire_list_connection, query};
+use crate::http::request::query;
 
 /// GET: returns one object.
 pub(crate) async fn get<T: ApiObject>(
@@ -63,9 +62,7 @@ impl<'a, T: ApiObject> ObjectPage<'a, T> {
         filter: &ObjectFilter,
     ) -> Result<Self, ApiError> {
         let page = PageRequest::parse(query)?;
-        let mut store = acquire_list_connection(app).await?;
-        let list_result =
-            list::list(&mut store, caller.principal.tenant.as_str(), filter, &page, MAX_PAGE_BYTES).await?;
+        let list_result = T::read_page(app, caller.principal.tenant.as_str(), filter, page, MAX_PAGE_BYTES).await?;
         let url = format!("{}{}", caller.base_url, T::API.path);
         Ok(Self { url, query, page, list_result })
     }

@@ -2,7 +2,7 @@
 
 use crate::base::json::InvalidInput;
 use crate::base::timestamps;
-use crate::core::device_data::filter::{ListPosition, NO_OBJECT, ObjectFilter, TimeRange};
+use crate::core::device_data::filter::{NO_OBJECT, ObjectFilter, TimeRange};
 use crate::core::devices::relation::LinkKind;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
@@ -15,16 +15,6 @@ const DESCENDANT_PARAMETERS: [(&str, &[LinkKind]); 4] = [
     ("withSourceAdditions", &[LinkKind::Additions]),
     ("withSourceChildren", &LinkKind::ALL),
 ];
-
-impl ListPosition {
-    /// Parses the parameter `after`.
-    pub(crate) fn parse(query: &QueryParameters<'_>) -> Result<Option<Self>, InvalidInput> {
-        let Some(text) = parameter(query, "after") else { return Ok(None) };
-        let parts = text.split_once('_').and_then(|(time, id)| time.parse().ok().zip(parse_id(id)));
-        let (time_ms, id) = parts.ok_or_else(|| InvalidInput::new("after", "must be the value from a Link header"))?;
-        Ok(Some(Self { time_ms, id }))
-    }
-}
 
 impl TimeRange {
     /// Parses the parameters named `from` and `to`. Each is a date with an optional time.

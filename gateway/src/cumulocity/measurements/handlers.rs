@@ -13,6 +13,7 @@ use crate::core::measurements::measurement::Measurement;
 use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope};
 use crate::core::parameters::parameter;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi};
+use crate::store::chunk::Position;
 
 const CSV: &str = "text/csv";
 
@@ -47,6 +48,6 @@ impl ApiObject for Measurement {
 /// shift as measurements arrive and expire.
 fn next_link(page: &PageEnvelope<'_>, last: &Measurement) -> Result<String, InvalidInput> {
     let url = page.url_without(&["format", "pageSize", "currentPage", "after"]);
-    let position = last.position()?;
-    Ok(format!("<{url}format=csv&pageSize={}&after={position}>; rel=\"next\"", page.page.size))
+    let Position { time_ms, id } = last.position()?;
+    Ok(format!("<{url}format=csv&pageSize={}&after={time_ms}_{id}>; rel=\"next\"", page.page.size))
 }

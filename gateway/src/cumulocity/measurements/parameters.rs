@@ -1,10 +1,12 @@
 //! The query parameters that select measurements.
 
-use crate::core::device_data::filter::{ListPosition, ObjectFilter, TimeRange};
+use crate::base::json::InvalidInput;
+use crate::core::device_data::filter::{ObjectFilter, TimeRange};
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
+use crate::store::chunk::Position;
 
 /// The query parameters that a bulk delete accepts.
 pub(crate) const PARAMETERS: &[&str] =
@@ -28,9 +30,17 @@ pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, 
         // The newest come first, unless a query with a time range sets `revert=false`.
         revert: time.is_set() && !flag_or(query, "revert", true),
         time,
-        after: ListPosition::parse(query)?,
+        after: parse_after(query)?,
         ..ObjectFilter::default()
     })
+}
+
+/// Parses the parameter `after`, which has the form `TIME_ID`.
+fn parse_after(query: &QueryParameters<'_>) -> Result<Option<Position>, InvalidInput> {
+    let Some(text) = parameter(query, "after") else { return Ok(None) };
+    let parts = text.split_once('_').and_then(|(time, id)| time.parse().ok().zip(parse_id(id)));
+    let (time_ms, id) = parts.ok_or_else(|| InvalidInput::new("after", "must be the value from a Link header"))?;
+    Ok(Some(Position { time_ms, id }))
 }
 
 /// Parses the parameter `source`. A malformed id matches no device.

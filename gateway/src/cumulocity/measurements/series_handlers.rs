@@ -2,10 +2,8 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use futures_util::TryStreamExt as _;
 use hyper::header::CONTENT_TYPE;
 use hyper::{StatusCode, Uri};
-use sqlx::{QueryBuilder, Row as _, SqliteConnection};
 
 use super::chart::{Chart, ChartSpec};
 use super::interval::AggregationInterval;
@@ -15,13 +13,14 @@ use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::core::device_data::filter::{ObjectFilter, TimeRange};
 use crate::core::error::ApiError;
-use crate::core::measurements::measurement::Measurement;
+use crate::core::history::merge;
+use crate::core::history::selection::Selection;
 use crate::core::paging::MAX_PAGE_BYTES;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::core::{AppState, ownership};
 use crate::http::caller::Caller;
-use crate::http::problem::Problem;
-use crate::http::request::{acquire_list_connection, query};
+use crate::http::request::query;
+use crate::store::Snapshot;
 
 /// GET: aggregates a device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
@@ -29,35 +28,22 @@ pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Re
     let filter = parse_filter(&query)?;
     let principal = ownership::require(&app, &caller, Role::MeasurementRead, filter.sources()).await?;
     let spec = parse_spec(&query)?;
-    let mut chart = Chart::new(&spec);
-    let mut store = acquire_list_connection(&app).await?;
-    fill_chart(&mut store, principal.tenant.as_str(), &filter, &mut chart).await?;
-    drop(store);
-    let body = chart.render(MAX_PAGE_BYTES)?;
-    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+    let selection = Selection::from_filter(principal.tenant.as_str(), &filter);
+    app.long_reads.read(move |snapshot| Ok(chart_response(snapshot, &selection, &spec))).await?
 }
 
-/// Adds the device's measurements to the chart, newest first, until the chart is full.
-async fn fill_chart(
-    store: &mut SqliteConnection,
-    tenant: &str,
-    filter: &ObjectFilter,
-    chart: &mut Chart<'_>,
-) -> Result<(), Problem> {
-    let mut sql = QueryBuilder::new("SELECT time, body");
-    filter.push_where::<Measurement>(tenant, &mut sql);
-    sql.push(filter.order_by::<Measurement>());
-    let mut rows = sql.build().fetch(store);
-    let mut object = String::new();
-    while let Some(row) = rows.try_next().await? {
-        let fields = std::str::from_utf8(row.try_get("body")?).map_err(|_| Problem::internal("the store failed"))?;
-        object.clear();
-        object.extend(["{", fields, "}"]);
-        if !chart.add(row.try_get("time")?, &object)? {
-            break;
-        }
-    }
-    Ok(())
+/// Adds the device's measurements to a chart, newest first, until the chart is full. The statistics of chunks are not
+/// used, because a different order of additions would change the last digits of sums.
+fn chart_response(snapshot: &Snapshot, selection: &Selection, spec: &ChartSpec) -> Result<Response, ApiError> {
+    let mut chart = Chart::new(spec);
+    let mut has_space = Ok(true);
+    merge::for_each(snapshot, selection, 0, &mut |measurement| {
+        has_space = chart.add(measurement.position.time_ms, &measurement.json());
+        Ok(has_space == Ok(true))
+    })?;
+    has_space?;
+    let body = chart.render(MAX_PAGE_BYTES)?;
+    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {

@@ -11,7 +11,6 @@ use crate::core::App;
 use crate::core::alarms::alarm::Alarm;
 use crate::core::api::Api;
 use crate::core::device_data::filter::{ObjectFilter, TimeRange};
-use crate::core::device_data::list;
 use crate::core::device_data::list::ListError;
 use crate::core::device_data::message::message_from_body;
 use crate::core::device_data::object_kind::DeviceObject;
@@ -25,7 +24,6 @@ use crate::core::paging::{MAX_PAGE_BYTES, PageRequest};
 use crate::core::subscriptions::subscription::Subscription;
 use crate::cumulocity::inventory::search;
 use crate::http::caller::Caller;
-use crate::http::request::acquire_list_connection;
 
 /// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
 pub(crate) async fn newest_matching(
@@ -127,12 +125,9 @@ async fn newest_messages<T: DeviceObject>(
     (max_count, max_bytes): (u32, usize),
 ) -> Result<Vec<Arc<Message>>, ApiError> {
     let tenant = &caller.principal.tenant;
-    let filter = ObjectFilter { revert: !T::NEWEST_FIRST, ..filter };
+    let filter = ObjectFilter { revert: !T::LISTS_NEWEST_FIRST, ..filter };
     let page = PageRequest::first(max_count);
-    let mut store = acquire_list_connection(app).await?;
-    let list_result =
-        list::list::<T>(&mut store, tenant.as_str(), &filter, &page, max_bytes).await.map_err(map_sample_error)?;
-    drop(store);
+    let list_result = T::read_page(app, tenant.as_str(), &filter, page, max_bytes).await.map_err(map_sample_error)?;
     let message = |object: &T| {
         Ok(Arc::new(message_from_body(tenant, T::KIND.api, Action::Create, &object.to_json(app, caller))?))
     };

@@ -9,7 +9,7 @@ use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::{agents, parameters};
 use crate::access::Role;
-use crate::core::device_data::deletion::delete_matching;
+use crate::core::device_data::deletion::DeletableObject as _;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::device_data::list::matching_ids;
 use crate::core::device_data::object_kind::DeviceObject;
@@ -79,7 +79,7 @@ pub(crate) async fn delete_all(
     if mode.stores() {
         cancel_matching_commands(&app, &caller, &filter).await?;
     }
-    delete_matching::<Operation>(&app, tenant, mode, filter).await?;
+    Operation::delete_matching(&app, tenant, mode, filter).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
