@@ -1,165 +1,190 @@
-// A line chart over time. The lines are an SVG that stretches; the labels are HTML, so they keep their size.
+// A chart over time with one value axis. The shapes are an SVG that stretches; the labels are HTML, so they keep their
+// size.
 
+import { clamp, listenForGestures } from "./chart/gestures.js";
+import { SIZE, axisValues, barPath, linePaths, pointAt } from "./chart/shapes.js";
+import { periodText, timeTicks } from "./chart/time.js";
 import { fill, h, svg } from "./dom.js";
-import { dateTime, number } from "./format.js";
+import { number, shorten } from "./format.js";
 
-/** @typedef {[timeMs: number, value: number | null]} Point A `null` value interrupts the line. */
-/** @typedef {{name: string, points: Point[]}} Series Points are in order of time. */
-/** @typedef {{tone: import("./ui.js").Tone, times: number[]}} Mark Vertical lines. */
-
-const COLOURS = 5;
-const SIZE = 1000;
-const MINUTE_MS = 60_000;
-const DAY_MS = 86_400_000;
-/** The distances between labels of the time axis, below whole days. */
-const TIME_STEPS = [0.25, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720].map((minutes) => minutes * MINUTE_MS);
-const MAX_TIME_LABELS = 4;
-/** A smaller range cannot be divided into steps. */
-const MIN_RANGE = 1e-305;
-
-/** @param {number} value */
-const finite = (value) => Math.min(Math.max(value, -Number.MAX_VALUE), Number.MAX_VALUE);
-
+/** @import { Scales, Series } from "./chart/shapes.js" */
+/** @typedef {{time: number, tone: import("./ui.js").Tone, text: string}} Mark A vertical line. */
 /**
- * Round values that enclose the range.
- * @param {number} low
- * @param {number} high
+ * @typedef {object} ChartData
+ * @property {Series[]} series
+ * @property {number} start
+ * @property {number} end
+ * @property {Mark[]} [marks]
+ * @property {string} [timeZone] By default, the browser's.
+ * @property {(value: number) => string} [format]
+ * @property {boolean} [fromZero] Suits counts and rates.
+ * @property {number[]} [fixedTicks]
  */
-function axisValues(low, high) {
-  if (high - low <= Math.max(Math.abs(high) * 1e-9, MIN_RANGE)) {
-    const margin = Math.abs(high) > MIN_RANGE ? Math.abs(high) / 20 : 1;
-    [low, high] = [low === 0 ? 0 : finite(low - margin), finite(high + margin)];
-  }
-  const roughStep = high / 4 - low / 4;
-  const magnitude = 10 ** Math.floor(Math.log10(roughStep));
-  const step = magnitude * ([1, 2, 5].find((factor) => factor * magnitude >= roughStep) ?? 10);
-  const first = Math.floor(low / step);
-  const length = Math.ceil(high / step) - first + 1;
-  return Array.from({ length }, (_, index) => finite(Number(((first + index) * step).toPrecision(12))));
+
+const COLOURS = 10;
+const LABEL_PIXELS = 72;
+/** More marks of one kind would hide the data, so they shrink to ticks at the top. */
+const MAX_TALL_MARKS = 16;
+const MAX_TIP_MARKS = 3;
+const MAX_MARK_CHARS = 80;
+const MAX_TICK_CHARS = 16;
+/** The part of the range within which the cursor finds a mark, or the end of a line. */
+const REACH = 0.008;
+
+/** @type {(series: Series, index: number) => string} */
+const colourClass = ({ colour }, index) => `series-${(colour ?? index) % COLOURS}`;
+
+/** @type {(name: string, d: string) => SVGElement | false} */
+const shape = (name, d) => d !== "" && svg("path", { class: name, d });
+
+/** @param {ChartData} data */
+function valueTicks({ series, fromZero, fixedTicks }) {
+  if (fixedTicks) return fixedTicks;
+  const values = series.flatMap(({ points }) =>
+    points.flatMap(([, value, period]) => (value === null ? [] : [period?.min ?? value, period?.max ?? value])));
+  if (fromZero || values.length === 0) values.push(0);
+  return axisValues(values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b)));
 }
 
 /**
- * Labels for round local times, each at its position.
- * @param {number} start
- * @param {number} end
+ * @param {ChartData} data
+ * @param {Scales} scales
  */
-function timeLabels(start, end) {
-  const roughStep = (end - start) / MAX_TIME_LABELS;
-  const step = TIME_STEPS.find((ms) => ms >= roughStep) ?? Math.ceil(roughStep / DAY_MS) * DAY_MS;
-  const offset = new Date(end).getTimezoneOffset() * MINUTE_MS;
-  const labels = [];
-  for (let time = Math.ceil((start - offset) / step) * step + offset; time <= end; time += step) {
-    // Noon has the right date on both sides of a change to summer time.
-    const label = h("span", null, (time - offset) % DAY_MS === 0
-      ? new Date(time + DAY_MS / 2).toLocaleString(undefined, { month: "short", day: "numeric" })
-      : new Date(time).toLocaleString(undefined, { timeStyle: step < MINUTE_MS ? "medium" : "short" }));
-    const percent = (100 * (time - start)) / (end - start);
-    // The shift keeps a label at the edge inside the chart.
-    Object.assign(label.style, { left: `${percent}%`, translate: `-${percent}%` });
-    labels.push(label);
-  }
-  return labels;
+function seriesShapes({ series, fromZero }, scales) {
+  return series.map((one, index) => {
+    const group = { class: colourClass(one, index) };
+    if (one.style === "bars") {
+      return svg("g", group, shape("chart-bars", barPath(one.points, index, series.length, scales)));
+    }
+    const { line, area, band, dots } = linePaths(one, scales);
+    return svg("g", group, shape("chart-band", band), (fromZero || one.style === "steps") && shape("chart-area", area),
+      shape("chart-line", line), shape("chart-line chart-dots", dots));
+  });
 }
 
 /**
- * @param {Point[]} points
+ * @param {ChartData} data
+ * @param {Scales} scales
+ */
+function markShapes({ marks = [] }, { x }) {
+  return ["neutral", "warning", "bad"].map((tone) => {
+    const ofTone = marks.filter((mark) => mark.tone === tone);
+    const length = ofTone.length > MAX_TALL_MARKS ? SIZE / 25 : SIZE;
+    return shape(`chart-mark ${tone}`, ofTone.map(({ time }) => `M${x(time)} 0V${length}`).join(""));
+  });
+}
+
+/**
+ * The values of some charts at a time, and the marks near it.
+ * @param {ChartData} own
+ * @param {ChartData[]} all
  * @param {number} time
  */
-function nearest(points, time) {
-  return points.reduce((best, point) => (Math.abs(point[0] - time) < Math.abs(best[0] - time) ? point : best));
+function tipContent({ series, start, end, marks = [], timeZone }, all, time) {
+  const reach = REACH * (end - start);
+  const pointed = series.map((one) => one.style !== "steps" && pointAt(one, time, reach)).find(Boolean);
+  const [at, , period] = pointed || [time, null, undefined];
+  const rows = all.flatMap(({ series, format = number }) => series.map((one, index) => {
+    const [, value, { min = 0, max = 0 } = {}] = pointAt(one, time, reach) ?? [time, null, undefined];
+    return h("div", { class: colourClass(one, index) }, h("i"), h("bdi", null, one.name),
+      h("strong", null, value === null ? "No data" : format(value)),
+      min < max && h("small", null, `${format(min)} to ${format(max)}`));
+  }));
+  const near = marks.filter((mark) => Math.abs(mark.time - time) <= reach);
+  near.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+  return [
+    h("time", null, periodText(period?.start ?? at, period?.end ?? at, timeZone)),
+    rows,
+    near.slice(0, MAX_TIP_MARKS).map(({ tone, text }) => h("p", { class: tone }, shorten(text, MAX_MARK_CHARS))),
+    near.length > MAX_TIP_MARKS && h("small", null, `${number(near.length - MAX_TIP_MARKS)} more marks`),
+  ];
 }
+
+/**
+ * @typedef {object} Chart
+ * @property {HTMLElement} element
+ * @property {HTMLElement} cursor
+ * @property {ChartData} data
+ * @property {(data: ChartData) => void} update
+ */
 
 /**
  * Creates an empty chart. The pointer, or the arrow keys, show the values at a time.
  * @param {string} label Names the chart for screen readers.
- * @param {{format?: (value: number) => string, fromZero?: boolean, fixedTicks?: number[]}} [options] `fromZero`
- *   suits counts and rates.
+ * @param {{linked?: () => Chart[], onZoom?: (from: number, to: number) => void}} [options] `linked` are the charts
+ *   that share the cursor, including this one.
+ * @returns {Chart}
  */
-export function chart(label, { format = number, fromZero = false, fixedTicks } = {}) {
-  const lines = svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none", "aria-hidden": "true" });
+export function chart(label, { linked, onZoom } = {}) {
+  const shapes = svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const cursor = h("div", { class: "chart-cursor", hidden: true });
-  const plot = h("div", { class: "chart-plot", tabindex: 0, role: "img", "aria-label": label }, lines, cursor);
+  const plot = h("div", { class: "chart-plot", tabindex: 0, role: "img", "aria-label": label }, shapes, cursor);
+  const tip = h("div", { class: "chart-tip", "aria-live": "polite" });
   const [legend, yAxis, xAxis] = ["legend", "y", "x"].map((part) => h("div", { class: `chart-${part}` }));
-  const element = h("div", { class: "chart" }, legend, yAxis, plot, xAxis);
-  /** @type {Series[]} */
-  let shown = [];
-  let [start, end] = [0, 1];
-  /** @type {number | null} The cursor's position, from 0 to 1. */
+  const element = h("div", { class: "chart" }, legend, yAxis, plot, xAxis, tip);
+  /** @type {Chart} */
+  const self = { element, cursor, update, data: { series: [], start: 0, end: 1 } };
+  /** @type {number | null} */
   let position = null;
-
-  function drawLegend() {
-    const time = start + (position ?? 1) * (end - start);
-    const points = shown.map(({ points }) => (points.length > 0 ? nearest(points, time) : null));
-    const cursorTime = position === null ? undefined : points.find((point) => point)?.[0];
-    fill(legend,
-      shown.map(({ name }, index) => {
-        const value = points[index]?.[1] ?? null;
-        return h("span", { class: `series-${index % COLOURS}` },
-          h("i"), h("bdi", null, name), value !== null && h("strong", null, format(value)));
-      }),
-      cursorTime !== undefined && h("time", null, dateTime(cursorTime)));
-    cursor.hidden = cursorTime === undefined;
-    cursor.style.left = `${Math.max(((cursorTime ?? start) - start) / (end - start), 0) * 100}%`;
-  }
 
   /** @param {number | null} target */
   function moveCursor(target) {
-    position = target === null ? null : Math.min(Math.max(target, 0), 1);
-    drawLegend();
+    position = target;
+    const charts = linked?.() ?? [self];
+    for (const { cursor } of charts) {
+      cursor.hidden = position === null;
+      cursor.style.left = `${100 * (position ?? 0)}%`;
+    }
+    if (position === null) return fill(tip);
+    const { start, end } = self.data;
+    fill(tip, tipContent(self.data, charts.map(({ data }) => data), start + position * (end - 1 - start)));
+    // The tip is on the side with more space, and inside the chart even on a phone.
+    const x = plot.offsetLeft + position * plot.clientWidth;
+    const left = position > 0.5 ? x - tip.offsetWidth - 12 : x + 12;
+    tip.style.left = `${Math.max(Math.min(left, element.clientWidth - tip.offsetWidth), 0)}px`;
+    tip.style.top = `${plot.offsetTop}px`;
   }
 
-  plot.addEventListener("pointermove", ({ clientX }) => {
-    const { left, width } = plot.getBoundingClientRect();
-    moveCursor((clientX - left) / width);
-  });
-  plot.addEventListener("keydown", ({ key }) => {
-    if (key === "ArrowLeft" || key === "ArrowRight") moveCursor((position ?? 1) + (key === "ArrowLeft" ? -0.02 : 0.02));
-  });
-  for (const type of ["pointerleave", "blur"]) plot.addEventListener(type, () => moveCursor(null));
+  function drawTimeAxis() {
+    const { start, end, timeZone } = self.data;
+    fill(xAxis, timeTicks(start, end, Math.max(plot.clientWidth / LABEL_PIXELS, 4), timeZone).map(({ time, label }) => {
+      const share = (time - start) / (end - start);
+      const text = h("span", null, label);
+      // A label at the right edge stays inside the chart.
+      const space = (1 - share) * plot.clientWidth;
+      Object.assign(text.style, { left: `${100 * share}%`, translate: `min(-50%, ${space + 8}px - 100%)` });
+      return text;
+    }));
+  }
 
-  /**
-   * @param {Series[]} series
-   * @param {number} startMs
-   * @param {number} endMs
-   * @param {Mark[]} marks
-   */
-  function update(series, startMs, endMs, marks = []) {
-    [shown, start, end] = [series, startMs, Math.max(endMs, startMs + 1)];
-    const values = series.flatMap(({ points }) => points.flatMap(([, value]) => value ?? []));
-    if (fromZero || values.length === 0) values.push(0);
-    const ticks = fixedTicks ??
-      axisValues(values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b)));
+  /** @param {ChartData} data */
+  function update(data) {
+    self.data = { ...data, end: Math.max(data.end, data.start + 1) };
+    const { series, start, end, fixedTicks, format = number } = self.data;
+    const ticks = valueTicks(data);
     const [low, high] = [ticks[0], ticks[ticks.length - 1]];
-    const x = (/** @type {number} */ time) => (Math.max((time - start) / (end - start), 0) * SIZE).toFixed(1);
-    // The difference of the whole values can overflow.
-    const y = (/** @type {number} */ value) => (((high / 2 - value / 2) / (high / 2 - low / 2)) * SIZE).toFixed(1);
-
-    fill(lines,
-      svg("path", { class: "chart-grid", d: ticks.map((tick) => `M0 ${y(tick)}H${SIZE}`).join("") }),
-      marks.map(({ tone, times }) =>
-        svg("path", { class: `chart-mark ${tone}`, d: times.map((time) => `M${x(time)} 0V${SIZE}`).join("") })),
-      series.map(({ points }, index) => {
-        /** @type {string[][]} */
-        const runs = [[]];
-        for (const [time, value] of points) {
-          if (value === null) runs.push([]);
-          else runs[runs.length - 1].push(`${x(time)} ${y(value)}`);
-        }
-        const drawn = runs.filter((run) => run.length > 0);
-        const area = (/** @type {string[]} */ run) => `M${run.join("L")}V${SIZE}H${run[0].split(" ")[0]}z`;
-        const dots = drawn.flatMap((run) => (run.length === 1 || points.length <= 30 ? run : []));
-        return svg("g", { class: `series-${index % COLOURS}` },
-          (fromZero || series.length === 1) && svg("path", { class: "chart-area", d: drawn.map(area).join("") }),
-          svg("path", { class: "chart-line", d: drawn.map((run) => `M${run.join("L")}`).join("") }),
-          svg("path", { class: "chart-line chart-dots", d: dots.map((dot) => `M${dot}h0`).join("") }));
-      }));
-
+    /** @type {Scales} */
+    const scales = {
+      x: (time) => (clamp((time - start) / (end - start)) * SIZE).toFixed(1),
+      // The difference of the whole values can overflow.
+      y: (value) => (((high / 2 - value / 2) / (high / 2 - low / 2)) * SIZE).toFixed(1),
+    };
+    element.classList.toggle("chart-low", fixedTicks?.length === 2);
+    fill(shapes, shape("chart-grid", ticks.map((tick) => `M0 ${scales.y(tick)}H${SIZE}`).join("")),
+      markShapes(data, scales), seriesShapes(data, scales));
     // Close values, such as 1013.2 and 1013.4, would be rounded to the same label.
     const labels = fixedTicks || new Set(ticks.map((tick) => format(tick))).size === ticks.length ? format : String;
-    fill(yAxis, ticks.map((tick) => h("span", null, labels(tick))).reverse());
-    fill(xAxis, timeLabels(start, end));
-    drawLegend();
+    fill(yAxis, ticks.map((tick) => h("span", null, shorten(labels(tick), MAX_TICK_CHARS))).reverse());
+    fill(legend, series.map((one, index) => {
+      const last = one.points.at(-1)?.[1] ?? null;
+      return h("span", { class: colourClass(one, index) },
+        h("i"), h("bdi", null, one.name), h("strong", null, one.summary ?? (last !== null && format(last))));
+    }));
+    drawTimeAxis();
+    if (position !== null) moveCursor(position);
   }
 
-  return { element, update };
+  listenForGestures(plot, moveCursor, onZoom);
+  new ResizeObserver(drawTimeAxis).observe(plot);
+  return self;
 }

@@ -253,7 +253,7 @@ export function form({ submitText, submit, update, draftName, original, cancel, 
  * @param {Child[]} children
  */
 export function formDialog(title, { submit, ...options }, ...children) {
-  dialog(title, (close) =>
+  return dialog(title, (close) =>
     form({ ...options, submit: (values) => submit(values, close), cancel: close }, ...children));
 }
 

@@ -4,6 +4,9 @@ import { svg } from "./dom.js";
 const PATHS = {
   home: "M3 9l7-6 7 6v8h-5v-5H8v5H3z",
   overview: "M2 10h4l2.5-6 3 12 2.5-6h4",
+  chart: "M3 3v14h14M6 13l3.5-5 3 2.5L17 5",
+  bars: "M5 16v-5M10 16V4M15 16V8",
+  calendar: "M3 5h14v12H3zM3 9h14M7 3v3M13 3v3",
   explorer: "M3 3h5v4H3zM12 7h5v4h-5zM12 13h5v4h-5zM5.5 7v8H12M5.5 9H12",
   input: "M2 10h10M9 6.5l3.5 3.5L9 13.5M11 3h6v14h-6",
   code: "M6.5 6l-4 4 4 4M13.5 6l4 4-4 4M11.2 4L8.8 16",
@@ -24,6 +27,7 @@ const PATHS = {
   user: "M7 6a3 3 0 1 0 6 0 3 3 0 1 0-6 0M4 17a6 5 0 0 1 12 0",
   pin: "M7 3h6M8 3v5l-3 4h10l-3-4V3M10 12v5.5",
   plus: "M10 4v12M4 10h12",
+  minus: "M4 10h12",
   check: "M4 10.5l4 4 8-9",
   close: "M5 5l10 10M15 5L5 15",
   warning: "M10 3l8 14H2zM10 8.5V12M10 14.5v.01",

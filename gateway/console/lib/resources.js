@@ -12,6 +12,7 @@ export const OUTPUTS = "/tidegate/v1/consumers";
 export const PLUGINS = "/tidegate/v1/plugins";
 export const DEVICES = "/tidegate/v1/devices";
 export const INPUTS = "/tidegate/v1/inputs";
+export const PINNED_CHARTS = "/tidegate/v1/pins/charts";
 export const RULES = "/tidegate/v1/rules";
 export const BRIDGES = "/tidegate/v1/bridges";
 export const DESTINATIONS = "/tidegate/v1/allowed-destinations";

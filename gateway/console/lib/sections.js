@@ -35,6 +35,7 @@ export const GROUPS = [
   { sections: [
     section("", "Home", "home", [], { module: "home" }),
     section("devices", "Devices", "device", ["INVENTORY_READ"]),
+    section("charts", "Charts", "chart", ["MEASUREMENT_READ"]),
     section("alarms", "Alarms", "alarm", ["ALARM_READ"], { module: "devices" }),
     section("rules", "Rules", "rule", ROLES[RULES]),
   ] },
@@ -66,4 +67,4 @@ export const GROUPS = [
 export const SECTIONS = GROUPS.flatMap(({ sections }) => sections);
 
 /** The modules that have a style sheet of the same name. */
-export const STYLED_MODULES = ["devices", "explorer", "home", "overview", "rules", "trace", "workbench"];
+export const STYLED_MODULES = ["charts", "devices", "explorer", "home", "overview", "rules", "trace", "workbench"];

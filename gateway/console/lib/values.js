@@ -8,7 +8,8 @@ import { timeAgo } from "./ui.js";
 
 /**
  * @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string,
- *   decimals?: number, isDiagnostic: boolean, retained?: boolean}} Value
+ *   decimals?: number, isDiagnostic: boolean, retained?: boolean, fragment?: string, series?: string}} Value Only an
+ *   ambiguous name has a fragment and a series.
  */
 
 const MAX_SUMMARY_VALUES = 4;

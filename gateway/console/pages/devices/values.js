@@ -7,7 +7,7 @@ import { count, dateTime, number, shorten } from "../../lib/format.js";
 import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { button, card, emptyState, infoDialog, showError, stat } from "../../lib/ui.js";
+import { button, card, emptyState, infoDialog, stat } from "../../lib/ui.js";
 import { ageOf, breakable, orderedValues, readingText, valueText } from "../../lib/values.js";
 import { historyCard } from "./history.js";
 
@@ -15,7 +15,7 @@ const VALUES_PER_PAGE = 12;
 const MAX_TEXT_CHARS = 40;
 
 /**
- * On/off and text values have a list of changes instead of a chart.
+ * On/off and text values have a list of changes.
  * @param {string} id
  * @param {string} name
  */
@@ -53,7 +53,9 @@ function tile(id, reading) {
  * @param {string} id
  */
 export function valueCards(page, id) {
-  const history = historyCard(page, id);
+  const history = historyCard(page);
+  /** @type {any} */
+  let device;
   /** @type {import("../../lib/values.js").Value[]} */
   let all = [];
   let [filter, offset] = ["", 0];
@@ -68,7 +70,6 @@ export function valueCards(page, id) {
   function show() {
     const matching = all.filter(({ name, label }) => `${name} ${label}`.toLowerCase().includes(filter));
     const shown = matching.slice(offset, offset + VALUES_PER_PAGE);
-    const numbers = shown.filter(({ value }) => typeof value === "number");
     const step = (/** @type {string} */ text, /** @type {number} */ by) => {
       const go = () => {
         offset += by;
@@ -77,7 +78,6 @@ export function valueCards(page, id) {
       return Object.assign(button(text, go, { small: true }), { disabled: !matching[offset + by] });
     };
     toolbar.hidden = all.length <= VALUES_PER_PAGE;
-    history.element.hidden = numbers.length === 0;
     const total = count(matching.length, "value");
     patch(pager, shown.length > 0 && [
       h("span", { class: "muted" }, `${number(offset + 1)}–${number(offset + shown.length)} of ${total}`),
@@ -90,13 +90,14 @@ export function valueCards(page, id) {
     patch(tiles, shown.length > 0 ? [main, diagnostic && h("h2", null, "Diagnostics"), diagnostic] : card({}, filter
       ? emptyState("search", "No value matches")
       : emptyState("overview", "No values yet", "Values and charts appear as soon as the device sends some.")));
-    history.update(numbers).catch(showError);
+    history.update(device, shown);
   }
 
   return {
     elements: [toolbar, tiles, history.element],
-    /** @param {any} device */
-    update(device) {
+    /** @param {any} current */
+    update(current) {
+      device = current;
       all = orderedValues(device);
       if (offset >= all.length) offset = 0;
       show();

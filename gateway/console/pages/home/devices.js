@@ -14,6 +14,7 @@ import { badge, button, card, emptyState, timeAgo } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
 import { modelOf } from "../devices/common.js";
 import { usersPath } from "../users/form.js";
+import { pinnedCharts } from "./charts.js";
 import { PINS, choosePins, pinnedSection } from "./pins.js";
 import { readingView, readingsOf } from "./readings.js";
 
@@ -155,7 +156,7 @@ export async function deviceSections({ query, signal }) {
   }
 
   const firstLoad = refresh();
-  await firstLoad;
+  const [charts] = await Promise.all([hasRole("MEASUREMENT_READ") && pinnedCharts(signal), firstLoad]);
   every(REFRESH_MS, signal, refresh);
-  return [pinned.element, toolbar, list];
+  return [pinned.element, charts, toolbar, list];
 }

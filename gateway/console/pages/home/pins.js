@@ -1,14 +1,17 @@
 // The pinned values. Buttons arrange them, because dragging suits neither a keyboard nor a page that scrolls by touch.
 
 import { get, request } from "../../lib/api.js";
+import { SIZE, linePaths } from "../../lib/chart/shapes.js";
 import { deviceLink, deviceName } from "../../lib/devices.js";
 import { h, svg } from "../../lib/dom.js";
 import { formDialog } from "../../lib/form.js";
+import { queryHistory } from "../../lib/history/load.js";
+import { linePoints, rowsOf } from "../../lib/history/series.js";
+import { chartAddress, joinKey } from "../../lib/history/spec.js";
 import { patch } from "../../lib/patch.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button } from "../../lib/ui.js";
 import { ageOf, describedValue } from "../../lib/values.js";
-import { loadAverages } from "../devices/history.js";
 import { readingsOf, toReading } from "./readings.js";
 
 /** @typedef {{device: string, objectId: string, value: string}} Pin */
@@ -17,7 +20,7 @@ export const PINS = "/tidegate/v1/pins";
 /** The gateway reads every measurement of a trend, so there are few, and they are rarely refreshed. */
 const MAX_TRENDS = 12;
 const TREND_REFRESH_MS = 120_000;
-const TREND_MS = 3 * 3_600_000;
+const TREND_QUERY = { from: "3h", step: "1m", aggregate: "mean" };
 
 /** @param {Pin} pin */
 const keyOf = ({ objectId, value }) => `${objectId}/${value}`;
@@ -79,19 +82,22 @@ function arrangeButtons(pin, title, refresh) {
 }
 
 /**
- * Returns the path of a line that fills a square of 100, or nothing if there are too few readings.
- * @param {Pin} pin
+ * Returns the paths of a line that fills its tile, or nothing if there are too few readings.
+ * @param {any} device
+ * @param {string} name
  * @param {AbortSignal} signal
  */
-async function loadTrend({ objectId, value }, signal) {
-  const { values } = await loadAverages(objectId, [value], Date.now(), { ms: TREND_MS, interval: "1m" }, signal);
-  const scale = (/** @type {number[]} */ numbers) => {
+async function loadTrend(device, name, signal) {
+  const response = await queryHistory([{ device, reading: describedValue(device, name) }], TREND_QUERY, signal);
+  const points = linePoints(rowsOf(response, 0));
+  /** @type {(numbers: number[], from: number, to: number) => (number: number) => string} */
+  const scale = (numbers, from, to) => {
     const [low, high] = [Math.min(...numbers), Math.max(...numbers)];
-    return numbers.map((number) => (high > low ? (100 * (number - low)) / (high - low) : 50).toFixed(1));
+    return (number) => (from + (to - from) * (high > low ? (number - low) / (high - low) : 0.5)).toFixed(1);
   };
-  const xs = scale(Object.keys(values).map(Date.parse));
-  const ys = scale(Object.values(values).map((cells) => -cells.find(Boolean).avg));
-  return xs.length > 2 ? `M${xs.map((x, index) => `${x} ${ys[index]}`).join("L")}` : "";
+  const x = scale(points.map(([time]) => time), 0, SIZE);
+  const y = scale(points.flatMap(([, value]) => value ?? []), 0.8 * SIZE, 0);
+  return points.length > 2 ? linePaths({ name, points }, { x, y }) : undefined;
 }
 
 /**
@@ -102,22 +108,28 @@ async function loadTrend({ objectId, value }, signal) {
  */
 export function pinnedSection(signal, show, redraw, refresh) {
   const element = h("section", { class: "stack", "aria-label": "Pinned" });
-  /** @type {Map<string, {due: number, line?: string}>} */
+  /** @type {Map<string, {due: number, paths?: {line: string, area: string}}>} */
   const trends = new Map();
   let isArranging = false;
 
-  /** @param {Pin} pin */
-  function trendOf(pin) {
+  /**
+   * @param {Pin} pin
+   * @param {any} device
+   * @param {string} title
+   */
+  function trendOf(pin, device, title) {
     const trend = trends.get(keyOf(pin)) ?? { due: 0 };
     trends.set(keyOf(pin), trend);
     if (trend.due < Date.now()) {
       trend.due = Date.now() + TREND_REFRESH_MS;
       // The value is useful without its trend.
-      loadTrend(pin, signal).then((line) => (trend.line = line)).then(redraw, () => {});
+      loadTrend(device, pin.value, signal).then((paths) => (trend.paths = paths)).then(redraw, () => {});
     }
-    return trend.line && svg("svg", { viewBox: "0 0 100 120", preserveAspectRatio: "none", "aria-hidden": "true" },
-      svg("path", { class: "chart-area", d: `${trend.line}V120H0z` }),
-      svg("path", { class: "chart-line", d: trend.line }));
+    const href = chartAddress({ values: [joinKey(device.id, pin.value)] });
+    return trend.paths && h("a", { class: "home-trend", href, "aria-label": `Chart of ${title}` },
+      svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none", "aria-hidden": "true" },
+        svg("path", { class: "chart-area", d: trend.paths.area }),
+        svg("path", { class: "chart-line", d: trend.paths.line })));
   }
 
   /**
@@ -127,12 +139,13 @@ export function pinnedSection(signal, show, redraw, refresh) {
    */
   function tile(pin, index, device) {
     const reading = toReading(device, describedValue(device, pin.value));
+    const title = `${deviceName(device)}: ${reading.label}`;
     const hasTrend = typeof reading.value === "number" && index < MAX_TRENDS;
     return h("li", { class: `card series-${index % 4}`, "data-key": keyOf(pin) },
       h("div", { class: "card-header" }, h("h3", null, deviceLink(device)),
         device.online === false ? badge("Offline", "bad") : h("small", { class: "muted" }, ageOf(reading))),
       show(device, reading),
-      isArranging ? arrangeButtons(pin, `${deviceName(device)}: ${reading.label}`, refresh) : hasTrend && trendOf(pin));
+      isArranging ? arrangeButtons(pin, title, refresh) : hasTrend && trendOf(pin, device, title));
   }
 
   function toggle() {

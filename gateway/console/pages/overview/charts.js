@@ -5,7 +5,7 @@ import { h } from "../../lib/dom.js";
 import { shortNumber } from "../../lib/format.js";
 import { card } from "../../lib/ui.js";
 
-/** @import { Point } from "../../lib/chart.js" */
+/** @import { Point } from "../../lib/chart/shapes.js" */
 /** @import { Overview } from "./types.js" */
 /** @typedef {{start: string, intervalSeconds: number, series: Record<string, number[]>}} History */
 
@@ -36,8 +36,7 @@ function pointsOf({ start, intervalSeconds, series }, name) {
 
 /** @param {History} history */
 export function createCharts(history) {
-  const options = { format: shortNumber, fromZero: true };
-  const [rates, levels] = [chart("Messages per second", options), chart("Messages that wait", options)];
+  const [rates, levels] = [chart("Messages per second"), chart("Messages that wait")];
   return {
     element: h("div", { class: "overview-charts" },
       card({ title: "Messages per second" }, rates.element), card({ title: "Backlog" }, levels.element)),
@@ -49,14 +48,15 @@ export function createCharts(history) {
       const line = (/** @type {string} */ name, /** @type {string} */ key, value = traffic[key]?.rate ?? 0) =>
         ({ name, points: [...pointsOf(history, key).filter(([at]) => at < now), /** @type {Point} */ ([now, value])] });
       const hasAny = (/** @type {string} */ key) => traffic[key]?.rate > 0 || history.series[key].some(Boolean);
-      rates.update([
+      const common = { start, end: now, format: shortNumber, fromZero: true };
+      rates.update({ ...common, series: [
         line("MQTT", "published"),
         history.series.stored ? line("Stored", "stored") : line("Decoded", "decoded"),
         line("Delivered", "acknowledged"),
         ...(hasAny("refused") ? [line("Refused", "refused")] : []),
         ...(hasAny("dropped") ? [line("Dropped", "dropped")] : []),
-      ], start, now);
-      levels.update([line("Messages waiting", "backlog", backlog)], start, now);
+      ] });
+      levels.update({ ...common, series: [line("Messages waiting", "backlog", backlog)] });
     },
   };
 }

@@ -11,7 +11,7 @@ import { byImportance, describedValue, isAvailability, orderedValues, valueText 
 import { toReading } from "../home/readings.js";
 import { parseRef } from "./spec.js";
 
-/** @typedef {(ref: import("./spec.js").ValueRef, settable?: any) => void} Pick */
+/** @typedef {(ref: import("./spec.js").ValueRef, settable?: any, unit?: string) => void} Pick */
 
 const MAX_DEVICES = 50;
 const MAX_VALUES = 40;
@@ -21,15 +21,20 @@ const MAX_READING_CHARS = 20;
  * @param {any} device
  * @param {boolean} isTarget
  * @param {Pick} pick
+ * @param {string} text Each of its words must be part of the device's or the value's name.
  */
-function deviceChoices(device, isTarget, pick) {
+function deviceChoices(device, isTarget, pick, text) {
   const available = (isTarget ? device.settable : device.values) ?? {};
   const all = Object.keys(available).map((name) => describedValue(device, name));
-  const values = isTarget ? all.sort(byImportance) : [...orderedValues(device), ...all.filter(isAvailability)];
+  const ordered = isTarget ? all.sort(byImportance) : [...orderedValues(device), ...all.filter(isAvailability)];
+  const values = ordered.filter((value) => {
+    const names = `${device.id} ${device.name} ${value.name} ${toReading(device, value).label}`.toLowerCase();
+    return text.toLowerCase().split(" ").every((word) => names.includes(word));
+  });
   const buttons = values.slice(0, MAX_VALUES).map((described) => {
     const { name, value, unit = "" } = described;
     const { label } = toReading(device, described);
-    const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name]));
+    const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name], unit));
     choice.title = name;
     const reading = !isTarget && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
     if (reading) choice.append(h("strong", null, reading));
@@ -45,14 +50,16 @@ function deviceChoices(device, isTarget, pick) {
  * @param {Pick} onPick
  */
 export function pickValue(isTarget, allowsEach, onPick) {
-  const results = h("div", { class: "stack rules-picker" });
+  const results = h("div", { class: "stack value-picker" });
   const each = checkbox("", "For each device that has the value");
+  /** @type {Map<string, any>} The gateway searches only for devices, so values are found among these. */
+  const seen = new Map();
   let latestText = "";
 
   /** @type {Pick} */
-  function pick(ref, settable) {
+  function pick(ref, settable, unit) {
     element.close();
-    onPick(each.querySelector(":checked") ? { ...ref, device: "*" } : ref, settable);
+    onPick(each.querySelector(":checked") ? { ...ref, device: "*" } : ref, settable, unit);
   }
 
   /** @param {string} text */
@@ -61,15 +68,18 @@ export function pickValue(isTarget, allowsEach, onPick) {
     const response = await get(DEVICES, { search: text, pageSize: MAX_DEVICES }).catch((error) => error);
     if (text !== latestText) return;
     if (response instanceof Error) return fill(results, errorNotice(response));
-    const groups = /** @type {any[]} */ (response.devices).map((device) => deviceChoices(device, isTarget, pick));
-    const advice = groups.length === MAX_DEVICES ? "Search to find other devices."
+    const found = /** @type {any[]} */ (response.devices);
+    for (const device of found) seen.set(device.id, device);
+    const groups = [...seen.values()].map((device) =>
+      deviceChoices(device, isTarget, pick, found.includes(device) ? "" : text));
+    const advice = seen.size >= MAX_DEVICES ? "Search for a device's name to find other devices."
       : isTarget ? ["To set other values, set up commands on their ", link("#/inputs", null, "input"), "."]
       : !groups.some(Boolean) && "No device with values was found.";
     fill(results, groups, advice && muted(advice));
   }
 
   const element = dialog(isTarget ? "Choose the value to set" : "Choose a value", (cancel) => [
-    searchBox("Search devices", search),
+    searchBox("Search devices and values", search),
     allowsEach && each,
     results,
     form({ submitText: "Use this name", submit: ({ name }) => pick(parseRef(name.trim())), cancel },

@@ -9,8 +9,13 @@ import { button, muted, notice, row } from "../../lib/ui.js";
 const SETTINGS = "/tidegate/v1/site/settings";
 const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
-/** @param {(change: object) => Promise<void>} save */
-async function openSettings(save) {
+/** @param {object} change */
+async function save(change) {
+  return request("PUT", SETTINGS, { json: { ...(await get(SETTINGS)), ...change } });
+}
+
+/** @param {(settings: any) => unknown} onSaved */
+export async function openSiteSettings(onSaved) {
   const { timeZone = BROWSER_ZONE, latitude, longitude } = await get(SETTINGS);
   const zones = [...new Set([timeZone, "UTC", ...Intl.supportedValuesOf("timeZone")])].sort();
   const degrees = (/** @type {number} */ max) => ({ type: "number", step: "any", min: -max, max });
@@ -18,11 +23,11 @@ async function openSettings(save) {
   formDialog("Time zone and location", {
     submitText: "Save",
     async submit(values, close) {
-      await save({ ...values, latitude: toNumber(values.latitude), longitude: toNumber(values.longitude) });
+      onSaved(await save({ ...values, latitude: toNumber(values.latitude), longitude: toNumber(values.longitude) }));
       close();
     },
   },
-  field("Time zone", select("timeZone", zones, timeZone), `For all rules. This browser is in ${BROWSER_ZONE}.`),
+  field("Time zone", select("timeZone", zones, timeZone), `For rules and charts. This browser is in ${BROWSER_ZONE}.`),
   fields(
     field("Latitude", input("latitude", latitude, degrees(90)), "South is negative."),
     field("Longitude", input("longitude", longitude, degrees(180)), "West is negative.")),
@@ -33,21 +38,14 @@ async function openSettings(save) {
 export async function siteBar(signal) {
   const element = h("div");
 
-  /** @param {object} change */
-  async function save(change) {
-    const json = { ...(await get(SETTINGS)), ...change };
-    await request("PUT", SETTINGS, { json });
-    show(json);
-  }
-
   /** @param {any} settings */
   function show({ timeZone, latitude, longitude }) {
     const sun = latitude === undefined ? "Sunrise and sunset need a location." : `Location: ${latitude}, ${longitude}.`;
     fill(element, notice(timeZone ? "neutral" : "info",
       h("p", null, timeZone ? `Rules use the time zone ${timeZone}. ${sun}` : "Without a time zone, rules use UTC."),
       canChange(RULES) && row(
-        !timeZone && button(`Use ${BROWSER_ZONE}`, () => save({ timeZone: BROWSER_ZONE }), { small: true }),
-        button("Time zone and location", () => openSettings(save), { small: true }))));
+        !timeZone && button(`Use ${BROWSER_ZONE}`, () => save({ timeZone: BROWSER_ZONE }).then(show), { small: true }),
+        button("Time zone and location", () => openSiteSettings(show), { small: true }))));
   }
 
   show(await get(SETTINGS, {}, signal));

@@ -2,6 +2,7 @@
 
 import { request } from "../../lib/api.js";
 import { chart } from "../../lib/chart.js";
+import { DAY_MS } from "../../lib/chart/time.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, input, select } from "../../lib/form.js";
 import { count, dateTime, number } from "../../lib/format.js";
@@ -9,9 +10,8 @@ import { badge, button, card, errorNotice, muted } from "../../lib/ui.js";
 import { parseRef } from "./spec.js";
 import { firingTable, warningNotice } from "./status.js";
 
-/** @import { Mark, Point } from "../../lib/chart.js" */
+/** @import { Mark } from "../../lib/chart.js" */
 
-const DAY_MS = 86_400_000;
 /** @type {[daysOrFile: string, text: string][]} */
 const SOURCES =
   [["1", "Last 24 hours"], ["7", "Last 7 days"], ["30", "Last 30 days"], ["365", "Last year"], ["csv", "A CSV file"]];
@@ -23,19 +23,9 @@ const SOURCES =
 function marksOf({ firings, firingCount, activity }) {
   const counts = firings.length < firingCount ? activity
     : firings.map(({ time, branch }) => [Date.parse(time), Number(branch === "then"), Number(branch === "else")]);
-  const timesOf = (/** @type {number} */ column) => counts.filter((row) => row[column] > 0).map(([time]) => time);
-  return [{ tone: "warning", times: timesOf(1) }, { tone: "neutral", times: timesOf(2) }];
-}
-
-/**
- * An on/off value holds until its next report.
- * @param {Point[]} points
- * @param {number} end
- * @returns {Point[]}
- */
-function toSteps(points, end) {
-  return points.flatMap(([time, value], index) =>
-    [[time, Number(value)], [(points[index + 1]?.[0] ?? end + 1) - 1, Number(value)]]);
+  /** @type {(column: number, tone: Mark["tone"], text: string) => Mark[]} */
+  const marks = (column, tone, text) => counts.filter((row) => row[column] > 0).map(([time]) => ({ time, tone, text }));
+  return [...marks(1, "warning", "Then"), ...marks(2, "neutral", "Otherwise")];
 }
 
 /**
@@ -47,20 +37,23 @@ function charts(result) {
   const drawn = /** @type {any[]} */ (result.series).filter(({ kind, points }) => kind !== "text" && points.length > 0);
   const marks = marksOf(result);
   // The short history of a new device would be a sliver at the right edge.
-  const first = Math.min(...drawn.map(({ points }) => points[0][0]), ...marks.map(({ times }) => times[0] ?? end));
+  const first = Math.min(...drawn.map(({ points }) => points[0][0]), ...marks.map(({ time }) => time));
   const start = end - first < (end - from) / 4 ? first : from;
   const keyOf = (/** @type {any} */ { kind, name }) => `${kind} ${parseRef(name).value}`;
   const groups = [...new Set(drawn.map(keyOf))].map((key) => drawn.filter((series) => keyOf(series) === key));
   if (groups.length === 0 && result.firingCount > 0) groups.push([]);
   return groups.map((group) => {
     const isOnOff = group.every(({ kind }) => kind === "boolean");
-    const lines = group.map(({ name, computed, points }) =>
-      ({ name: computed ? `${name}, by the rule` : name, points: isOnOff ? toSteps(points, end) : points }));
+    /** @type {import("../../lib/chart/shapes.js").Series[]} */
+    const series = group.map(({ name, computed, points }) => ({
+      name: computed ? `${name}, by the rule` : name,
+      style: isOnOff ? "steps" : "line",
+      points: isOnOff ? [...points, [end, points.at(-1)[1]]].map(([time, state]) => [time, Number(state)]) : points,
+    }));
     const label = `Chart of ${[...group.map(({ name }) => name), "firings"].join(", ")}`;
     const format = (/** @type {number} */ value) => (group.length === 0 ? "" : value ? "On" : "Off");
-    const { element, update } = chart(label, isOnOff ? { format, fixedTicks: [0, 1] } : {});
-    element.classList.toggle("rules-steps", isOnOff);
-    update(lines, start, end, marks);
+    const { element, update } = chart(label);
+    update({ series, start, end, marks, ...(isOnOff && { format, fixedTicks: [0, 1] }) });
     return element;
   });
 }
@@ -75,8 +68,8 @@ async function report(result) {
     h("div", { class: "card-header" },
       h("p", { role: "status" }, h("strong", null, `The rule would have fired ${count(firingCount, "time")}.`),
         h("small", { class: "detail" }, `${count(valueCount, "value")} from ${dateTime(from)} to ${dateTime(to)}`)),
-      firingCount > 0 && h("div", { class: "row" }, badge("│ Then", "warning"), badge("┆ Otherwise"))),
-    ...charts(result),
+      firingCount > 0 && h("div", { class: "row" }, badge("╎ Then", "warning"), badge("┊ Otherwise"))),
+    h("div", { class: "chart-stack" }, charts(result)),
     firings.length < firingCount && muted(`The list has the first ${number(firings.length)}.`),
     list.element,
   ];

@@ -1,0 +1,187 @@
+// Loads what a chart shows from the history API.
+
+import { request } from "../api.js";
+import { DAY_MS, HOUR_MS } from "../chart/time.js";
+import { LINE_AGGREGATES, linePoints, rowsOf, stepPoints, toPoint } from "./series.js";
+import { PERIOD_STEPS, barPeriod, isoTime, lengthOf, spanOf, stepFor } from "./spec.js";
+
+/** @import { ChartSpec, Span } from "./spec.js" */
+/**
+ * @typedef {object} Source A value in a chart.
+ * @property {any} device
+ * @property {import("../values.js").Value} reading Its description and current state.
+ * @property {string} name
+ * @property {"line" | "steps" | "bars"} style
+ * @property {number} [colour]
+ */
+/** @typedef {Source & {points: import("../chart/shapes.js").Point[], texts?: string[]}} Track */
+
+const HISTORY = "/tidegate/v1/history";
+/** More readings or changes than this are summarized. */
+const MAX_READINGS = 1500;
+const MAX_READINGS_SPAN_MS = HOUR_MS;
+/** How far before the range to look for a state that is stored as a number. */
+const STATE_LOOKBACK_MS = 30 * DAY_MS;
+/** Years of measurements that are not sealed yet take long to read on a small box. */
+export const QUERY_TIMEOUT_MS = 300_000;
+
+/** @type {Promise<unknown>} */
+let lastQuery = Promise.resolve();
+
+/**
+ * @param {Pick<Source, "device" | "reading">[]} sources
+ * @param {string[]} [aggregates] One for each source.
+ */
+export function historyPath(sources, aggregates = []) {
+  const parameters = sources.flatMap(({ device, reading: { name, fragment = "", series = name } }) =>
+    [["device", device.id], ["fragment", fragment], ["value", series]]);
+  return `${HISTORY}?${new URLSearchParams([...parameters, ...aggregates.map((names) => ["aggregate", names])])}`;
+}
+
+/**
+ * Queries run one by one, because the gateway limits those of a user, and a page can have many charts.
+ * @param {Pick<Source, "device" | "reading">[]} sources
+ * @param {Record<string, string | number>} parameters
+ * @param {AbortSignal} signal
+ * @returns {Promise<any>}
+ */
+export function queryHistory(sources, parameters, signal) {
+  const options = { query: { ...parameters, skipDamaged: true }, signal, timeoutMs: QUERY_TIMEOUT_MS };
+  const run = () => request("GET", historyPath(sources), options);
+  lastQuery = lastQuery.then(run, run);
+  return lastQuery;
+}
+
+/** @param {Span} span */
+export const timeParameters = ({ start, end }) => ({ from: isoTime(start), to: isoTime(end) });
+
+/** The data of one chart. */
+export class ChartHistory {
+  /** @type {Track[]} */
+  tracks = [];
+  /** @type {Set<string>} What is missing, and why. */
+  problems = new Set();
+  span = { start: 0, end: 1 };
+  /** @type {string | undefined} */
+  timeZone;
+  /** @type {string | undefined} Of the lines, unless they show each reading. */
+  step;
+  /** Of the bars. */
+  period = "";
+
+  /** @param {AbortSignal} signal */
+  constructor(signal) {
+    this.signal = signal;
+  }
+
+  /**
+   * @param {Source[]} sources
+   * @param {ChartSpec} spec
+   */
+  async load(sources, spec) {
+    // The clock or the time zone of a device can be ahead of the browser's.
+    const reported = sources.map(({ reading }) => Date.parse(reading.time) + 1);
+    const now = Math.max(Date.now(), ...reported.filter((time) => time < Date.now() + DAY_MS));
+    let firstStored = now;
+    await this.forValid(spec.range === "all" ? sources : [], async (some) => {
+      const { rows } = await this.query(some, { limit: 1 });
+      if (rows.length > 0) firstStored = Math.min(firstStored, Date.parse(rows[0].time));
+    });
+    this.span = spanOf(spec, now, firstStored);
+    this.period = barPeriod(this.span, spec.per);
+    const isShort = this.span.end - this.span.start <= MAX_READINGS_SPAN_MS;
+    const withStyle = (/** @type {string} */ wanted) => sources.filter(({ style }) => style === wanted);
+
+    await this.forValid(withStyle("bars"), (some) => this.loadBars(some));
+    // A range up to now grows to whole bars.
+    for (const [, , bar = this.span] of spec.from ? [] : this.tracks.flatMap(({ points }) => points)) {
+      this.span = { start: Math.min(this.span.start, bar.start), end: Math.max(this.span.end, bar.end) };
+    }
+    const bars = this.tracks.splice(0);
+    await this.forValid(withStyle("line"), (some) => this.loadLines(some, isShort));
+    for (const source of withStyle("steps")) await this.forValid([source], () => this.loadSteps(source, now));
+    this.tracks.push(...bars);
+  }
+
+  /**
+   * Loads values together, or else one by one, so that a value that the gateway refuses does not hide the others.
+   * @param {Source[]} sources
+   * @param {(sources: Source[]) => Promise<void>} load
+   */
+  async forValid(sources, load) {
+    if (sources.length === 0) return;
+    await load(sources).catch(async (error) => {
+      if (![404, 409, 422].includes(error.status)) throw error;
+      if (sources.length === 1) this.problems.add(`${sources[0].name}: ${error.message}`);
+      else for (const source of sources) await this.forValid([source], load);
+    });
+  }
+
+  /**
+   * @param {Source[]} sources
+   * @param {Record<string, string | number>} parameters
+   */
+  async query(sources, parameters) {
+    const response = await queryHistory(sources, parameters, this.signal);
+    this.timeZone = response.timeZone;
+    if (response.damagedChunks > 0) {
+      this.problems.add("Some readings are missing, because stored history is damaged. Run tidegate check.");
+    }
+    return response;
+  }
+
+  /**
+   * Returns the readings if there are few, and otherwise their aggregates.
+   * @param {Source[]} sources
+   * @param {string} aggregate
+   * @param {boolean} mayBeFew
+   */
+  async readingsOrSteps(sources, aggregate, mayBeFew) {
+    const times = timeParameters(this.span);
+    const readings = mayBeFew && await this.query(sources, { ...times, limit: MAX_READINGS });
+    if (readings && !readings.truncated) return readings;
+    return this.query(sources, { ...times, step: stepFor(this.span), aggregate });
+  }
+
+  /**
+   * @param {Source[]} sources
+   * @param {boolean} isShort
+   */
+  async loadLines(sources, isShort) {
+    const response = await this.readingsOrSteps(sources, LINE_AGGREGATES, isShort);
+    if (response.step) this.step = stepFor(this.span);
+    this.tracks.push(...sources.map((source, index) => ({ ...source, points: linePoints(rowsOf(response, index)) })));
+  }
+
+  /** @param {Source[]} sources */
+  async loadBars(sources) {
+    const { start, end } = this.span;
+    const step = PERIOD_STEPS[this.period];
+    // A bar at an edge shows the consumption of its whole period. A day can have 25 hours.
+    const margin = lengthOf(step) + HOUR_MS;
+    const times = timeParameters({ start: start - margin, end: end + margin });
+    const response = await this.query(sources, { ...times, step, aggregate: "increase" });
+    for (const [index, source] of sources.entries()) {
+      const rows = rowsOf(response, index).filter((row) => row.end > start && row.start < end);
+      this.tracks.push({ ...source, points: rows.map(toPoint) });
+    }
+  }
+
+  /**
+   * @param {Source} source
+   * @param {number} now
+   */
+  async loadSteps(source, now) {
+    const { start, end } = this.span;
+    const aggregate = typeof source.reading.value === "string" ? "last" : "mean,last";
+    const response = await this.readingsOrSteps([source], aggregate, true);
+    const rows = rowsOf(response, 0);
+    // The gateway does not know that this number is a state, so it does not add the state at the start.
+    if (response.values[0].kind === "number" && start > 0 && !(rows[0]?.start <= start)) {
+      const times = timeParameters({ start: start - STATE_LOOKBACK_MS, end: start });
+      const earlier = rowsOf(await this.query([source], { ...times, step: "1y", aggregate: "last" }), 0).at(-1);
+      if (earlier) rows.unshift({ ...earlier, start, end: start });
+    }
+    this.tracks.push({ ...source, ...stepPoints(rows, Math.min(end, now)) });
+  }
+}
