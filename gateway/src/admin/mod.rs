@@ -13,6 +13,7 @@ pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
 mod held_messages;
+pub(crate) mod history_query;
 pub(crate) mod import;
 pub(crate) mod inputs;
 pub(crate) mod live;
@@ -37,6 +38,7 @@ pub(crate) mod rules;
 pub(crate) mod site;
 mod status;
 pub(crate) mod store_forecast;
+pub(crate) mod stream_limits;
 pub mod tenant_cleanup;
 pub(crate) mod tenants;
 mod topics;
@@ -88,7 +90,9 @@ pub struct AdminState {
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
     /// The open live streams.
-    pub(crate) live_streams: live::LiveStreams,
+    pub(crate) live_streams: Arc<stream_limits::OpenStreams>,
+    /// The running history queries.
+    pub(crate) history_queries: Arc<stream_limits::OpenStreams>,
     /// The traffic of the last hour, and cached totals.
     pub(crate) overview: overview::OverviewState,
     /// Renders `/metrics`.

@@ -14,8 +14,8 @@ use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, firings, handler
 use super::site::handlers as site;
 use super::{
     AdminState, backup, bridges, console, dead_letters, destinations, device_registration as devices, health,
-    held_messages, import, live, login, messaging_management as messaging, metrics, mqtt_broker, openapi, overview,
-    push_consumers as push, status, tenants, topics, users, webhooks,
+    held_messages, history_query, import, live, login, messaging_management as messaging, metrics, mqtt_broker,
+    openapi, overview, push_consumers as push, status, tenants, topics, users, webhooks,
 };
 use crate::core::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -297,6 +297,7 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route(serial_ports::SERIAL_PORTS_PATH, "GET", get(serial_ports::list)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
         route("/tidegate/v1/script-trials", "POST", post(script_trial::try_script)),
+        route(history_query::HISTORY_PATH, "GET", get(history_query::get)),
         route(TRIALS_PATH, "POST", post(trials::create)),
         route("/user/roles", "GET", get(users::list_roles)),
         route("/user/roles/{id}", "GET", get(users::get_role)),

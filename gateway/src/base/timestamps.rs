@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use jiff::Timestamp;
 use jiff::civil::Time;
 use jiff::fmt::temporal::{DateTimePrinter, Pieces, PiecesOffset};
+use jiff::tz::{Offset, TimeZone};
 
 /// The length of a day.
 pub const DAY_MS: i64 = 86_400_000;
@@ -21,7 +22,7 @@ pub enum TimeError {
 }
 
 /// 2262-01-01T00:00:00Z. Later times overflow the nanosecond timestamps of many clients.
-const END_MS: i64 = 9_214_646_400_000;
+pub(crate) const END_MS: i64 = 9_214_646_400_000;
 const MAX_TEXT_BYTES: usize = 64;
 const PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(3));
 const WRITE_SUCCEEDS: &str = "invariant: writing to memory succeeds";
@@ -63,7 +64,7 @@ pub fn parse_partial(text: &str) -> Result<(i64, Cow<'_, str>), TimeError> {
         Some(PiecesOffset::Numeric(offset)) => Some(offset.offset()),
         _ => None,
     };
-    let time = offset.unwrap_or(jiff::tz::Offset::UTC).to_timestamp(local).map_err(|_| TimeError::Range)?;
+    let time = offset.unwrap_or(Offset::UTC).to_timestamp(local).map_err(|_| TimeError::Range)?;
     let ms = to_checked_ms(time)?;
     let normalized = match offset {
         Some(offset) => {
@@ -109,7 +110,7 @@ pub fn parse_parameter(text: &str) -> Result<i64, TimeError> {
 }
 
 /// Pads each single-digit number with a zero, except in a fraction.
-fn pad_single_digits(text: &str) -> String {
+pub(super) fn pad_single_digits(text: &str) -> String {
     let mut padded = String::with_capacity(text.len() + 5);
     let mut previous = None;
     let mut chars = text.chars().peekable();
@@ -136,6 +137,17 @@ fn to_checked_ms(time: Timestamp) -> Result<i64, TimeError> {
 pub fn write(ms: i64, out: &mut Vec<u8>) {
     let time = Timestamp::from_millisecond(ms.clamp(0, END_MS - 1)).expect("invariant: the range lies within jiff's");
     PRINTER.print_timestamp(&time, out).expect(WRITE_SUCCEEDS);
+}
+
+/// Appends `ms` with the offset of a zone, as in `2021-09-03T14:29:01.664+02:00`, or with `Z` if that is zero.
+pub(crate) fn write_local(ms: i64, zone: &TimeZone, out: &mut Vec<u8>) {
+    let time = Timestamp::from_millisecond(ms).unwrap_or_default();
+    let offset = zone.to_offset(time);
+    if offset == Offset::UTC {
+        PRINTER.print_timestamp(&time, out).expect(WRITE_SUCCEEDS);
+    } else {
+        PRINTER.print_timestamp_with_offset(&time, offset, out).expect(WRITE_SUCCEEDS);
+    }
 }
 
 /// Like [`write()`], but returns a string.

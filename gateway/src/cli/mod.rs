@@ -10,6 +10,7 @@ mod demo;
 mod destination_commands;
 mod device;
 mod field_assignments;
+mod history;
 mod import;
 mod input_commands;
 mod listen;
@@ -43,6 +44,7 @@ use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
 use self::destination_commands::DestinationArgs;
 use self::device::DeviceArgs;
+use self::history::HistoryArgs;
 use self::import::ImportArgs;
 use self::input_commands::InputArgs;
 use self::listen::ListenArgs;
@@ -83,6 +85,8 @@ enum Command {
     Demo(DemoArgs),
     /// Manage devices and show and set their values, or send data as a device
     Device(DeviceArgs),
+    /// Print the history of values as CSV or JSON, as readings or by hour, day or month
+    History(HistoryArgs),
     /// Pin charts to the console's first page
     Chart(ChartArgs),
     /// Manage users, their roles and their passwords
@@ -163,6 +167,7 @@ pub fn main() -> ExitCode {
         Some(Command::Listen(args)) => run(listen::run(args)),
         Some(Command::Demo(args)) => run(demo::run(args)),
         Some(Command::Device(args)) => run(device::run(args)),
+        Some(Command::History(args)) => run(history::run(args)),
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),

@@ -39,6 +39,7 @@ pub(crate) mod discrete;
 pub mod error;
 pub mod events;
 pub mod fields;
+pub(crate) mod history_query;
 pub mod measurements;
 pub(crate) mod mixed_batch;
 pub mod operations;

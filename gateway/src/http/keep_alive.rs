@@ -30,7 +30,7 @@ pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 /// A longer request head counts against the budget for connection buffers.
 const FREE_HEAD_BYTES: usize = 16 << 10;
 
-/// Marks a response that streams until the client disconnects. Its connection cannot serve another request and must be
+/// Marks a response that may stream for any length of time. Its connection cannot serve another request and must be
 /// closed afterwards.
 #[derive(Clone, Copy)]
 pub(crate) struct EndlessResponse;

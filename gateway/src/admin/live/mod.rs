@@ -4,7 +4,6 @@
 mod device_values;
 mod mqtt_topics;
 mod stream;
-mod stream_limits;
 mod topic_messages;
 mod value_changes;
 
@@ -12,7 +11,6 @@ use std::sync::Arc;
 
 use axum::routing::get;
 
-pub(crate) use self::stream_limits::LiveStreams;
 use crate::admin::AdminState;
 use crate::http::routes::{HttpRoute, route};
 

@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep};
 
 use super::device_values::WatchedDevices;
 use super::mqtt_topics::{self, render_message};
-use super::stream_limits::StreamPermit;
 use super::topic_messages::{self, RenderedMessage};
 use crate::access::{AuthError, Principal};
+use crate::admin::stream_limits::{StreamLimits, StreamPermit};
 use crate::admin::{AdminState, AdminStateExtractor, overview};
 use crate::base::json::InvalidInput;
 use crate::broker::{LastMessage, RecentCursor};
@@ -36,6 +36,13 @@ use crate::http::keep_alive::EndlessResponse;
 use crate::http::request::{parameter, query};
 use crate::mqtt::topics::check_filter;
 
+const LIMITS: StreamLimits = StreamLimits {
+    per_user: 8,
+    per_tenant: 32,
+    total: usize::MAX,
+    name: "live streams",
+    advice: "Close one, such as a console tab.",
+};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Without messages to poll, the stream wakes up this often to check the login.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,7 +103,7 @@ pub(super) async fn open(
     }
     let topic = topic.map(|name| topic_messages::readable_topic(user, persistence, name)).transpose()?;
     let values = if wants_values { Some(WatchedDevices::open(&app, &caller, device).await?) } else { None };
-    let permit = app.live_streams.acquire(user)?;
+    let permit = app.live_streams.acquire(user, &LIMITS)?;
     let mut first_lines = Line::Ready.render();
     if wants_overview {
         first_lines += &Line::Overview { overview: overview::render(&app, user).await? }.render();

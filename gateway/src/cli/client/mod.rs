@@ -363,12 +363,7 @@ impl GatewayClient {
         body: Bytes,
         out: &mut impl io::Write,
     ) -> anyhow::Result<()> {
-        let mut connection = HttpConnection::open(self).await?;
-        let (request, response) = connection.request(self, method, path, JSON, body).await?;
-        if !response.status().is_success() {
-            return Ok(read_response(request, response).await.map(drop)?);
-        }
-        let mut body = response.into_body();
+        let mut body = self.open_download(method, path, body).await?;
         while let Some(frame) =
             tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())?
         {
@@ -377,6 +372,16 @@ impl GatewayClient {
             }
         }
         Ok(())
+    }
+
+    /// Sends a request, and returns the unread body of a successful response. There is no timeout for the response.
+    pub(crate) async fn open_download(&self, method: Method, path: &str, body: Bytes) -> Result<Incoming, Error> {
+        let mut connection = HttpConnection::open(self).await?;
+        let (request, response) = connection.request(self, method, path, JSON, body).await?;
+        if response.status().is_success() {
+            return Ok(response.into_body());
+        }
+        Err(read_response(request, response).await.expect_err("invariant: an error status gives an error"))
     }
 
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Value, Error> {

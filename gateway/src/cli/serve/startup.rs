@@ -18,7 +18,7 @@ use crate::admin::plugins::trial;
 use crate::admin::restore_check::RestoreCheck;
 use crate::admin::retention::RetentionTask;
 use crate::admin::tenant_cleanup::TenantCleanup;
-use crate::admin::{AdminState, destinations, live, overview};
+use crate::admin::{AdminState, destinations, overview};
 use crate::base::clock::Clock;
 use crate::base::config::{self, Config, Durability, FullStorePolicy};
 use crate::base::current_process::executable_path;
@@ -303,7 +303,8 @@ pub(super) async fn start_components(
         account_locks: KeyedLocks::new(),
         site_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),
-        live_streams: live::LiveStreams::default(),
+        live_streams: Arc::default(),
+        history_queries: Arc::default(),
         overview: overview::OverviewState::default(),
         metrics,
         listeners,

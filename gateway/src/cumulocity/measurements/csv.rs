@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use crate::base::csv::push_field;
 use crate::base::json;
 use crate::base::json::InvalidInput;
 use crate::base::reading::for_each_value;
@@ -50,22 +51,6 @@ pub(super) fn render(
         })?;
     }
     Ok(csv)
-}
-
-/// Appends a text cell. An apostrophe keeps a spreadsheet from evaluating text that a device has chosen.
-fn push_field(text: &str, csv: &mut String) {
-    let prefix = if starts_like_formula(text) { "'" } else { "" };
-    if text.contains([',', '"', '\n', '\r']) {
-        let _ = write!(csv, "\"{prefix}{}\"", text.replace('"', "\"\""));
-    } else {
-        csv.push_str(prefix);
-        csv.push_str(text);
-    }
-}
-
-/// Spreadsheets may skip leading whitespace, and some accept the full-width forms of the signs.
-fn starts_like_formula(text: &str) -> bool {
-    text.starts_with(['\t', '\r']) || text.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ mod history;
 mod report;
 mod sample;
 mod simulation;
-mod times;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,14 +25,13 @@ use self::csv::CsvTable;
 use self::report::RuleTrialReport;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
-use self::times::parse_time;
 use super::calendar::Calendar;
 use super::logic::{Limits, RuleEngine, SandboxEvaluator};
 use super::spec::Rule;
-use crate::base::duration;
 use crate::base::json::InvalidInput;
 use crate::base::locks::{KeyedPermit, KeyedSemaphore};
 use crate::base::message::Tenant;
+use crate::base::time_input::parse_bound;
 use crate::base::timestamps::{DAY_MS, format_ms};
 use crate::core::App;
 use crate::core::error::ApiError;
@@ -76,9 +74,8 @@ pub(crate) struct RuleTrialRequest<'a> {
 
 impl RuleTrialRequest<'_> {
     fn period(&self, default_from_ms: Option<i64>, default_to_ms: i64) -> Result<Period, InvalidInput> {
-        let time = |field, text| match duration::parse_ms(text) {
-            Ok(ago_ms) => Ok((default_to_ms - ago_ms).max(0)),
-            Err(_) => parse_time(text, self.calendar.zone(), 0).map_err(|reason| InvalidInput::new(field, reason)),
+        let time = |field, text| {
+            parse_bound(text, self.calendar.zone(), default_to_ms).map_err(|reason| InvalidInput::new(field, reason))
         };
         let to_ms = self.to.as_deref().map_or(Ok(default_to_ms), |text| time("to", text))?;
         let from_ms = match self.from.as_deref() {

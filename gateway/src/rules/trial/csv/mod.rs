@@ -13,8 +13,8 @@ use jiff::tz::TimeZone;
 
 use self::rows::RowReader;
 use super::sample::Sample;
-use super::times::parse_time;
 use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::base::time_input::parse_time;
 use crate::plugin::DeviceValue;
 use crate::rules::spec::{Rule, ValueRef};
 

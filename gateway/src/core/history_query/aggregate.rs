@@ -1,0 +1,185 @@
+//! Summarizes one value over one step.
+
+use crate::base::reading::DiscreteValue;
+use crate::store::chunk::SeriesStatistics;
+
+/// The largest power of ten that a float represents exactly.
+const MAX_EXACT_EXPONENT: i32 = 22;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Aggregate {
+    Mean,
+    Min,
+    Max,
+    Sum,
+    Count,
+    First,
+    Last,
+    Increase,
+}
+
+impl Aggregate {
+    pub(crate) const ALL: [Self; 8] =
+        [Self::Mean, Self::Min, Self::Max, Self::Sum, Self::Count, Self::First, Self::Last, Self::Increase];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Mean => "mean",
+            Self::Min => "min",
+            Self::Max => "max",
+            Self::Sum => "sum",
+            Self::Count => "count",
+            Self::First => "first",
+            Self::Last => "last",
+            Self::Increase => "increase",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum TableCell<'a> {
+    /// A number as its sender wrote it.
+    Digits(&'a [u8]),
+    /// Always finite.
+    Number(f64),
+    State(&'a DiscreteValue),
+}
+
+/// The readings of a number in the current step.
+#[derive(Default)]
+pub(super) struct NumberStep {
+    /// The last reading before the step.
+    pub(super) previous: Option<f64>,
+    statistics: Option<SeriesStatistics>,
+}
+
+impl NumberStep {
+    pub(super) fn add(&mut self, later: &SeriesStatistics) {
+        match &mut self.statistics {
+            Some(statistics) => statistics.merge(later),
+            None => self.statistics = Some(*later),
+        }
+    }
+
+    pub(super) fn start_next(&mut self) {
+        if let Some(statistics) = self.statistics.take() {
+            self.previous = Some(statistics.last.number);
+        }
+    }
+
+    pub(super) fn get(&self, aggregate: Aggregate) -> Option<TableCell<'static>> {
+        let statistics = self.statistics.as_ref()?;
+        let SeriesStatistics { min, max, .. } = *statistics;
+        let magnitude = min.abs().max(max.abs());
+        let number = match aggregate {
+            Aggregate::Mean => round(statistics.mean(), magnitude)?.max(min).min(max),
+            Aggregate::Min => min,
+            Aggregate::Max => max,
+            Aggregate::Sum => round(statistics.sum(), magnitude)?,
+            Aggregate::Count => statistics.count as f64,
+            Aggregate::First => statistics.first.number,
+            Aggregate::Last => statistics.last.number,
+            Aggregate::Increase => {
+                round(statistics.increase(self.previous), magnitude.max(self.previous.unwrap_or(0.0).abs()))?
+            }
+        };
+        Some(TableCell::Number(number))
+    }
+}
+
+/// Drops the decimals that operands of this magnitude do not have, so that 1000.3 - 1000.1 is 0.2. Returns `None` after
+/// an overflow.
+fn round(number: f64, magnitude: f64) -> Option<f64> {
+    let whole_digits = magnitude.max(number.abs()).log10().floor() + 1.0;
+    let decimals = (f64::from(f64::DIGITS) - whole_digits) as i32;
+    if !(1..=MAX_EXACT_EXPONENT).contains(&decimals) {
+        return number.is_finite().then_some(number);
+    }
+    let scale = 10_f64.powi(decimals);
+    Some((number * scale).round() / scale).filter(|rounded| rounded.is_finite())
+}
+
+/// The states of an on/off or text value in the current step. A state lasts until the next change.
+#[derive(Default)]
+pub(super) struct StateStep {
+    pub(super) state: Option<DiscreteValue>,
+    /// The time up to which the state has been counted.
+    counted_until_ms: i64,
+    first: Option<DiscreteValue>,
+    changes: u32,
+    on_ms: i64,
+    off_ms: i64,
+}
+
+impl StateStep {
+    pub(super) fn start_next(&mut self, start_ms: i64) {
+        *self = Self { state: self.state.take(), counted_until_ms: start_ms, ..Self::default() };
+    }
+
+    pub(super) fn change(&mut self, time_ms: i64, state: DiscreteValue) {
+        self.count_until(time_ms);
+        self.state = Some(state);
+        self.changes += 1;
+    }
+
+    pub(super) fn count_until(&mut self, time_ms: i64) {
+        let duration_ms = time_ms - self.counted_until_ms;
+        if duration_ms <= 0 {
+            return;
+        }
+        self.counted_until_ms = time_ms;
+        match self.state {
+            Some(DiscreteValue::OnOff(true)) => self.on_ms += duration_ms,
+            Some(DiscreteValue::OnOff(false)) => self.off_ms += duration_ms,
+            _ => {}
+        }
+        if self.first.is_none() {
+            self.first.clone_from(&self.state);
+        }
+    }
+
+    pub(super) fn get(&self, aggregate: Aggregate) -> Option<TableCell<'_>> {
+        let state = self.state.as_ref()?;
+        let known_ms = self.on_ms + self.off_ms;
+        let share_on = (known_ms > 0).then(|| self.on_ms as f64 / known_ms as f64);
+        Some(match aggregate {
+            Aggregate::Mean => TableCell::Number(share_on?),
+            Aggregate::Min => TableCell::Number(share_on?.floor()),
+            Aggregate::Max => TableCell::Number(share_on?.ceil()),
+            Aggregate::Count => TableCell::Number(f64::from(self.changes)),
+            Aggregate::First => TableCell::State(self.first.as_ref().unwrap_or(state)),
+            Aggregate::Last => TableCell::State(state),
+            Aggregate::Sum | Aggregate::Increase => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounding_removes_only_the_noise_of_floats() {
+        assert_eq!(round(1000.3 - 1000.1, 1000.3), Some(0.2));
+        assert_eq!(round(0.1 + 0.2, 0.2), Some(0.3));
+        for exact in [0.0, 1.5e-30, 9_007_199_254_740_991.0, 1e300] {
+            assert_eq!(round(exact, exact), Some(exact));
+        }
+        assert_eq!(round(f64::INFINITY, 1.0), None);
+        assert_eq!(round(f64::NAN, 1.0), None);
+    }
+
+    #[test]
+    fn the_share_of_time_on_leaves_out_unknown_time() {
+        let mut step = StateStep::default();
+        step.change(10, DiscreteValue::OnOff(true));
+        step.change(20, DiscreteValue::Text("unavailable".into()));
+        step.change(70, DiscreteValue::OnOff(false));
+        step.count_until(100);
+        assert_eq!(step.get(Aggregate::Mean), Some(TableCell::Number(0.25)));
+        assert_eq!(step.get(Aggregate::First), Some(TableCell::State(&DiscreteValue::OnOff(true))));
+        step.start_next(100);
+        step.count_until(200);
+        assert_eq!(step.get(Aggregate::Max), Some(TableCell::Number(0.0)));
+    }
+}

@@ -1,0 +1,20 @@
+//! Reads the history of chosen values, for `/tidegate/v1/history` and for trials of rules.
+//!
+//! ```text
+//! rows and chunks of a device ─▶ numbers ─┬─▶ reader (merges by time) ─▶ table (a row for each time or step)
+//! changes of a discrete value ─▶ changes ─┘
+//! ```
+//!
+//! A cursor reads one page in one snapshot, and resumes from a position. So memory does not depend on the period, no
+//! connection is held between pages, and sealing in between neither repeats nor hides a reading. Data that is stored or
+//! deleted during a query may or may not be seen.
+
+pub(crate) mod aggregate;
+mod changes;
+pub(crate) mod latest;
+mod numbers;
+pub(crate) mod page;
+pub(crate) mod reader;
+pub(crate) mod series_set;
+pub(crate) mod steps;
+pub(crate) mod table;
