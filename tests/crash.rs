@@ -16,6 +16,8 @@ mod fault_points;
 mod live_delivery;
 #[cfg(debug_assertions)]
 mod readings;
+#[cfg(debug_assertions)]
+mod sealing;
 pub(crate) mod switches;
 
 use std::collections::{BTreeSet, HashMap, HashSet};

@@ -1,5 +1,8 @@
 //! Sealed history, its retention, and the history query.
 
+mod damage;
+pub(crate) mod sample;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

@@ -15,6 +15,7 @@ mod paths;
 mod promises;
 mod recorder;
 mod scenarios;
+mod sealing_commits;
 mod strace;
 mod verify;
 
@@ -29,8 +30,7 @@ use self::cuts::Cut;
 use self::disk::{Disk, Image};
 use self::history::{Event, History, PathCounts, Phase};
 use self::machine::{Machine, write_image};
-use self::promises::PROMISES;
-use self::scenarios::{CONTROL, SCENARIOS, Scenario};
+use self::scenarios::{CONTROLS, SCENARIOS, Scenario};
 use self::verify::{Outcome, verify};
 use crate::harness::{SeededRng, binary};
 
@@ -58,7 +58,7 @@ fn plan(mut rng: SeededRng) -> Vec<Job> {
     let selected: Vec<_> = SCENARIOS.iter().filter(|scenario| scenario.name.starts_with(&prefix)).collect();
     assert!(!selected.is_empty(), "POWER_CUT_SCENARIO matches none of {:?}", SCENARIOS.each_ref().map(|it| it.name));
     let share = |total: usize, parts: usize, index: usize| (total + index) / parts;
-    let mut jobs = vec![Job { scenario: &CONTROL, cuts: 1, rng: rng.split() }];
+    let mut jobs: Vec<_> = CONTROLS.iter().map(|scenario| Job { scenario, cuts: 1, rng: rng.split() }).collect();
     for (index, scenario) in selected.iter().enumerate() {
         let cuts = share(total, selected.len(), index);
         let recordings = cuts.div_ceil(MAX_CUTS_PER_RECORDING);
@@ -92,9 +92,11 @@ impl Totals {
 #[derive(Default)]
 struct Summary {
     scenarios: BTreeMap<&'static str, Totals>,
-    /// Excludes the control scenario.
+    /// Excludes the control scenarios.
     total: Totals,
     paths: BTreeMap<String, PathCounts>,
+    /// The cuts inside each kind of commit that changes sealed history.
+    sealing_cuts: BTreeMap<Phase, usize>,
 }
 
 impl Summary {
@@ -103,7 +105,8 @@ impl Summary {
         report("|---|---|---|---|---|---|---|");
         let row = |name: &'static str| Some((name, self.scenarios.get(name)?));
         let rows = SCENARIOS.iter().filter_map(|scenario| row(scenario.name));
-        for (name, totals) in rows.chain([("total", &self.total)]).chain(row(CONTROL.name)) {
+        let controls = CONTROLS.iter().filter_map(|scenario| row(scenario.name));
+        for (name, totals) in rows.chain([("total", &self.total)]).chain(controls) {
             let Totals { images, in_start, in_checkpoint, checked, lost, failed_images } = totals;
             report(&format!(
                 "| {name} | {images} | {in_start} | {in_checkpoint} | {checked} | {lost} | {failed_images} |"
@@ -111,6 +114,9 @@ impl Summary {
         }
         for (kind, PathCounts { fast, queued }) in &self.paths {
             report(&format!("fast-paths, {kind}: {fast} bypassed the queue on disk, {queued} fell back to it"));
+        }
+        for (phase, cuts) in &self.sealing_cuts {
+            report(&format!("sealing, cuts in a commit of the kind {phase:?}: {cuts}"));
         }
     }
 }
@@ -137,7 +143,8 @@ fn advance(disk: &mut Disk, events: &[Event], ignore_flushes: bool) {
 
 async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
     let Job { scenario, cuts, mut rng } = job;
-    let (started, is_control) = (Instant::now(), scenario.name == CONTROL.name);
+    let started = Instant::now();
+    let is_control = CONTROLS.iter().any(|control| control.name == scenario.name);
     let history = scenario.record(machine, &mut rng).await;
     let recording_seconds = started.elapsed().as_secs_f32();
     for (kind, counts) in &history.paths {
@@ -154,7 +161,7 @@ async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
         let outcome = verify(machine, scenario, &image, &history.events[..position]).await;
         if is_control {
             // This proves that the check of each promise can fail.
-            for name in PROMISES.iter().map(|promise| promise.name) {
+            for name in scenario.promises.iter().map(|promise| promise.name) {
                 assert!(outcome.lost.contains_key(name), "without flushes, {name} lost nothing: {outcome:#?}");
             }
         } else if !outcome.problems.is_empty() {
@@ -169,6 +176,9 @@ async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
         summary.scenarios.entry(scenario.name).or_default().add(&cut, &outcome);
         if !is_control {
             summary.total.add(&cut, &outcome);
+        }
+        if let Some(phase) = history.sealing_commits.get(&cut.position) {
+            *summary.sealing_cuts.entry(*phase).or_default() += 1;
         }
     }
     let (done, seconds) = (summary.lock().unwrap().total.images, started.elapsed().as_secs_f32() - recording_seconds);
@@ -229,4 +239,12 @@ fn nothing_confirmed_is_lost() {
     let summary = summary.into_inner().unwrap();
     summary.print();
     assert_eq!(summary.total.failed_images, 0, "some images failed; see FAILED above");
+    if summary.scenarios.contains_key("sealing") && summary.total.images >= DEFAULT_CUTS {
+        let kinds: Vec<_> = summary.sealing_cuts.into_keys().collect();
+        assert_eq!(
+            kinds,
+            [Phase::Seal, Phase::Sweep, Phase::Merge, Phase::ChunkDeletion],
+            "a kind of commit got no cut"
+        );
+    }
 }

@@ -157,11 +157,11 @@ fn random(seed: u64) -> impl FnMut(u64) -> u64 {
     }
 }
 
-fn database(gateway: &Gateway) -> PathBuf {
+pub(crate) fn database(gateway: &Gateway) -> PathBuf {
     gateway.data_dir().join("tidegate.db")
 }
 
-fn write_at(file: &Path, offset: u64, bytes: &[u8]) {
+pub(crate) fn write_at(file: &Path, offset: u64, bytes: &[u8]) {
     File::options().write(true).open(file).unwrap().write_all_at(bytes, offset).unwrap();
 }
 
@@ -188,7 +188,7 @@ pub(crate) async fn recover(gateway: &Gateway) -> String {
 }
 
 #[track_caller]
-fn assert_contains(report: &str, lines: &[&str]) {
+pub(crate) fn assert_contains(report: &str, lines: &[&str]) {
     lines.iter().for_each(|line| assert!(report.contains(line), "{line:?} is not in:\n{report}"));
 }
 
@@ -237,7 +237,7 @@ async fn damage_to_pages_without_rows_loses_nothing() {
     let interior = fixture.pages("pagetype = 'internal' AND name IN ('measurement', 'event', 'msg', 'stream_record')");
     let indexes = fixture.pages(
         "name IN (SELECT name FROM sqlite_schema WHERE type = 'index') OR name GLOB 'managed_object_*'
-         OR name GLOB 'measurement_*' OR name GLOB 'ngsi_type*'",
+         OR name GLOB 'measurement_*' AND name <> 'measurement_chunk' OR name GLOB 'ngsi_type*'",
     );
     let schema = fixture.pages("name IN ('sqlite_schema', '_sqlx_migrations')");
     let pointer_map = [2, 822];

@@ -11,6 +11,8 @@ use sqlx::sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteJournalMode};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 
 use crate::harness::{ChildProcess, Gateway, MockEndpoint, PASSWORD, eventually};
+use crate::history::sample::assert_passes_check;
+use crate::history::{MEASUREMENTS, compact, select_number};
 use crate::storage::run_check;
 
 /// The newest migration of version 1.0.0.
@@ -218,6 +220,68 @@ async fn damaged_database_of_every_format_is_recovered_without_loss() {
         assert_eq!(read_format(&file).await, format);
         gateway.start_process().await;
         assert_data_is_intact(&gateway, &mut endpoint, format).await;
+    }
+}
+
+/// The newest migrations of the three released versions.
+const RELEASED_FORMATS: [i64; 3] = [FIRST_RELEASE_FORMAT, 20, 30];
+
+/// 600 measurements of two sources over four days, out of order, with several shapes, number spellings and offsets.
+const OLD_HISTORY: &str = r#"
+WITH RECURSIVE n(i, seconds) AS (
+  VALUES (0, 1790000000) UNION ALL SELECT i + 1, 1790000000 + (i + 1) * 7 % 600 * 577 FROM n WHERE i < 599)
+INSERT INTO measurement(id, tenant, source, type, time, body)
+SELECT 2000 + i, 'edge', 1000 + i % 2, 't' || (i % 3), seconds * 1000, CAST(printf(
+  '"type":"t%d","time":"%s","c8y_Temperature":{"T":{"value":%s,"unit":"C"}}%s', i % 3,
+  iif(i % 5, strftime('%FT%T.000Z', seconds, 'unixepoch'), strftime('%FT%T+02:00', seconds + 7200, 'unixepoch')),
+  printf(CASE i % 7 WHEN 0 THEN '%.2f' WHEN 1 THEN '%.3e' ELSE '%g' END, i / 4.0 - 20),
+  iif(i % 11, '', ',"note":"caf\u00e9 ' || i || '"')) AS BLOB)
+FROM n;
+"#;
+
+async fn history_responses(gateway: &Gateway) -> Vec<String> {
+    let range = "dateFrom=2026-09-22T10:00:00Z&dateTo=2026-09-24T10:00:00Z";
+    let paths = [
+        format!("{MEASUREMENTS}?pageSize=2000&withTotalElements=true"),
+        format!("{MEASUREMENTS}?source=1000&type=t1&currentPage=3&withTotalPages=true"),
+        format!("{MEASUREMENTS}?source=1001&{range}&revert=true&pageSize=100"),
+        format!("{MEASUREMENTS}/series?source=1000&{range}&aggregationType=HOURLY"),
+        format!("{MEASUREMENTS}/1002"),
+        format!("{MEASUREMENTS}/2330"),
+        "/inventory/managedObjects/1000/supportedSeries".to_owned(),
+    ];
+    let mut responses = Vec::new();
+    for path in paths {
+        responses.push(gateway.get(&path).await.expect(200).text());
+    }
+    responses
+}
+
+#[tokio::test]
+async fn history_of_each_release_is_sealed_without_changing_a_response() {
+    for format in RELEASED_FORMATS {
+        let (mut gateway, mut endpoint) = start_with_endpoint("").await;
+        install_old_database(&mut gateway, &endpoint, format).await;
+        let mut database = gateway.database().await;
+        sqlx::raw_sql(OLD_HISTORY).execute(&mut database).await.unwrap();
+        let bodies = sqlx::query_scalar("SELECT CAST(body AS TEXT) FROM measurement ORDER BY time DESC, id DESC");
+        let bodies: Vec<String> = bodies.fetch_all(&mut database).await.unwrap();
+        database.close().await.unwrap();
+
+        gateway.start_process().await;
+        let unsealed = history_responses(&gateway).await;
+        // The start has sealed nothing, so it is not delayed by a long history.
+        assert_eq!(compact(&gateway).await["sealed"], 601, "{format}");
+        assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement").await, 0, "{format}");
+        gateway.restart().await;
+        let sealed = history_responses(&gateway).await;
+        assert_eq!(sealed, unsealed, "{format}");
+        let mut rest = &*sealed[0];
+        for body in bodies {
+            (_, rest) = rest.split_once(&body).unwrap_or_else(|| panic!("{format}: {body} has changed"));
+        }
+        assert_data_is_intact(&gateway, &mut endpoint, format).await;
+        assert_passes_check(&gateway).await;
     }
 }
 

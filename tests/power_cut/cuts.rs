@@ -57,6 +57,7 @@ fn find_candidates(history: &History) -> (Vec<Candidate<'_>>, Vec<(usize, Phase)
             }
             Event::Disk(next) => {
                 let phase = if phase == Phase::Load && database_is_dirty { Phase::Checkpoint } else { phase };
+                let phase = history.sealing_commits.get(&position).copied().unwrap_or(phase);
                 candidates.push(Candidate { position, phase, next });
                 if next.path().ends_with("tidegate.db") {
                     match next {

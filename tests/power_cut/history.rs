@@ -14,6 +14,8 @@ pub(super) struct History {
     pub(super) first_cut: usize,
     /// By kind of message. Empty unless the scenario measures it.
     pub(super) paths: BTreeMap<String, PathCounts>,
+    /// The phases of the events that commit a change of sealed history, by position.
+    pub(super) sealing_commits: BTreeMap<usize, Phase>,
 }
 
 /// How many confirmed messages took each path.
@@ -53,7 +55,7 @@ pub(super) enum Event {
 }
 
 /// What the gateway is doing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Phase {
     /// From the launch until the first response. This includes an upgrade.
     Start,
@@ -62,5 +64,13 @@ pub(super) enum Phase {
     Load,
     /// The part of [`Phase::Load`] in which the database file has unflushed writes.
     Checkpoint,
+    /// A commit that adds chunks, and supersedes their rows.
+    Seal,
+    /// A commit that deletes superseded rows.
+    Sweep,
+    /// A commit that rewrites chunks to add late data.
+    Merge,
+    /// A commit that rewrites chunks to delete measurements.
+    ChunkDeletion,
     Stop,
 }

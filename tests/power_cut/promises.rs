@@ -15,6 +15,7 @@ mod mqtt;
 mod rest;
 mod retained;
 mod rules;
+mod sealing;
 mod sessions;
 mod streams;
 mod tokens;
@@ -67,6 +68,8 @@ pub(super) const MESSAGES: Promise = promise!(messages);
 pub(super) const LIVE: Promise = promise!(live);
 pub(super) const DECODING: Promise = promise!(decoding);
 pub(super) const RULES: Promise = promise!(rules);
+/// Not in [`PROMISES`], because the checkpoint after a compaction would hide a missing flush of another workload.
+pub(super) const SEALING: Promise = promise!(sealing);
 
 /// It has no workload, because an earlier release has confirmed its data.
 pub(super) const UPGRADE: Promise = Promise {

@@ -272,7 +272,7 @@ impl<'a> Recorder<'a> {
     pub(super) fn finish(self) -> History {
         let mut phases = self.events.iter().enumerate().filter(|(_, event)| matches!(event, Event::Began(_)));
         let (first_cut, _) = phases.nth(self.setup_phases).unwrap();
-        History { events: self.events, first_cut, paths: BTreeMap::new() }
+        History { events: self.events, first_cut, paths: BTreeMap::new(), sealing_commits: BTreeMap::new() }
     }
 }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::history::Phase::{Checkpoint, Load, Redelivery, Start, Stop};
+use super::history::Phase::{Checkpoint, ChunkDeletion, Load, Merge, Redelivery, Seal, Start, Stop, Sweep};
 use super::history::{History, Phase};
 use super::machine::{DATA, Machine, directories};
-use super::paths;
-use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, RULES, UPGRADE, live, messages};
+use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, RULES, SEALING, UPGRADE, live, messages};
 use super::recorder::Recorder;
 use super::strace::Flushes;
+use super::{paths, sealing_commits};
 use crate::harness::SeededRng;
 
 pub(super) struct Scenario {
@@ -63,7 +63,7 @@ const STEADY: Scenario = Scenario {
 const STARTING: Scenario = Scenario { cut_in: &[Start, Start, Start, Load], ..STEADY };
 const RESTARTING: Scenario = Scenario { cut_in: &[Start, Load], ..STEADY };
 
-pub(super) static SCENARIOS: [Scenario; 13] = [
+pub(super) static SCENARIOS: [Scenario; 14] = [
     STEADY,
     Scenario { name: "garbled-block", garble: true, cut_in: &[Load, Load, Checkpoint], ..STEADY },
     Scenario {
@@ -95,11 +95,20 @@ pub(super) static SCENARIOS: [Scenario; 13] = [
     Scenario { name: "fast-paths", script: Script::FastPaths, promises: &[LIVE, DECODING], cut_in: &[Load], ..STEADY },
     Scenario { name: "failed-after-delivery", script: Script::FailedAfterDelivery, promises: &[LIVE], ..RESTARTING },
     Scenario { name: "rules", promises: &[RULES], cut_in: &[Load], ..STEADY },
+    Scenario {
+        name: "sealing",
+        script: Script::Steady(2),
+        promises: &[SEALING],
+        cut_in: &[Seal, Sweep, Merge, ChunkDeletion, Checkpoint, Load],
+        ..STEADY
+    },
 ];
 
-/// The model ignores the flushes of this scenario, so every promise must find a loss.
-pub(super) static CONTROL: Scenario =
-    Scenario { name: "control: flushes ignored", script: Script::Steady(10), ..STEADY };
+/// The model ignores the flushes of these scenarios, so every promise must find a loss.
+pub(super) static CONTROLS: [Scenario; 2] = [
+    Scenario { name: "control: flushes ignored", script: Script::Steady(10), ..STEADY },
+    Scenario { name: "control: flushes of sealing ignored", script: Script::Steady(1), promises: &[SEALING], ..STEADY },
+];
 
 /// Enough rounds for each workload to perform all its operations, and too few for a checkpoint, which would hide a
 /// missing flush.
@@ -167,7 +176,11 @@ impl Scenario {
             }
         }
         recorder.stop().await;
-        History { paths, ..recorder.finish() }
+        let mut history = History { paths, ..recorder.finish() };
+        if self.cut_in.contains(&Seal) {
+            history.sealing_commits = sealing_commits::find(&history, &machine.path("inspected"));
+        }
+        history
     }
 
     /// Runs a gateway under load until a flush ends it.

@@ -13,7 +13,7 @@ use super::client::{Client, catch_panic};
 use super::disk::Image;
 use super::history::Event;
 use super::machine::{DATA, Machine, find_password, write_image};
-use super::promises::{PROMISES, UPGRADE};
+use super::promises::{PROMISES, SEALING, UPGRADE};
 use super::scenarios::Scenario;
 use crate::harness::{ChildProcess, binary};
 
@@ -163,7 +163,7 @@ async fn check_promises(
     }
     // The cut came no earlier than the last confirmation.
     let cut_ms = confirmed.last().map_or(0, |(.., time_ms)| *time_ms);
-    for promise in [UPGRADE].iter().chain(PROMISES) {
+    for promise in [UPGRADE, SEALING].iter().chain(PROMISES) {
         let Some(setup) = setups.get(promise.name) else { continue };
         let confirmations = confirmed
             .iter()

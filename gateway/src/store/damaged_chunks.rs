@@ -85,6 +85,13 @@ pub(crate) fn damaged_chunks() -> Vec<DamagedChunk> {
     RECORDED.lock().clone()
 }
 
+/// Whether a chunk with this source and these times was reported. Its measurements are still readable if only its
+/// summary is damaged.
+#[must_use]
+pub fn is_reported_as_damaged(source: u64, first_ms: i64, last_ms: i64) -> bool {
+    RECORDED.lock().iter().any(|known| known.extent == ChunkExtent { source, first_ms, last_ms })
+}
+
 /// Removes the chunks that no longer exist from [`damaged_chunks`], so that the warning ends without a restart.
 pub(crate) async fn refresh_damaged_chunks(store: &SqlitePool) {
     const FIND: &str = "SELECT 1 FROM measurement_chunk WHERE source = ? AND first_time = ? AND last_time = ?";

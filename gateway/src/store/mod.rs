@@ -41,7 +41,7 @@ use sqlx::sqlite::{
 use sqlx::{ConnectOptions as _, SqlitePool};
 
 pub use backup::{BackupError, back_up_running, back_up_stopped};
-pub use damaged_chunks::{DamagedChunk, report_damaged_chunk};
+pub use damaged_chunks::{DamagedChunk, is_reported_as_damaged, report_damaged_chunk};
 pub(crate) use damaged_chunks::{damaged_chunks, refresh_damaged_chunks};
 pub use disk_space::{DatabaseSize, StoreFill};
 pub use installation::Installation;
