@@ -3,7 +3,7 @@
 //! Devices, plugins and endpoints choose much of what commands print. So all output passes through [`escape_line`],
 //! and a command that wants several lines must pass them separately.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use anyhow::Context as _;
 use serde::de::IgnoredAny;
@@ -93,6 +93,14 @@ fn is_unsafe(char: char) -> bool {
 pub(crate) fn eprint(line: &str) {
     // If standard error is closed, there is nowhere to report it.
     let _ = writeln!(io::stderr(), "{}", escape_line(line));
+}
+
+/// Replaces the progress line, if standard error is a terminal.
+pub(crate) fn show_progress(line: &str) {
+    if io::stderr().is_terminal() {
+        // Progress is optional, so a failed write does not end the command.
+        let _ = write!(io::stderr(), "\r{line:<20}\r");
+    }
 }
 
 /// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty

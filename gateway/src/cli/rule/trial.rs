@@ -1,6 +1,6 @@
 //! `tidegate rule try`
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
@@ -13,7 +13,7 @@ use crate::admin::rules::TRIALS_PATH;
 use crate::base::text::suggestion;
 use crate::base::text_encoding::read_text;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{eprint, print, text};
+use crate::cli::output::{eprint, print, show_progress, text};
 use crate::cli::site::apply::{field_errors, items};
 use crate::cli::site::reader::SiteFile;
 
@@ -132,15 +132,6 @@ impl io::Write for ProgressReader {
 }
 
 /// Overwrites the terminal's current line.
-fn show_progress(line: &str) {
-    use io::Write as _;
-
-    if io::stderr().is_terminal() {
-        // Progress is optional, so a failed write does not end the trial.
-        let _ = write!(io::stderr(), "\r{line:<20}\r");
-    }
-}
-
 fn timeline(report: &Value) -> Vec<String> {
     let times = LocalTimes::new(&report["timeZone"]);
     let shown = items(&report["firings"]).count();
