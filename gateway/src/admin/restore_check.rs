@@ -12,6 +12,7 @@ use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::data_dir::KEYS_DIR;
 use crate::base::timestamps;
+use crate::core::retention_period::{GUARANTEED_DAYS, RETENTION_KEY};
 use crate::engine::writer::Writer;
 use crate::store::{Installation, StoreError};
 
@@ -73,15 +74,18 @@ impl RestoreCheck {
 
     /// Raises the retention times of `config` to those of the backup, where their settings are missing.
     pub(crate) fn keep_restored_data(&self, config: &mut Config) {
+        let recorded = |key: &str| self.missing.get(key).and_then(|value| value.parse::<u64>().ok());
+        if let Some(days) = recorded(RETENTION_KEY).filter(|days| *days > GUARANTEED_DAYS) {
+            config.retention.measurements_days = Some(days);
+        }
         let limits = [
-            ("retention.measurements_days", &mut config.retention.measurements_days),
             ("retention.events_days", &mut config.retention.events_days),
             ("retention.alarms_days", &mut config.retention.alarms_days),
             ("retention.operations_days", &mut config.retention.operations_days),
             ("backlog.ttl_seconds", &mut config.backlog.ttl_seconds),
         ];
         for (key, limit) in limits {
-            if let Some(recorded) = self.missing.get(key).and_then(|value| value.parse::<u64>().ok()) {
+            if let Some(recorded) = recorded(key) {
                 *limit = recorded.max(*limit);
             }
         }

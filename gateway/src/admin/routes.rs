@@ -10,6 +10,7 @@ use hyper::{HeaderMap, Uri};
 use super::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
 use super::inputs::{discovery, drivers, handlers as inputs, serial_ports};
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
+use super::retention::handlers as retention;
 use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, firings, handlers as rules, trials};
 use super::site::handlers as site;
 use super::{
@@ -92,6 +93,7 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(commands::routes())
         .chain(pins::routes())
         .chain(destinations::routes())
+        .chain(retention::routes())
         .chain(input_routes())
         .chain(rule_routes())
         .chain(plugin_routes())

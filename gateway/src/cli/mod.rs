@@ -22,6 +22,7 @@ mod output_commands;
 mod payload_display;
 mod plugin;
 mod print_status;
+mod retention;
 mod rule;
 mod secrets;
 mod serve;
@@ -53,6 +54,7 @@ use self::mqtt_commands::MqttArgs;
 use self::output_commands::OutputArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
+use self::retention::RetentionArgs;
 use self::rule::RuleArgs;
 use self::serve::ServeArgs;
 use self::site::apply::ApplyArgs;
@@ -131,6 +133,8 @@ enum Command {
     Explain(ExplainArgs),
     /// Create, test, upload and roll out plugins
     Plugin(PluginArgs),
+    /// Show or change how long history is kept
+    Retention(RetentionArgs),
     /// Back up the database of a running or stopped gateway
     Backup(BackupArgs),
     /// Check the integrity of a backup, or of a stopped gateway's database
@@ -177,6 +181,7 @@ pub fn main() -> ExitCode {
         Some(Command::Input(args)) => run(input_commands::run(args)),
         Some(Command::Rule(args)) => run(rule::run(args)),
         Some(Command::Output(args)) => run(output_commands::run(args)),
+        Some(Command::Retention(args)) => run(retention::run(args)),
         Some(Command::Destination(args)) => run(destination_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),

@@ -20,6 +20,7 @@ use self::error::ApiError;
 use self::measurements::current_values::CurrentValues;
 use self::operations::executor::CommandExecutor;
 use self::reported::ValueObserver;
+use self::retention_period::RetentionSetting;
 use self::subscriptions::subscription::Subscription;
 use self::subscriptions::subscription_index::SubscriptionIndex;
 use crate::access::ConsumerTokens;
@@ -50,6 +51,7 @@ mod parsed_object;
 pub mod processing_mode;
 pub mod reported;
 pub(crate) mod response;
+pub(crate) mod retention_period;
 pub mod subscriptions;
 
 /// The state of the application. It dereferences to [`SharedState`].
@@ -58,6 +60,8 @@ pub struct App {
     pub shared: Arc<SharedState>,
     /// The MQTT broker, which shares the connections of users.
     pub broker: Arc<Broker>,
+    /// How long measurements are kept.
+    pub(crate) retention: Arc<RetentionSetting>,
     /// The in-memory index of managed objects.
     pub inventory: Arc<InventoryIndex>,
     /// The availability of monitored devices.

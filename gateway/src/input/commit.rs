@@ -63,7 +63,7 @@ impl BatchCommitter {
         self.when_ready(&seqs, |state, _| state.in_pipeline_since_ms = Some(app.clock.monotonic_ms())).await?;
         fault_points::async_point("input-decoded").await;
 
-        queue.notices.check_retention(&objects, &app.config.retention, now_ms);
+        queue.notices.check_retention(&objects, app, now_ms);
         let object_count = objects.len() as u64;
         // Without objects, stored messages only move or disappear, which must also work in a full store.
         change.effect = if objects.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows };

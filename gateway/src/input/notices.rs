@@ -8,10 +8,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::shared_series::SharedSeries;
-use crate::base::config::RetentionConfig;
 use crate::base::raw_message::RawMessage;
 use crate::base::text::shorten;
 use crate::base::timestamps::DAY_MS;
+use crate::core::App;
 use crate::core::discrete::cache::UnwrittenValues;
 use crate::core::discrete::device_state::MAX_VALUES_PER_DEVICE;
 use crate::core::mixed_batch::ParsedObject;
@@ -104,11 +104,12 @@ impl InputNotices {
     }
 
     /// Reports objects that are stored with a time so old that retention deletes them at once.
-    pub(super) fn check_retention(&self, objects: &[(u64, ParsedObject)], config: &RetentionConfig, now_ms: i64) {
+    pub(super) fn check_retention(&self, objects: &[(u64, ParsedObject)], app: &App, now_ms: i64) {
+        let measurements_days = app.retention.get().days;
         let expired = objects.iter().find_map(|(_, object)| {
             let (object, setting, days) = match object {
-                ParsedObject::Measurement(object) => (object, "retention.measurements_days", config.measurements_days),
-                ParsedObject::Event(object) => (object, "retention.events_days", config.events_days),
+                ParsedObject::Measurement(object) => (object, "retention.measurements_days", measurements_days),
+                ParsedObject::Event(object) => (object, "retention.events_days", app.config.retention.events_days),
                 ParsedObject::Alarm(_) | ParsedObject::Update(_) => return None,
             };
             let age_days = now_ms.saturating_sub(object.time_ms) / DAY_MS;

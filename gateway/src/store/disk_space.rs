@@ -59,8 +59,14 @@ impl DatabaseSize {
     /// The value of [`DatabaseSize::used`] at which `store.max_bytes` or `store.reserve_bytes` is reached.
     #[must_use]
     pub fn capacity(&self, config: &config::StoreConfig) -> u64 {
+        config.max_bytes.min(self.disk_capacity(config))
+    }
+
+    /// The capacity if only the disk limited it.
+    #[must_use]
+    pub fn disk_capacity(&self, config: &config::StoreConfig) -> u64 {
         let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
-        config.max_bytes.min(self.database.saturating_add(growth))
+        self.database.saturating_add(growth)
     }
 }
 

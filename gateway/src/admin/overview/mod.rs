@@ -27,6 +27,7 @@ use self::history::{Rates, SAMPLE_INTERVAL, TrafficHistory};
 use self::readings::Readings;
 use self::stored_totals::StoredTotalsCache;
 use super::endpoint_health::EndpointHealth;
+use super::retention::handlers as retention;
 use super::store_forecast::StoreUsage;
 use super::topics::{monitored_statistics, round_to_hundredths};
 use super::{AdminState, AdminStateExtractor, status};
@@ -214,7 +215,8 @@ fn render_broker(app: &AdminState, user: &Principal, readings: &Readings, rates:
     broker
 }
 
-fn render_disk(app: &AdminState, StoreUsage { size, used, capacity, full_in, has_forecast }: StoreUsage) -> Value {
+fn render_disk(app: &AdminState, usage: StoreUsage) -> Value {
+    let StoreUsage { size, used, capacity, full_in, has_forecast, history } = usage;
     json!({
         "usedBytes": used,
         "capacityBytes": capacity,
@@ -222,5 +224,6 @@ fn render_disk(app: &AdminState, StoreUsage { size, used, capacity, full_in, has
         "hasForecast": has_forecast,
         "fullInSeconds": full_in.map(|time| time.as_secs()),
         "whenFull": app.config.retention.when_full,
+        "retention": retention::render(app, history),
     })
 }

@@ -9,7 +9,8 @@ use super::document::{self, ItemKind, SiteItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::plan::{ChangeAction, PlannedStep, Planner, SiteChange};
 use super::{
-    bridges, charts, destinations, inputs, mqtt_permissions, outputs, plugins, rules, streams, subscriptions, topics,
+    bridges, charts, destinations, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
+    subscriptions, topics,
 };
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
@@ -100,6 +101,7 @@ async fn plan(
     bridges::plan_and_prune(planner, take(ItemKind::Bridge));
     charts::plan_and_prune(planner, take(ItemKind::Chart)).await?;
     rules::plan_and_prune(planner, take(ItemKind::Rule), take(ItemKind::Site).pop(), &catalog).await?;
+    retention::plan(planner, take(ItemKind::Retention).pop()).await?;
 
     inputs::prune(planner);
     outputs::prune(planner);

@@ -9,7 +9,7 @@ use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::access::Role;
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 
-/// The name of the one item that `[site]` describes.
+/// The name of the one item that `[site]` or `[retention]` describes.
 pub(super) const SETTINGS_NAME: &str = "settings";
 
 /// The kinds of items, in the order in which they are created and updated. Whatever receives messages comes before
@@ -28,12 +28,13 @@ pub(super) enum ItemKind {
     MqttPermissions,
     Bridge,
     Chart,
+    Retention,
     Site,
     Rule,
 }
 
 impl ItemKind {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Plugin,
         Self::Stream,
         Self::Topic,
@@ -45,6 +46,7 @@ impl ItemKind {
         Self::Rule,
         Self::Bridge,
         Self::Destination,
+        Self::Retention,
         Self::Chart,
     ];
 
@@ -61,6 +63,7 @@ impl ItemKind {
             Self::MqttPermissions => &["mqtt", "permissions"],
             Self::Bridge => &["bridges"],
             Self::Chart => &["charts"],
+            Self::Retention => &["retention"],
             Self::Site => &["site"],
             Self::Rule => &["rules"],
         }
@@ -71,13 +74,18 @@ impl ItemKind {
         match self {
             Self::Plugin => Role::TidegatePluginAdmin,
             Self::Stream => Role::TidegateStreamAdmin,
-            Self::Destination | Self::Topic => Role::TidegateOperator,
+            Self::Destination | Self::Retention | Self::Topic => Role::TidegateOperator,
             Self::Output | Self::Subscription => Role::Notification2Admin,
             Self::Input => Role::TidegateInputAdmin,
             Self::MqttPermissions | Self::Bridge => Role::TidegateMqttAdmin,
             Self::Chart => Role::InventoryAdmin,
             Self::Site | Self::Rule => Role::TidegateRuleAdmin,
         }
+    }
+
+    /// Whether the section is one table of settings, without named items.
+    pub(super) fn is_single_table(self) -> bool {
+        matches!(self, Self::Retention | Self::Site)
     }
 
     /// Whether several items can have the same name, and are then written as an array.
@@ -109,11 +117,8 @@ fn split_section(
 ) {
     let Value::Object(table) = value else { return errors.add(path, "must be a table") };
     let kind = ItemKind::ALL.into_iter().find(|kind| kind.section() == section);
-    if kind == Some(ItemKind::Site) {
-        items.insert(
-            ItemKind::Site,
-            vec![SiteItem { name: SETTINGS_NAME.to_owned(), path: path.clone(), fields: table }],
-        );
+    if let Some(kind) = kind.filter(|kind| kind.is_single_table()) {
+        items.insert(kind, vec![SiteItem { name: SETTINGS_NAME.to_owned(), path: path.clone(), fields: table }]);
         return;
     }
     for (name, value) in table {
@@ -151,7 +156,7 @@ fn split_section(
 
 /// Builds a section from named items. Items of the same name become an array, in their given order.
 pub(super) fn build_section(kind: ItemKind, items: Vec<(String, Fields)>) -> Value {
-    if kind == ItemKind::Site {
+    if kind.is_single_table() {
         return items.into_iter().flat_map(|(_, fields)| fields).collect();
     }
     let mut by_name: BTreeMap<String, Vec<Value>> = BTreeMap::new();

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::document::{ItemKind, build_section};
 use super::{
-    bridges, destinations, inputs, mqtt_permissions, outputs, plugins, rules, settings, streams, subscriptions, topics,
+    bridges, destinations, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
+    subscriptions, topics,
 };
 use crate::admin::AdminState;
 use crate::core::devices::pinned_charts;
@@ -30,6 +31,7 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Chart, pinned_charts::load(app, tenant).await?.into_iter().collect()),
         (ItemKind::Site, settings::export(app, tenant)),
         (ItemKind::Rule, rules::export(app, tenant, &labels)),
+        (ItemKind::Retention, retention::export(app)),
     ];
     let mut site = json!({});
     for (kind, items) in sections {

@@ -27,6 +27,7 @@ mod plugin_refs;
 mod plugins;
 #[cfg(test)]
 mod reference_page;
+mod retention;
 mod rules;
 pub(crate) mod schema;
 mod secrets;

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use super::document::ItemKind;
 use crate::admin::openapi;
 use crate::admin::output_queues::spec::OutputQueueSpec;
+use crate::admin::retention::handlers::RetentionSpec;
 use crate::base::spec;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
@@ -30,7 +31,7 @@ pub(crate) fn schema() -> Value {
             section["additionalProperties"] = false.into();
             section = &mut section["properties"][name];
         }
-        *section = if kind == ItemKind::Site { item } else { json!({"type": "object", "additionalProperties": item}) };
+        *section = if kind.is_single_table() { item } else { json!({"type": "object", "additionalProperties": item}) };
     }
     spec::transform(&mut site, |keywords| {
         spec::remove_null(keywords);
@@ -78,6 +79,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
         ItemKind::Bridge => BridgeDefinition::schema().clone(),
         ItemKind::Chart => spec::schema::<ChartSpec>(),
         ItemKind::Input => input::schema(),
+        ItemKind::Retention => spec::schema::<RetentionSpec>(),
         ItemKind::Site => spec::schema::<SiteSettings>(),
         ItemKind::Rule => spec::schema::<RuleSpec>(),
         ItemKind::MqttPermissions => api["NewMqttPermissions"].clone(),

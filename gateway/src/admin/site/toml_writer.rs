@@ -14,6 +14,7 @@ const MAX_LINE_CHARS: usize = 120;
 /// In the order in which a message passes them.
 const SECTION_ORDER: &[&str] = &[
     "site",
+    "retention",
     "plugins",
     "inputs",
     "rules",
@@ -81,8 +82,8 @@ pub(crate) fn format_site(site: &Value) -> anyhow::Result<String> {
             for (name, items) in sorted(as_object(content)?, &[]) {
                 push_section(&format!("mqtt.{}", format_key(name)), items, &mut blocks)?;
             }
-        } else if section == "site" {
-            let mut block = "[site]\n".to_owned();
+        } else if section == "site" || section == "retention" {
+            let mut block = format!("[{section}]\n");
             push_fields("", as_object(content)?, &["timeZone"], &mut block);
             blocks.push(block);
         } else {

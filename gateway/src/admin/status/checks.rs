@@ -574,7 +574,8 @@ fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (Stri
         ));
     }
     if percent >= NEARLY_FULL_PERCENT || full_in.is_some_and(|time| time <= FULL_WARNING_HORIZON) {
-        let remedies = "remove unused MQTT sessions, lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
+        let remedies = "remove unused MQTT sessions, keep less history with 'tidegate retention set', or set \
+                        retention.when_full = \"delete-oldest\"";
         problems.push(("filling", format!("{description}: {capacity_advice}, {remedies}")));
     }
     (description, problems)
@@ -598,7 +599,7 @@ pub(super) fn abbreviate_list(items: &[String]) -> String {
 }
 
 /// Formats a size with a binary unit.
-pub(super) fn format_bytes(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {
         return format!("{bytes} bytes");

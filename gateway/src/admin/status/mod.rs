@@ -14,11 +14,10 @@ mod output_checks;
 mod rule_checks;
 mod storage_checks;
 
-pub(crate) use self::checks::get;
 use self::checks::{
-    NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
-    tenant_suffix,
+    NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, percent, pluralize, tenant_suffix,
 };
 pub(super) use self::checks::{consumer_state, reads_statistics, report, sees_all_tenants, topic_state};
+pub(crate) use self::checks::{format_bytes, get};
 pub(super) use self::input_checks::input_state;
 pub(super) use self::output_checks::output_state;

@@ -169,7 +169,7 @@ impl Default for PluginsConfig {
 impl Default for RetentionConfig {
     fn default() -> Self {
         Self {
-            measurements_days: 60,
+            measurements_days: None,
             events_days: 60,
             alarms_days: 60,
             operations_days: 60,

@@ -497,9 +497,10 @@ impl PluginEngine {
 #[serde(deny_unknown_fields)]
 pub struct RetentionConfig {
     /// Measurements whose `time` is older than this are deleted, and so is the history of on/off and text values. No
-    /// notifications are sent.
-    pub measurements_days: u64,
-    /// Retention time for events, applied as for measurements.
+    /// notifications are sent. If it is unset, they are [kept for two years](retention.md), or for at least 60 days if
+    /// space runs low. A time that an operator sets in the running gateway overrides it.
+    pub measurements_days: Option<u64>,
+    /// Events whose `time` is older than this are deleted.
     pub events_days: u64,
     /// Retention time for alarms with the status CLEARED. Open alarms are kept.
     pub alarms_days: u64,

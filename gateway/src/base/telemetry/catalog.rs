@@ -164,8 +164,8 @@ const MESSAGES: &[Metric] = &[
     },
     metric! {
         Counter "tidegate_objects_evicted_total", labels: [], unit: "objects",
-        help: "Measurements and events deleted before the end of their retention time to free space in the store \
-            (`retention.when_full = \"delete-oldest\"`).",
+        help: "Measurements and events deleted before the end of their retention time to free space in the store: \
+            beyond 60 days with the default retention, or with `retention.when_full = \"delete-oldest\"`.",
         alert: "Any, if you need the full retention time.",
     },
 ];

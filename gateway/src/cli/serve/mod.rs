@@ -28,7 +28,7 @@ use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 use crate::access::limits::ConnectionMemory;
 use crate::admin::plugins::canary;
-use crate::admin::{AdminState, full_topic_alarms, output_queues, overview, restore_check, routes, store_forecast};
+use crate::admin::{AdminState, full_topic_alarms, output_queues, overview, restore_check, routes, store_growth};
 use crate::base::data_dir::{describe_data_dir, lock};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
@@ -113,7 +113,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     ));
     app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.core.clone())));
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
-    tokio::spawn(supervised("store growth", store_forecast::record_growth(app.core.clone())));
+    tokio::spawn(supervised("store growth", store_growth::record_growth(app.core.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     let commands_stop = CancellationToken::new();
     let commands_task = tokio::spawn(supervised("commands", app.commands.clone().run(commands_stop.clone())));

@@ -16,7 +16,7 @@ use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, Signing
 use crate::admin::full_store_eviction::Eviction;
 use crate::admin::plugins::trial;
 use crate::admin::restore_check::RestoreCheck;
-use crate::admin::retention::RetentionTask;
+use crate::admin::retention::expiry::RetentionTask;
 use crate::admin::tenant_cleanup::TenantCleanup;
 use crate::admin::{AdminState, destinations, overview};
 use crate::base::clock::Clock;
@@ -38,6 +38,7 @@ use crate::core::devices::deferred_data::DeferredData;
 use crate::core::devices::managed_object;
 use crate::core::measurements::current_values::CurrentValues;
 use crate::core::operations::storage::announcement_channel;
+use crate::core::retention_period::RetentionSetting;
 use crate::core::subscriptions::startup::activate_stored;
 use crate::core::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
 use crate::cumulocity::uplink::CumulocityUplinks;
@@ -168,8 +169,7 @@ pub(super) async fn start_components(
         "clock",
         clock.clone().run_checkpoints(data_dir.to_owned(), store::wal_path_in(data_dir), stopping.clone()),
     ));
-    let retention = RetentionTask::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
-    tokio::spawn(supervised("retention", retention.run(stopping.clone())));
+    let retention = Arc::new(RetentionSetting::load(&readers, config.retention.measurements_days).await?);
     tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));
     tokio::spawn(supervised(
         "plugin quarantine",
@@ -263,6 +263,7 @@ pub(super) async fn start_components(
         shared,
         inventory,
         availability,
+        retention,
         device_connections: DeviceConnections::default(),
         current_values,
         deferred_data: DeferredData::default(),
@@ -312,9 +313,8 @@ pub(super) async fn start_components(
         restore_check,
     };
     let app = Arc::new(app);
-    if deletes_oldest {
-        tokio::spawn(supervised("eviction", Eviction { app: app.clone() }.run(app.stopping.clone())));
-    }
+    tokio::spawn(supervised("retention", RetentionTask::new(&app).run(app.stopping.clone())));
+    tokio::spawn(supervised("eviction", Eviction::new(app.clone()).run(app.stopping.clone())));
     Ok(StartedGateway { app, writer: writer_task, first_admin, pending_subscriptions })
 }
 

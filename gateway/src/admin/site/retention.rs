@@ -1,0 +1,43 @@
+//! `[retention]`: how long history is kept.
+
+use serde_json::json;
+
+use super::document::{ItemKind, SETTINGS_NAME, SiteItem};
+use super::field_errors::{Fields, into_fields, to_text};
+use super::plan::Planner;
+use crate::admin::AdminState;
+use crate::admin::retention::handlers::{ExpiringHistory, RetentionSpec, apply, preview};
+use crate::base::spec;
+use crate::core::error::ApiError;
+
+/// The time is never pruned, because that could delete the history of all tenants. An empty table removes it.
+pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> Result<(), ApiError> {
+    let (app, caller) = (planner.app, planner.caller);
+    let Some(SiteItem { path, fields, .. }) = item else { return Ok(()) };
+    let spec: RetentionSpec = match spec::parse(&to_text(&fields)) {
+        Ok(spec) => spec,
+        Err(error) => {
+            planner.errors.add_invalid(&path, error);
+            return Ok(());
+        }
+    };
+    let desired = into_fields(json!(spec));
+    if let Some(mut change) = planner.compare(ItemKind::Retention, SETTINGS_NAME, Some(&current_fields(app)), &desired)
+    {
+        if let Some(ExpiringHistory { readings, before }) = preview(app, spec).await? {
+            change.add_note(&format!("deletes the readings from before {before}, about {readings}"));
+        }
+        planner.add_step(change, apply(app, caller, spec));
+    }
+    Ok(())
+}
+
+pub(super) fn export(app: &AdminState) -> Vec<(String, Fields)> {
+    let fields = current_fields(app);
+    if fields.is_empty() { Vec::new() } else { vec![(SETTINGS_NAME.to_owned(), fields)] }
+}
+
+fn current_fields(app: &AdminState) -> Fields {
+    let spec = RetentionSpec { measurements_days: app.retention.operator_days() };
+    into_fields(json!(spec))
+}

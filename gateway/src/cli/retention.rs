@@ -1,0 +1,87 @@
+//! `tidegate retention`: show and change how long history is kept.
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::client::{ClientArgs, GatewayClient};
+use super::output::{print, text};
+use crate::admin::retention::handlers::RETENTION_PATH;
+use crate::admin::status::format_bytes;
+
+/// `tidegate retention`
+#[derive(Args, Debug)]
+pub(crate) struct RetentionArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: Option<RetentionCommand>,
+}
+
+#[derive(Subcommand, Debug)]
+enum RetentionCommand {
+    /// Keep the history of all tenants for this many days, whatever the configuration says
+    Set {
+        /// The number of days
+        days: u64,
+        /// Confirm that older history is deleted
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Return to the time in the configuration, or to the default
+    Reset {
+        /// Confirm that older history is deleted
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Runs `tidegate retention`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request, or if a deletion is not confirmed.
+pub(crate) async fn run(args: RetentionArgs) -> anyhow::Result<()> {
+    let client = args.gateway.client()?;
+    match args.command {
+        Some(RetentionCommand::Set { days, yes }) => change(&client, Some(days), yes).await?,
+        Some(RetentionCommand::Reset { yes }) => change(&client, None, yes).await?,
+        None => {}
+    }
+    let retention = client.get(RETENTION_PATH).await?;
+    if args.json { print(&[retention]) } else { print(&describe(&retention)) }
+}
+
+async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -> anyhow::Result<()> {
+    let body = json!({"measurementsDays": days});
+    if !is_confirmed {
+        let preview = client.put(&format!("{RETENTION_PATH}?dryRun=true"), &body).await?;
+        if let Some(readings) = preview["deletes"]["readings"].as_u64() {
+            let before = text(&preview["deletes"]["before"]);
+            bail!("this would delete the readings from before {before}, about {readings}; add --yes to confirm");
+        }
+    }
+    client.put(RETENTION_PATH, &body).await?;
+    Ok(())
+}
+
+fn describe(retention: &Value) -> [String; 4] {
+    let days = |field: &str| {
+        retention[field].as_u64().map(|days| if days == 1 { "1 day".to_owned() } else { format!("{days} days") })
+    };
+    let origin = match (text(&retention["setBy"]), days("configuredDays")) {
+        ("default", _) => format!("the default; at least {} if space runs low", retention["guaranteedDays"]),
+        ("configuration", _) => "set in the configuration".to_owned(),
+        (_, Some(configured)) => format!("set by an operator, instead of the configuration's {configured}"),
+        (_, None) => "set by an operator".to_owned(),
+    };
+    let estimate = |value: Option<String>| value.map_or("not known yet".to_owned(), |value| format!("about {value}"));
+    [
+        format!("kept for:         {} ({origin})", days("measurementsDays").unwrap_or_default()),
+        format!("oldest reading:   {}", retention["oldestTime"].as_str().unwrap_or("none")),
+        format!("size per day:     {}", estimate(retention["bytesPerDay"].as_u64().map(format_bytes))),
+        format!("free space lasts: {}", estimate(days("spaceForDays"))),
+    ]
+}
