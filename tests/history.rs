@@ -1,6 +1,8 @@
 //! Sealed history, its retention, and the history query.
 
 mod damage;
+mod equivalence;
+mod random_requests;
 pub(crate) mod sample;
 
 use jiff::Timestamp;
