@@ -195,11 +195,16 @@ fn replace_rows(database: &Connection, source: u64, chunk_id: i64) -> rusqlite::
 
     let Ok(summary) = Summary::decode(source, &summary) else { return Ok(()) };
     let mut add_series = database.prepare_cached(
-        "INSERT INTO measurement_series(source, fragment, name, measurement) VALUES (?, ?, ?, ?)
-         ON CONFLICT DO UPDATE SET measurement = max(measurement, excluded.measurement)",
+        "INSERT OR REPLACE INTO measurement_series(source, fragment, name, measurement, time) VALUES (?, ?, ?, ?, ?)",
     )?;
     for series in &summary.series {
-        add_series.execute((source.cast_signed(), &*series.fragment, &*series.series, series.last_id.cast_signed()))?;
+        add_series.execute((
+            source.cast_signed(),
+            &*series.fragment,
+            &*series.series,
+            series.last_id.cast_signed(),
+            series.statistics.last.time_ms,
+        ))?;
     }
     Ok(())
 }
