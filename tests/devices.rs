@@ -2,6 +2,7 @@
 
 mod discrete_values;
 mod first_page;
+mod pinned_charts;
 mod watching;
 
 use serde_json::{Value, json};

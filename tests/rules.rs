@@ -2,6 +2,7 @@
 
 mod administration;
 mod failures;
+mod firing_times;
 mod greenhouse;
 mod instances;
 mod plugins;

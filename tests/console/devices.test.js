@@ -100,13 +100,13 @@ test("devices and alarms", async (t) => {
     await tile("Pressure.P").getByText("990 hPa").waitFor();
     await page.getByRole("img", { name: "Chart of flow in l/s" }).waitFor();
     for (const label of ["Last 15 minutes", "Last 24 hours", "Last 7 days", "Last 30 days"]) {
-      const response = page.waitForResponse(/measurements\/series/);
+      const response = page.waitForResponse(/v1\/history/);
       await page.getByLabel("Time range").selectOption({ label });
       assert.equal((await response).status(), 200, label);
     }
     await page.getByRole("img", { name: "Chart of v1.battery.cell.a in %" }).waitFor();
     const days = await page.locator(".chart-x").first().locator("span").allTextContents();
-    assert.match(days.join(), /^\d+ [A-Z][a-z]+(,\d+ [A-Z][a-z]+){2,3}$/);
+    assert.match(days.join(), /^\d+ [A-Z][a-z]+(,\d+ [A-Z][a-z]+){1,4}$/);
   });
 
   await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {

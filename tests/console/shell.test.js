@@ -146,7 +146,8 @@ test("the shell", async (t) => {
     await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
     assert.deepEqual(await pageLinks(reader).allTextContents(),
-      ["Home", "Devices", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Queues", "NGSI-LD"]);
+      ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Queues",
+        "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/subscriptions");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();

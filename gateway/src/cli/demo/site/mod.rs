@@ -159,7 +159,11 @@ async fn arrange_first_page(client: &GatewayClient) -> anyhow::Result<()> {
         {"device": "warehouse", "value": "humidity"},
     ]);
     client.put(PINS_PATH, &json!({"pins": pins})).await?;
-    Ok(())
+    let charts = json!({
+        "Power": {"values": ["compressor/ENERGY.Power", "dust-extractor/ENERGY.Power"], "range": "1h"},
+        "Rooms": {"values": ["office/temperature", "warehouse/temperature"], "range": "1h"},
+    });
+    apply_site(client, &json!({"charts": charts})).await
 }
 
 fn print_instructions(gateway: &GatewayProcess) -> anyhow::Result<()> {

@@ -1,0 +1,63 @@
+//! Pinned charts, through the API, the command line and the site file.
+
+use super::*;
+
+const CHARTS: &str = "/tidegate/v1/pins/charts";
+const SITE: &str = "/tidegate/v1/site";
+
+async fn charts(gateway: &Gateway) -> Value {
+    gateway.get(CHARTS).await.expect(200).json()["charts"].take()
+}
+
+async fn assert_bad_charts_are_refused(gateway: &Gateway) {
+    let time = "2026-01-01T00:00:00Z";
+    for (name, chart, reason) in [
+        ("a", json!({}), "1 to 10 values"),
+        ("a", json!({"values": vec!["a/b"; 10], "consumption": ["a/c"]}), "1 to 10 values"),
+        ("a", json!({"consumption": ["a/b", "energy"]}), "consumption[1]: must be DEVICE/VALUE"),
+        ("a", json!({"values": ["a/b".repeat(400)]}), "up to 1024 bytes"),
+        ("a", json!({"values": ["a/b"], "range": "0d"}), "range: must be"),
+        ("a", json!({"values": ["a/b"], "range": "7d", "from": time}), "cannot be combined"),
+        ("a", json!({"values": ["a/b"], "to": time}), "needs `from`"),
+        ("a", json!({"values": ["a/b"], "from": time, "to": time}), "must be later"),
+        (&"x".repeat(81), json!({"values": ["a/b"]}), "1 to 80"),
+    ] {
+        gateway.put(&format!("{CHARTS}/{name}"), &chart).await.expect_error(422, reason);
+    }
+}
+
+#[tokio::test]
+async fn charts_are_pinned_exported_limited_and_pruned() {
+    let mut gateway = Gateway::start().await;
+    assert_bad_charts_are_refused(&gateway).await;
+    let run = |gateway: &Gateway, command: &str| {
+        let (succeeded, stdout, stderr) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
+        assert!(succeeded, "{stderr}");
+        stdout
+    };
+    let table = run(&gateway, "chart pin In/out inside/t --consumption meter/energy --range 7d --no-marks");
+    assert!(table.contains("inside/t, meter/energy"), "{table}");
+    gateway.kill9();
+    gateway.start_process().await;
+    let chart = json!({"values": ["inside/t"], "consumption": ["meter/energy"], "range": "7d", "marks": false});
+    let mut site = gateway.get(SITE).await.expect(200).json();
+    assert_eq!(site["charts"], json!({"In/out": chart}));
+    assert_eq!(gateway.put(SITE, &site).await.expect(200).json()["changes"], json!([]));
+
+    let stranger = gateway.tenant("other").await;
+    assert_eq!(gateway.get(CHARTS).user(&stranger, PASSWORD).await.expect(200).json()["charts"], json!([]));
+    gateway.delete(&format!("{CHARTS}/In%2Fout")).user(&stranger, PASSWORD).await.expect_error(404, "no such chart");
+
+    for number in 2..=12 {
+        site["charts"][format!("more{number}")] = chart.clone();
+    }
+    gateway.put(SITE, &site).await.expect(200);
+    gateway.put(&format!("{CHARTS}/extra"), &chart).await.expect_error(422, "At most 12");
+    gateway.put(SITE, &json!({"charts": {"extra": chart}})).await.expect_error(422, "limit of 12");
+    gateway.put(&format!("{CHARTS}/more2"), &charts(&gateway).await[0]).await.expect(200);
+
+    let kept = json!({"charts": {"more2": {"values": ["a/b"]}}});
+    gateway.put(&format!("{SITE}?prune=true"), &kept).await.expect(200);
+    assert_eq!(charts(&gateway).await, json!([{"name": "more2", "values": ["a/b"]}]));
+    assert_eq!(run(&gateway, "chart unpin more2"), "");
+}
