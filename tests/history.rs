@@ -4,6 +4,7 @@ mod damage;
 mod equivalence;
 mod random_requests;
 pub(crate) mod sample;
+mod sealing;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

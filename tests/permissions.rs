@@ -146,6 +146,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/allowed-destinations", Roles("TIDEGATE_OPERATOR")),
     ("PUT DELETE", "/tidegate/v1/allowed-destinations/{destination}", Roles("TIDEGATE_OPERATOR")),
     ("POST", "/tidegate/v1/backup", Roles("TIDEGATE_OPERATOR")),
+    ("POST", "/tidegate/v1/compact", Roles("TIDEGATE_OPERATOR")),
     ("GET", "/tidegate/v1/bridges", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),
     ("GET", "/tidegate/v1/bridges/{name}", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),
     ("PUT DELETE", "/tidegate/v1/bridges/{name}", Roles("TIDEGATE_MQTT_ADMIN")),

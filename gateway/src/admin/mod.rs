@@ -3,6 +3,7 @@
 
 mod backup;
 pub(crate) mod bridges;
+mod compaction;
 mod console;
 mod dead_letters;
 pub(crate) mod destinations;
@@ -57,6 +58,7 @@ use crate::base::telemetry::MetricsExporter;
 use crate::broker::bridge::Bridges;
 use crate::core::App;
 use crate::core::error::ApiError;
+use crate::core::history::sealing::compaction::Compactions;
 use crate::http::shared_state::{HandlerState, SharedState};
 use crate::input::Inputs;
 use crate::input::command::Commands;
@@ -90,6 +92,8 @@ pub struct AdminState {
     pub site_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
+    /// Requests compactions from the sealing job.
+    pub(crate) compactions: Compactions,
     /// The open live streams.
     pub(crate) live_streams: Arc<stream_limits::OpenStreams>,
     /// The running history queries.

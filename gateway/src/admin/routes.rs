@@ -14,8 +14,8 @@ use super::retention::handlers as retention;
 use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, firings, handlers as rules, trials};
 use super::site::handlers as site;
 use super::{
-    AdminState, backup, bridges, console, dead_letters, destinations, device_registration as devices, health,
-    held_messages, history_query, import, live, login, messaging_management as messaging, metrics, mqtt_broker,
+    AdminState, backup, bridges, compaction, console, dead_letters, destinations, device_registration as devices,
+    health, held_messages, history_query, import, live, login, messaging_management as messaging, metrics, mqtt_broker,
     openapi, overview, push_consumers as push, status, tenants, topics, users, webhooks,
 };
 use crate::core::error::ApiError;
@@ -84,6 +84,7 @@ pub(super) async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
 fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     let backup_route = route("/tidegate/v1/backup", "POST", post(backup::create));
+    let compact_route = route("/tidegate/v1/compact", "POST", post(compaction::compact));
     let site_route = route("/tidegate/v1/site", "GET, PUT", get(site::get).put(site::put));
     subscription_routes()
         .chain(account_routes())
@@ -101,7 +102,7 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(login::routes())
         .chain(live::routes())
         .chain(overview::routes())
-        .chain([backup_route, site_route])
+        .chain([backup_route, compact_route, site_route])
 }
 
 /// Tidegate's extensions for subscriptions and consumers.

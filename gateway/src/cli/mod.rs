@@ -5,6 +5,7 @@ mod backup_check_recover;
 mod bridge;
 mod chart;
 pub(crate) mod client;
+mod compact;
 mod context_commands;
 mod demo;
 mod destination_commands;
@@ -41,6 +42,7 @@ use self::api_client_commands::ApiClientArgs;
 use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
 use self::bridge::BridgeArgs;
 use self::chart::ChartArgs;
+use self::compact::CompactArgs;
 use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
 use self::destination_commands::DestinationArgs;
@@ -135,6 +137,8 @@ enum Command {
     Plugin(PluginArgs),
     /// Show or change how long history is kept
     Retention(RetentionArgs),
+    /// Compress all measurements that are older than a day, and shrink the database file
+    Compact(CompactArgs),
     /// Back up the database of a running or stopped gateway
     Backup(BackupArgs),
     /// Check the integrity of a backup, or of a stopped gateway's database
@@ -195,6 +199,7 @@ pub fn main() -> ExitCode {
         Some(Command::Consumers(args)) => run(topic_commands::run_consumers(args)),
         Some(Command::Explain(args)) => run(plugin::explain(args)),
         Some(Command::Plugin(args)) => run(plugin::run(args)),
+        Some(Command::Compact(args)) => run(compact::run(args)),
         Some(Command::Backup(args)) => run(backup_check_recover::backup(args)),
         Some(Command::Check(args)) => run(backup_check_recover::check(args)),
         Some(Command::Recover(args)) => run(backup_check_recover::recover(args)),

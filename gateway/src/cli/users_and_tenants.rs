@@ -15,7 +15,7 @@ use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check
 use crate::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
 use crate::admin::tenants::DEFAULT_ADMIN_NAME;
 use crate::base::clock::Clock;
-use crate::base::config::{Config, LimitsConfig};
+use crate::base::config::Config;
 use crate::base::current_process::environment;
 use crate::base::data_dir::{self, lock};
 use crate::base::json;
@@ -351,7 +351,7 @@ fn role_fields(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> 
 }
 
 async fn prepare_tenant_change(directory: &OfflineStore, command: &TenantCommand) -> anyhow::Result<PendingChange> {
-    let tenants = TenantTable { store: &directory.store.readers, limit: directory.limits.tenants };
+    let tenants = TenantTable { store: &directory.store.readers, limit: directory.config.limits.tenants };
     let now_ms = Clock::system().now_ms();
     match command {
         TenantCommand::Add { name, admin } => {
@@ -409,25 +409,25 @@ impl TargetArgs {
 }
 
 /// The database of a stopped gateway, locked until the command ends.
-struct OfflineStore {
-    store: Store,
-    limits: LimitsConfig,
+pub(super) struct OfflineStore {
+    pub(super) store: Store,
+    pub(super) config: Config,
     _lock: File,
 }
 
 impl OfflineStore {
-    async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
-        let Config { limits, store, .. } = Config::load(config, environment())?;
+    pub(super) async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
+        let config = Config::load(config, environment())?;
         let lock = lock_database(data_dir, "the gateway is running, use --url").await?;
-        let store = Store::open(data_dir, &store).await.context("cannot open the database")?;
+        let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));
         }
-        Ok(Self { store, limits, _lock: lock })
+        Ok(Self { store, config, _lock: lock })
     }
 
     fn users<'a>(&'a self, tenant: &'a Tenant) -> UserTable<'a> {
-        UserTable { store: &self.store.readers, tenant, limit: self.limits.users_per_tenant }
+        UserTable { store: &self.store.readers, tenant, limit: self.config.limits.users_per_tenant }
     }
 
     /// Commits the change, closes the database and prints the result.

@@ -17,6 +17,7 @@ use self::devices::deferred_data::DeferredData;
 use self::devices::external_id::ExternalId;
 use self::devices::hierarchy::InventoryIndex;
 use self::error::ApiError;
+use self::history::lock::History;
 use self::measurements::current_values::CurrentValues;
 use self::operations::executor::CommandExecutor;
 use self::reported::ValueObserver;
@@ -40,6 +41,7 @@ pub(crate) mod discrete;
 pub mod error;
 pub mod events;
 pub mod fields;
+pub mod history;
 pub(crate) mod history_query;
 pub mod measurements;
 pub(crate) mod mixed_batch;
@@ -70,6 +72,8 @@ pub struct App {
     pub device_connections: DeviceConnections,
     /// The current values of devices.
     pub current_values: CurrentValues,
+    /// Serializes the sealing and the deletion of measurements.
+    pub history: History,
     /// Device data that waits in memory for a deferred commit.
     pub(crate) deferred_data: DeferredData,
     /// Shows reported values to commands and rules. Set at startup, before the listeners serve.

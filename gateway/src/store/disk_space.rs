@@ -79,6 +79,17 @@ pub struct StoreFill {
     pub max_bytes: u64,
 }
 
+/// A request to the writer about the free pages of the database file.
+#[derive(Clone, Copy, Debug)]
+pub enum SpaceRequest {
+    /// Exempts this many free bytes from the automatic vacuum, because they will soon be used again.
+    KeepFree(u64),
+    /// Releases some free pages. Complete once none is left.
+    Vacuum,
+    /// Checkpoints the WAL, which shrinks a vacuumed file. Incomplete if a reader still needs the WAL.
+    Checkpoint,
+}
+
 /// The part of `store.reserve_bytes` that a running gateway has allocated, so that other programs cannot take it.
 pub(super) struct HeldReserve {
     /// `None` if it cannot be created. The gateway then relies on the free space alone.

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 41] = files![
+const FILES: [(&str, &str); 42] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -56,6 +56,7 @@ const FILES: [(&str, &str); 41] = files![
     "0040_discovery",
     "0041_value_descriptions",
     "0042_allowed_destinations",
+    "0043_sealed_history",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -90,7 +91,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 41] = [
+    const RELEASED: [(i64, &str); 42] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -132,5 +133,6 @@ mod tests {
         (40, "c265d2b55c42"),
         (41, "91fd9d9f01ae"),
         (42, "24a316880bbd"),
+        (43, "50dcae161e4e"),
     ];
 }

@@ -12,7 +12,9 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
 use super::checkpoint::{BackgroundCheckpointer, WalStatus};
-use super::disk_space::{HeldReserve, StoreFill, available_bytes_for_file, create_start_reserve, file_len};
+use super::disk_space::{
+    HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
+};
 use super::measurement_index::MeasurementIndexer;
 use super::measurement_series::SeriesCache;
 use super::measurement_watch::MeasurementWatch;
@@ -26,6 +28,8 @@ use crate::base::{config, fault_points};
 const FULL_STORE_RESERVE_PAGES: u64 = 1024;
 /// Free pages that a vacuum leaves in the file for future messages.
 const MIN_FREE_PAGES: u64 = 1024;
+/// Pages released for one [`SpaceRequest::Vacuum`]. Other commits wait for it.
+const REQUESTED_VACUUM_PAGES: u64 = 1024;
 /// A background checkpoint starts when this many WAL pages have not been checkpointed.
 const BACKGROUND_CHECKPOINT_PAGES: u64 = 500;
 /// The threshold after a commit of only messages and cursors. Those rewrite the same few pages, so a checkpoint has
@@ -67,6 +71,8 @@ pub struct WriteConnection {
     max_commit_delay: Duration,
     /// `store.max_bytes` in pages, or the file's size at startup if that was larger.
     max_pages: u64,
+    /// See [`SpaceRequest::KeepFree`].
+    kept_free_pages: u64,
     /// Free disk space is close to `reserve_bytes`.
     disk_is_low: bool,
     long_reads: LongReads,
@@ -128,6 +134,7 @@ impl WriteConnection {
             reserve_bytes: config.reserve_bytes,
             max_commit_delay: Duration::from_millis(config.max_commit_delay_ms),
             max_pages: config.max_bytes / PAGE_BYTES,
+            kept_free_pages: 0,
             disk_is_low: false,
             long_reads,
             checkpointer: BackgroundCheckpointer::spawn(&file)?,
@@ -152,12 +159,17 @@ impl WriteConnection {
     /// Enforces `store.max_bytes`, which a migration may have exceeded. An oversized file is vacuumed first, because
     /// the reserve for deletions starts at the end of the file.
     async fn apply_size_limit(&mut self) -> Result<(), StoreError> {
+        self.vacuum_excess().await?;
+        self.max_pages = self.max_pages.max(self.page_count()?);
+        self.limit_pages(self.max_pages).await
+    }
+
+    async fn vacuum_excess(&mut self) -> Result<(), StoreError> {
         let excess = self.page_count()?.saturating_sub(self.max_pages);
         if excess > 0 {
             self.execute(format!("PRAGMA incremental_vacuum({excess})")).await?;
         }
-        self.max_pages = self.max_pages.max(self.page_count()?);
-        self.limit_pages(self.max_pages).await
+        Ok(())
     }
 
     /// Commits all rows of `transaction` atomically, blocking the thread. It leaves [`WriteConnection::maintain_wal`]
@@ -384,13 +396,36 @@ impl WriteConnection {
 
     /// Releases up to `pages` free pages from the end of the file, if much of it is free. Returns whether it did.
     pub async fn vacuum_step(&mut self, pages: u64) -> Result<bool, StoreError> {
-        let (total, free) = (self.page_count()?, self.free_pages()?);
+        let total = self.page_count()?;
+        let free = self.free_pages()?.saturating_sub(self.kept_free_pages);
         if free <= MIN_FREE_PAGES || free <= total / 4 {
             return Ok(false);
         }
         fault_points::point("vacuum");
         self.execute(format!("PRAGMA incremental_vacuum({})", pages.min(free - MIN_FREE_PAGES))).await?;
         Ok(true)
+    }
+
+    /// Returns whether the request is complete. Otherwise the caller repeats it.
+    pub async fn manage_space(&mut self, request: SpaceRequest) -> Result<bool, StoreError> {
+        self.maintain_wal().await;
+        match request {
+            SpaceRequest::KeepFree(bytes) => {
+                self.kept_free_pages = bytes / PAGE_BYTES;
+                // Pages of the reserve are never kept: new data would fill them, and leave no reserve for next time.
+                self.vacuum_excess().await?;
+                self.limit_pages(self.max_pages).await?;
+                Ok(true)
+            }
+            SpaceRequest::Vacuum => {
+                let is_last = self.free_pages()? <= REQUESTED_VACUUM_PAGES;
+                fault_points::point("vacuum");
+                self.execute(format!("PRAGMA incremental_vacuum({REQUESTED_VACUUM_PAGES})")).await?;
+                self.pending_maintenance = Some(BACKGROUND_CHECKPOINT_PAGES);
+                Ok(is_last)
+            }
+            SpaceRequest::Checkpoint => self.checkpoint(),
+        }
     }
 
     /// Runs a passive checkpoint, which is also when a vacuumed file shrinks. Returns whether the whole WAL was copied.

@@ -201,6 +201,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     // The write-ahead log always takes at least 4 MiB.
     ("store.wal_bytes", ValueRule::Number(8 * MIB..=1_024 * GIB)),
     ("store.read_seconds", ValueRule::Number(1..=3_600)),
+    ("store.seal_interval_seconds", ValueRule::Number(0..=86_400)),
     ("store.cache_bytes", ValueRule::Number(64 * KIB..=GIB)),
     // The writer counts as stuck after 10 s.
     ("store.max_commit_delay_ms", ValueRule::Number(0..=5_000)),

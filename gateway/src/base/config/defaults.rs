@@ -233,6 +233,7 @@ impl Default for StoreConfig {
             reserve_bytes: 16 * MIB as u64,
             wal_bytes: 64 * MIB as u64,
             read_seconds: 10,
+            seal_interval_seconds: 600,
             cache_bytes: 8_000 * KIB as u64,
             durability: Durability::Commit,
             max_commit_delay_ms: 0,

@@ -605,6 +605,9 @@ pub struct StoreConfig {
     /// Timeout for reading a list. A slower request is cancelled with 503. An
     /// [NGSI-LD scan](../compatibility/ngsi-ld-queries.md#limits) may take six times as long.
     pub read_seconds: u64,
+    /// How often the gateway looks for old measurements to [seal](storage.md#sealed-history). With 0, only
+    /// `tidegate compact` seals them.
+    pub seal_interval_seconds: u64,
     /// Size of the database page cache. The write connection gets this size or 2 MiB, whichever is smaller. Each of up
     /// to 8 read connections gets half of this size, and each of about 6 more for measurements gets an eighth.
     pub cache_bytes: u64,

@@ -163,6 +163,19 @@ const MESSAGES: &[Metric] = &[
             object was deleted (`orphaned`).",
     },
     metric! {
+        Counter "tidegate_measurements_sealed_total", labels: [], unit: "objects",
+        help: "Measurements that were moved into compressed chunks.",
+    },
+    metric! {
+        Counter "tidegate_sealing_failures_total", labels: [], unit: "passes",
+        help: "Sealing passes and compactions that ended with an error. The log has the cause.",
+        alert: "A steady increase: unsealed measurements fill the store much faster.",
+    },
+    metric! {
+        Gauge "tidegate_sealing_active", labels: [], unit: "passes",
+        help: "1 while a sealing pass or a compaction runs, otherwise 0.",
+    },
+    metric! {
         Counter "tidegate_objects_evicted_total", labels: [], unit: "objects",
         help: "Measurements and events deleted before the end of their retention time to free space in the store: \
             beyond 60 days with the default retention, or with `retention.when_full = \"delete-oldest\"`.",

@@ -36,6 +36,9 @@ use crate::core::devices::availability::AvailabilityMonitor;
 use crate::core::devices::connections::DeviceConnections;
 use crate::core::devices::deferred_data::DeferredData;
 use crate::core::devices::managed_object;
+use crate::core::history::lock::History;
+use crate::core::history::sealing::compaction::Compactions;
+use crate::core::history::sealing::job::SealingJob;
 use crate::core::measurements::current_values::CurrentValues;
 use crate::core::operations::storage::announcement_channel;
 use crate::core::retention_period::RetentionSetting;
@@ -137,6 +140,7 @@ pub(super) async fn start_components(
         group: GroupLimits { window: config.consumer.window, max_members: config.limits.clients_per_consumer },
     };
     let (writer, writer_task) = Writer::spawn(write_connection, ledger, clock.clone(), consumer_limits);
+    let history = History::new(long_reads.clone(), writer.clone());
     restore_check.store(&writer).await;
     let inventory = Arc::new(managed_object::load_index(&readers).await?);
     let availability = AvailabilityMonitor::load(&readers, &clock).await?;
@@ -266,6 +270,7 @@ pub(super) async fn start_components(
         retention,
         device_connections: DeviceConnections::default(),
         current_values,
+        history,
         deferred_data: DeferredData::default(),
         value_observer: SetOnce::new(),
         commands: OnceLock::new(),
@@ -304,6 +309,7 @@ pub(super) async fn start_components(
         account_locks: KeyedLocks::new(),
         site_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),
+        compactions: Compactions::default(),
         live_streams: Arc::default(),
         history_queries: Arc::default(),
         overview: overview::OverviewState::default(),
@@ -313,6 +319,9 @@ pub(super) async fn start_components(
         restore_check,
     };
     let app = Arc::new(app);
+    let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());
+    let sealing = app.stopping.clone().run_until_cancelled_owned(sealing.run(app.compactions.clone()));
+    tokio::spawn(supervised("sealing", sealing));
     tokio::spawn(supervised("retention", RetentionTask::new(&app).run(app.stopping.clone())));
     tokio::spawn(supervised("eviction", Eviction::new(app.clone()).run(app.stopping.clone())));
     Ok(StartedGateway { app, writer: writer_task, first_admin, pending_subscriptions })

@@ -42,6 +42,7 @@ mod delayed_acks;
 mod health;
 #[cfg(test)]
 mod model_tests;
+mod offline;
 mod outage_log;
 #[cfg(test)]
 mod tests;
@@ -72,7 +73,7 @@ use super::consumer::GroupLimits;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
-use crate::store::{Statement, StoreError, WriteConnection, WriteEffect};
+use crate::store::{SpaceRequest, Statement, StoreError, WriteConnection, WriteEffect};
 
 /// When the queue is full, senders wait.
 const QUEUE_CAPACITY: usize = 1024;
@@ -99,6 +100,7 @@ enum WriterCommand {
     Unsubscribe { key: Arc<TopicKey>, consumer: Box<str>, reply: oneshot::Sender<Result<bool, WriteError>> },
     StoreSettings { scope: SettingsScope, settings: TopicSettings, reply: CommitReply },
     Release { topic: Arc<Topic>, releases: Vec<HeldRelease>, statements: Vec<Statement>, reply: CommitReply },
+    ManageSpace { request: SpaceRequest, reply: oneshot::Sender<Result<bool, WriteError>> },
     Stop,
 }
 
@@ -288,6 +290,13 @@ impl Writer {
     ) -> Result<(), WriteError> {
         let (reply, result) = oneshot::channel();
         let _ = self.commands.send(WriterCommand::Release { topic, releases, statements, reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Runs [`WriteConnection::manage_space`] between two commits.
+    pub async fn manage_space(&self, request: SpaceRequest) -> Result<bool, WriteError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.commands.send(WriterCommand::ManageSpace { request, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 

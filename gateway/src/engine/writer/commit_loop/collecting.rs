@@ -58,6 +58,7 @@ impl CommitLoop {
                 | WriterCommand::Unsubscribe { .. }
                 | WriterCommand::StoreSettings { .. }
                 | WriterCommand::Release { .. }
+                | WriterCommand::ManageSpace { .. }
                 | WriterCommand::Stop => {
                     self.exclusive_command = Some(command);
                     break;

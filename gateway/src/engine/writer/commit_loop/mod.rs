@@ -92,6 +92,11 @@ impl CommitLoop {
                     let released = self.commit_staged(staged, 1).await;
                     let _ = reply.send(released.map_err(|error| to_write_error(&error)));
                 }
+                Some(WriterCommand::ManageSpace { request, reply }) => {
+                    let result = self.write_connection.manage_space(request).await;
+                    self.maintenance.record_commit();
+                    let _ = reply.send(result.map_err(|error| to_write_error(&error)));
+                }
                 Some(WriterCommand::Stop) => break,
                 Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
             }

@@ -1,0 +1,110 @@
+//! `tidegate compact`: seals old measurements at once, and shrinks the database file.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::bail;
+use bytes::Bytes;
+use clap::Args;
+use futures_util::StreamExt as _;
+use hyper::Method;
+
+use super::client::MAX_RESPONSE_BYTES;
+use super::output::{eprint, print};
+use super::users_and_tenants::{OfflineStore, ResolvedTarget, TargetArgs};
+use crate::base::clock::Clock;
+use crate::core::history::lock::History;
+use crate::core::history::sealing::compaction::{CompactionProgress, Compactions};
+use crate::core::history::sealing::job::SealingJob;
+use crate::engine::writer::Writer;
+
+/// `tidegate compact`
+#[derive(Args, Debug)]
+pub(crate) struct CompactArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// Runs `tidegate compact`. Progress goes to standard error, and the result to standard output.
+pub(crate) async fn run(CompactArgs { target }: CompactArgs) -> anyhow::Result<()> {
+    let mut printer = ProgressPrinter::default();
+    match target.resolve()? {
+        ResolvedTarget::Gateway(client, _) => {
+            client.download(Method::POST, "/tidegate/v1/compact", Bytes::new(), &mut printer).await?;
+        }
+        ResolvedTarget::Directory(data) => compact_stopped(&data, target.config.as_deref(), &mut printer).await?,
+    }
+    match printer.latest {
+        Some(CompactionProgress::Done { sealed, unsealable, bytes_before, bytes_after }) => {
+            let mut lines = vec![format!("sealed {sealed} measurements")];
+            if unsealable > 0 {
+                lines.push(format!("{unsealable} could not be sealed, and are kept uncompressed"));
+            }
+            lines.push(format!("the database had {bytes_before} bytes, and now has {bytes_after}"));
+            print(&lines)
+        }
+        Some(CompactionProgress::Failed { message }) => bail!("the compaction did not finish: {message}"),
+        _ => bail!("the gateway stopped before the compaction had finished; run the command again to continue"),
+    }
+}
+
+async fn compact_stopped(data: &Path, config_file: Option<&Path>, printer: &mut ProgressPrinter) -> anyhow::Result<()> {
+    let mut offline = OfflineStore::open(data, config_file).await?;
+    let store = &mut offline.store;
+    let (writer, writing) = Writer::offline(&mut store.writer);
+    let history = History::new(store.long_reads.clone(), writer.clone());
+    let job = SealingJob::new(history, store.readers.clone(), &offline.config.store, Clock::for_data_dir(data));
+    let compactions = Compactions::default();
+    let mut reports = Box::pin(compactions.request());
+    let job = tokio::spawn(job.run(compactions));
+    let printing = async {
+        while let Some(progress) = reports.next().await {
+            printer.show(progress);
+        }
+        job.abort();
+        writer.stop().await;
+    };
+    tokio::join!(writing, printing);
+    Ok(offline.store.close().await?)
+}
+
+/// Prints the progress when it changes. As a writer, it takes the gateway's response.
+#[derive(Default)]
+struct ProgressPrinter {
+    partial_line: Vec<u8>,
+    latest: Option<CompactionProgress>,
+}
+
+impl ProgressPrinter {
+    fn show(&mut self, progress: CompactionProgress) {
+        if self.latest.as_ref() == Some(&progress) {
+            return;
+        }
+        match progress {
+            CompactionProgress::Waiting => eprint("waiting for another compaction ..."),
+            CompactionProgress::Sealing { sealed } => eprint(&format!("sealing: {sealed} measurements so far ...")),
+            CompactionProgress::Shrinking { .. } => eprint("shrinking the database file ..."),
+            CompactionProgress::Done { .. } | CompactionProgress::Failed { .. } => {}
+        }
+        self.latest = Some(progress);
+    }
+}
+
+impl io::Write for ProgressPrinter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.partial_line.extend_from_slice(part);
+            if part.ends_with(b"\n") || self.partial_line.len() > MAX_RESPONSE_BYTES {
+                let progress = serde_json::from_slice(&self.partial_line)
+                    .map_err(|_| io::Error::other("cannot read the gateway's response: check TIDEGATE_URL"))?;
+                self.partial_line.clear();
+                self.show(progress);
+            }
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! The lock that serializes changes to stored measurements. Without it, sealing could copy a measurement into a chunk
+//! while a client deletes it. New measurements and reads do not need the lock.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::removal::{self, Removal, RemovalScope};
+use crate::engine::writer::{Change, WriteError, Writer};
+use crate::store::{LongReads, StoreError};
+
+/// Write access to the history of measurements. Clones share one lock.
+#[derive(Clone)]
+pub struct History {
+    pub(super) reads: LongReads,
+    pub(super) writer: Writer,
+    mutex: Arc<Mutex<()>>,
+}
+
+impl History {
+    /// Creates the lock. A store must have only one.
+    #[must_use]
+    pub fn new(reads: LongReads, writer: Writer) -> Self {
+        Self { reads, writer, mutex: Arc::default() }
+    }
+
+    /// Waits for the lock. Take it after all other locks, and hold it for one read and its commit.
+    pub async fn lock(&self) -> HistoryLock {
+        HistoryLock { history: self.clone(), _guard: Arc::new(self.mutex.clone().lock_owned().await) }
+    }
+}
+
+/// Holds the lock until the last clone is dropped.
+#[derive(Clone)]
+pub struct HistoryLock {
+    history: History,
+    _guard: Arc<OwnedMutexGuard<()>>,
+}
+
+impl HistoryLock {
+    /// Commits a change. The lock is held until the commit has ended, even if the caller is cancelled.
+    pub async fn commit(&self, change: Change) -> Result<(), WriteError> {
+        let lock = self.clone();
+        let commit = tokio::spawn(async move {
+            let committed = lock.history.writer.commit(change).await;
+            drop(lock);
+            committed
+        });
+        commit.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Returns the statements that remove measurements from a chunk. Commit them before releasing the lock, and before
+    /// removing more from the same chunk.
+    pub async fn remove_from_chunk(&self, chunk_id: i64, scope: RemovalScope) -> Result<Removal, StoreError> {
+        removal::prepare(&self.history.reads, chunk_id, scope).await
+    }
+}
