@@ -6,7 +6,7 @@ use rusqlite::{Row, params};
 
 use super::rows::position_at;
 use super::selection::Selection;
-use crate::store::chunk::{Chunk, ChunkError, Position, Summary};
+use crate::store::chunk::{Chunk, ChunkError, MAX_ROWS, Position, Summary};
 use crate::store::{Snapshot, StoreError, report_damaged_chunk};
 
 /// The columns of [`ChunkEntry::from_row`].
@@ -35,7 +35,8 @@ impl ChunkEntry {
             first: position_at(row, 2)?,
             last: position_at(row, 4)?,
             max_id: row.get::<_, i64>(6)?.cast_unsigned(),
-            count: row.get::<_, u32>(7)? as usize,
+            // No checksum covers this column, and damage to it must not fail every list.
+            count: row.get::<_, i64>(7)?.clamp(1, MAX_ROWS as i64) as usize,
         })
     }
 

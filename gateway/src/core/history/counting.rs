@@ -4,7 +4,7 @@ use super::chunk_cursor::{ChunkCursor, ChunkEntry};
 use super::rows::{self, Columns, position_at};
 use super::selection::Selection;
 use crate::store::chunk::Position;
-use crate::store::{Snapshot, StoreError};
+use crate::store::{Snapshot, StoreError, is_reported_as_damaged};
 
 /// Counts the selected measurements.
 pub(crate) fn count(snapshot: &Snapshot, selection: &Selection) -> Result<u64, StoreError> {
@@ -27,9 +27,11 @@ fn count_in_chunks_before(snapshot: &Snapshot, selection: &Selection, rank: i128
 }
 
 fn count_in_chunk(snapshot: &Snapshot, selection: &Selection, entry: &ChunkEntry) -> Result<u64, StoreError> {
+    // Lists leave out a damaged chunk, so totals and offsets do too once the damage is known.
+    let is_suspect = is_reported_as_damaged(entry.source, entry.first.time_ms, entry.last.time_ms);
     let count = match entry.known_count(snapshot, selection)? {
-        Some(count) => count,
-        None => entry.selected_rows(snapshot, selection)?.len(),
+        Some(count) if !is_suspect => count,
+        _ => entry.selected_rows(snapshot, selection)?.len(),
     };
     Ok(count as u64)
 }

@@ -11,7 +11,7 @@ use crate::store::chunk::MAX_ROWS;
 use crate::store::{Snapshot, StoreError};
 
 /// Counting takes a second query, which does not pay for a smaller offset.
-pub(super) const MIN_COUNTED_OFFSET: u64 = 1000;
+const MIN_COUNTED_OFFSET: u64 = 1000;
 
 enum Located<'a> {
     Row(MeasurementRef<'a>),

@@ -11,6 +11,16 @@
 //! - Code that changes chunks or deletes measurements holds the lock (`lock.rs`) from its read until its commit ends.
 //! - A damaged chunk is reported and skipped. It is deleted only together with its whole range.
 
+pub(crate) mod chunk_cursor;
+pub(crate) mod counting;
 pub mod lock;
+pub(crate) mod lookup;
+pub(crate) mod merge;
 pub mod removal;
+pub(crate) mod rows;
+mod sealed_cursor;
 pub(crate) mod sealing;
+pub(crate) mod selection;
+
+#[cfg(test)]
+mod read_tests;
