@@ -38,7 +38,7 @@ struct StoredChunk {
     source: u64,
     first_ms: i64,
     last_ms: i64,
-    count: u32,
+    count: u64,
     data: Vec<u8>,
     /// Superseded rows are deleted with their measurements, because a recovery would bring them back.
     may_have_rows: bool,
@@ -69,7 +69,7 @@ impl StoredChunk {
                 source: row.get::<_, i64>(1)?.cast_unsigned(),
                 first_ms: row.get(2)?,
                 last_ms: row.get(3)?,
-                count: row.get(4)?,
+                count: row.get::<_, i64>(4)?.clamp(0, chunk::MAX_ROWS as i64).cast_unsigned(),
                 data: row.get(5)?,
                 may_have_rows: row.get(6)?,
             })
@@ -108,7 +108,7 @@ impl StoredChunk {
                 _ => chunk_table::delete_superseded(self.source),
             });
         }
-        Removal { statements, count: self.count.into() }
+        Removal { statements, count: self.count }
     }
 
     fn rewrite(&self, chunk: &Chunk, is_removed: &[bool]) -> Result<Removal, ChunkError> {
