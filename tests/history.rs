@@ -2,6 +2,8 @@
 
 mod damage;
 mod equivalence;
+mod export;
+pub(crate) mod query;
 mod random_requests;
 pub(crate) mod sample;
 mod sealing;

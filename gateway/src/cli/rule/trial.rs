@@ -131,7 +131,6 @@ impl io::Write for ProgressReader {
     }
 }
 
-/// Overwrites the terminal's current line.
 fn timeline(report: &Value) -> Vec<String> {
     let times = LocalTimes::new(&report["timeZone"]);
     let shown = items(&report["firings"]).count();
