@@ -145,6 +145,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tenant/loginOptions", Public),
     ("GET", "/tidegate/v1/allowed-destinations", Roles("TIDEGATE_OPERATOR")),
     ("PUT DELETE", "/tidegate/v1/allowed-destinations/{destination}", Roles("TIDEGATE_OPERATOR")),
+    ("GET PUT", "/tidegate/v1/retention", Roles("TIDEGATE_OPERATOR")),
     ("POST", "/tidegate/v1/backup", Roles("TIDEGATE_OPERATOR")),
     ("POST", "/tidegate/v1/compact", Roles("TIDEGATE_OPERATOR")),
     ("GET", "/tidegate/v1/bridges", Roles("TIDEGATE_MQTT_ADMIN TIDEGATE_CONFIG_READ")),

@@ -231,7 +231,7 @@ async fn history_expires_and_values_go_with_their_device() {
     site.gateway.delete(&path("deleted")).await.expect(204);
     site.gateway.stop().await;
     let age = "UPDATE gone SET since = since - 100;
-               UPDATE value_change SET time = time - 100 * 86400000 WHERE json LIKE '%old%'";
+               UPDATE value_change SET time = time - 800 * 86400000 WHERE json LIKE '%old%'";
     site.gateway.database().await.execute(age).await.unwrap();
     site.gateway.start_process().await;
     eventually("the deleted device's value is gone", async || {

@@ -57,9 +57,9 @@ async fn a_reading_that_is_older_than_the_retention_time_is_reported() {
     create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}", "time": "/at"}))).await;
     let mut client = connect(&gateway, "plug").await;
     let days_ago = |days: i64| json!({"t": 1, "at": jiff::Timestamp::now().as_second() - days * 86_400}).to_string();
-    publish(&mut client, "tele/plug1", days_ago(59)).await;
+    publish(&mut client, "tele/plug1", days_ago(729)).await;
     assert_eq!(texts(&wait_for_status(&gateway, "plugs", &json!({"decoded": 1})).await), [""; 0]);
-    publish(&mut client, "tele/plug1", days_ago(61)).await;
+    publish(&mut client, "tele/plug1", days_ago(731)).await;
     assert_notice(&gateway, "plugs", "expired time", "retention.measurements_days").await;
 }
 

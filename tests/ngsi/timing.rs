@@ -132,7 +132,8 @@ async fn an_hour_of_store_growth_can_span_restarts() {
     gateway.stop().await;
     let mut database = gateway.database().await;
     let earlier_runs =
-        "INSERT OR REPLACE INTO meta VALUES ('partial_growth_seconds', 3599), ('partial_growth_bytes', 1 << 30)";
+        "INSERT OR REPLACE INTO meta VALUES ('partial_growth_seconds', 3599), ('partial_growth_bytes', 1 << 30),
+         ('partial_row_growth', 7)";
     sqlx::query(earlier_runs).execute(&mut database).await.unwrap();
     gateway.start_process().await;
     let mut read = async |key: &str| -> Option<i64> {
@@ -140,5 +141,6 @@ async fn an_hour_of_store_growth_can_span_restarts() {
     };
     let growth = eventually("the hour is complete", async || read("growth_0").await).await;
     assert!(growth.abs_diff(1 << 30) < 1 << 20, "{growth}");
+    assert_eq!(read("row_growth_0").await, Some(7));
     assert_eq!(read("partial_growth_seconds").await, Some(0));
 }

@@ -1,21 +1,49 @@
-// What an operator does for the whole gateway: backups, and the private addresses that it may connect to.
+// What an operator does for the whole gateway: retention, backups, and the private addresses that it may connect to.
 
 import { get, path, request, send } from "../lib/api.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { fill, h } from "../lib/dom.js";
 import { field, form, input } from "../lib/form.js";
+import { count, dateTime } from "../lib/format.js";
 import { DESTINATIONS } from "../lib/resources.js";
+import { retentionFacts } from "../lib/retention.js";
 import { table } from "../lib/table.js";
-import { button, card, code, download, muted, notice, pageHeader, row } from "../lib/ui.js";
+import { button, card, code, confirmAction, download, facts, muted, notice, pageHeader, row, toast } from "../lib/ui.js";
 
 /** @import { Page } from "../lib/page.js" */
 
+const RETENTION = "/tidegate/v1/retention";
 /** The gateway copies the whole database before it answers, which is slow on an SD card. */
 const BACKUP_TIMEOUT_MS = 3_600_000;
 
 async function downloadBackup() {
   const response = await send("POST", "/tidegate/v1/backup", { timeoutMs: BACKUP_TIMEOUT_MS });
   download(`tidegate-${new Date().toISOString().split("T")[0]}.db`, await response.blob());
+}
+
+/** @param {Page} page */
+async function historyCard({ signal, reload }) {
+  const retention = await get(RETENTION, {}, signal);
+  const { measurementsDays, setBy, configuredDays } = retention;
+  /** @param {Record<string, string>} values */
+  async function submit({ days }) {
+    const body = { measurementsDays: days === "" ? null : Number(days) };
+    const { deletes } = await request("PUT", RETENTION, { body, query: { dryRun: true } });
+    if (deletes) {
+      const consequence = `All history from before ${dateTime(deletes.before)} is deleted for good: ` +
+        `about ${count(deletes.readings, "reading")}.`;
+      if (!(await confirmAction("Delete older history?", consequence, "Delete"))) return;
+    }
+    await request("PUT", RETENTION, { body });
+    toast("Saved how long history is kept.");
+    await reload();
+  }
+  const fallback = configuredDays ? `the configuration's ${count(configuredDays, "day")}` : "the default";
+  const days = input("days", setBy === "operator" ? measurementsDays : "", { type: "number", min: 1, max: 36_500 });
+  return card({ title: "History" },
+    facts(retentionFacts(retention)),
+    form({ submitText: "Save", submit },
+      field("Days to keep", days, `For all devices, even if space runs low. Leave it empty for ${fallback}.`)));
 }
 
 /** @param {Page} page */
@@ -49,6 +77,7 @@ async function destinationsCard({ signal, reload }) {
 /** @param {Page} page */
 export async function render(page) {
   fill(page.root, pageHeader("Settings"), h("div", { class: "stack narrow" },
+    await historyCard(page),
     card({ title: "Backup" },
       muted("A copy of the database, with all data, users and secrets. Keep it in a safe place, together with the ",
         "configuration file and the folder ", code("keys"), ", which it does not contain."),

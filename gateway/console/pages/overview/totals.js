@@ -4,6 +4,7 @@ import { SEVERITIES } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { bytes, duration, number, sentenceCase } from "../../lib/format.js";
 import { NEARLY_FULL } from "../../lib/resources.js";
+import { retentionFacts } from "../../lib/retention.js";
 import { card, facts, linkButton, meter } from "../../lib/ui.js";
 
 /** @import { Alarms, Disk } from "./types.js" */
@@ -25,7 +26,8 @@ export function alarmsCard(alarms) {
 }
 
 /** @param {Disk} disk */
-export function diskCard({ usedBytes, capacityBytes, availableBytes, fullInSeconds, hasForecast, whenFull }) {
+export function diskCard(disk) {
+  const { usedBytes, capacityBytes, availableBytes, fullInSeconds, hasForecast, whenFull } = disk;
   const used = usedBytes / Math.max(capacityBytes, 1);
   const refuses = whenFull === "refuse";
   const isUrgent = refuses && (used >= NEARLY_FULL || (fullInSeconds ?? Infinity) <= WARNING_SECONDS);
@@ -35,6 +37,7 @@ export function diskCard({ usedBytes, capacityBytes, availableBytes, fullInSecon
       h("strong", { class: "overview-figure" }, bytes(usedBytes)), ` of ${bytes(capacityBytes)} used`),
     meter(used, isUrgent ? "warning" : "info"),
     facts([
+      ...retentionFacts(disk.retention),
       ["Forecast", refuses && (hasForecast ? forecast : "Needs 6 hours of history")],
       ["Free on the disk", availableBytes !== null && bytes(availableBytes)],
       ["When full", refuses ? "Refuses new data" : "Deletes the oldest data"],

@@ -26,7 +26,7 @@
  * @typedef {{origin: string, name?: string, id?: string, kind: string, reason: string, count: number,
  *   rate?: number}} Loss
  * @typedef {{usedBytes: number, capacityBytes: number, availableBytes: number | null, fullInSeconds: number | null,
- *   hasForecast: boolean, whenFull: string}} Disk
+ *   hasForecast: boolean, whenFull: string, retention: import("../../lib/retention.js").Retention}} Disk
  */
 /**
  * @typedef {object} Overview

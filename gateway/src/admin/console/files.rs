@@ -48,6 +48,7 @@ embedded! {
     "lib/queues.js",
     "lib/refused-logins.js",
     "lib/resources.js",
+    "lib/retention.js",
     "lib/sections.js",
     "lib/session.js",
     "lib/shell.js",

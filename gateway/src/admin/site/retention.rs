@@ -10,7 +10,7 @@ use crate::admin::retention::handlers::{ExpiringHistory, RetentionSpec, apply, p
 use crate::base::spec;
 use crate::core::error::ApiError;
 
-/// The time is never pruned, because that could delete the history of all tenants. An empty table removes it.
+/// A site without the table keeps the time even when pruning, because it concerns all tenants. An empty table removes it.
 pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> Result<(), ApiError> {
     let (app, caller) = (planner.app, planner.caller);
     let Some(SiteItem { path, fields, .. }) = item else { return Ok(()) };
@@ -25,7 +25,12 @@ pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> R
     if let Some(mut change) = planner.compare(ItemKind::Retention, SETTINGS_NAME, Some(&current_fields(app)), &desired)
     {
         if let Some(ExpiringHistory { readings, before }) = preview(app, spec).await? {
-            change.add_note(&format!("deletes the readings from before {before}, about {readings}"));
+            let effect = format!("deletes the readings from before {before}, about {readings}");
+            if !planner.prune {
+                planner.warnings.add(&path, format!("is applied only with --prune, because it {effect}"));
+                return Ok(());
+            }
+            change.add_note(&effect);
         }
         planner.add_step(change, apply(app, caller, spec));
     }
