@@ -53,8 +53,9 @@ test("long ranges use steps that the summaries of days can serve", () => {
 });
 
 test("a gap depends on how often the device usually reports", () => {
-  const gaps = (starts, count) => linePoints(starts.map((start) => ({ start, end: start + 1, cells: [1, 1, 1, count] })))
-    .flatMap(([time, value]) => (value === null ? time : []));
+  const gaps = (starts, count) =>
+    linePoints(starts.map((start) => ({ start, end: start + 1, cells: [1, 1, 1, count] })))
+      .flatMap(([time, value]) => (value === null ? time : []));
   assert.deepEqual(gaps([0, 1, 2, 4, 5], 1440), [3]);
   assert.deepEqual(gaps([0, 1, 2, 4, 5], 1), []);
   assert.deepEqual(gaps([0, 10, 20, 30, 200, 210], 1), [31]);
