@@ -1,14 +1,14 @@
 //! Streaming statistics, computed without storing the values.
 
+use crate::store::chunk::CompensatedSum;
+
 /// A summary of all values added so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunningStatistics {
     count: u64,
     min: f64,
     max: f64,
-    sum: f64,
-    /// The accumulated rounding error of `sum`.
-    compensation: f64,
+    sum: CompensatedSum,
     mean: f64,
     /// The sum of squared deviations from the mean.
     squared_deviations: f64,
@@ -16,26 +16,18 @@ pub(super) struct RunningStatistics {
 
 impl RunningStatistics {
     pub(super) fn new(value: f64) -> Self {
-        Self { count: 1, min: value, max: value, sum: value, compensation: 0.0, mean: value, squared_deviations: 0.0 }
+        Self { count: 1, min: value, max: value, sum: CompensatedSum::new(value), mean: value, squared_deviations: 0.0 }
     }
 
     pub(super) fn add(&mut self, value: f64) {
         self.count += 1;
         self.min = self.min.min(value);
         self.max = self.max.max(value);
-        // Neumaier's compensated summation, so that ten times 0.1 is 1.
-        let sum = self.sum + value;
-        let (large, small) = if self.sum.abs() >= value.abs() { (self.sum, value) } else { (value, self.sum) };
-        self.compensation += (large - sum) + small;
-        self.sum = sum;
+        self.sum.add(value);
         // Welford's algorithm, because subtracting two large sums of squares would lose all precision.
         let delta = value - self.mean;
         self.mean += delta / self.count as f64;
         self.squared_deviations += delta * (value - self.mean);
-    }
-
-    fn sum(&self) -> f64 {
-        self.sum + self.compensation
     }
 }
 
@@ -79,8 +71,8 @@ impl AggregationFunction {
         let result = match self {
             Self::Min => statistics.min,
             Self::Max => statistics.max,
-            Self::Avg => statistics.sum() / count,
-            Self::Sum => statistics.sum(),
+            Self::Avg => statistics.sum.total() / count,
+            Self::Sum => statistics.sum.total(),
             Self::Count => count,
             Self::StdDevPop => (statistics.squared_deviations / count).sqrt(),
             // Undefined for a single value.

@@ -146,12 +146,12 @@ fn bit_width(number: u64) -> u8 {
     (u64::BITS - number.leading_zeros()) as u8
 }
 
-/// A rough measure of the compressed size: the bits of the distances between numbers that are far apart in the list.
+/// A rough measure of the compressed size: the bits of the distances between arbitrary pairs of numbers.
 /// It replaces pco's own choice of a delta encoding, which compresses several times over.
 fn estimate_bits(numbers: &[i64]) -> u64 {
-    // A large prime, so that the pairs do not follow a period of the data.
-    const STRIDE: usize = 7919;
-    let distance = |index: usize| numbers[index].abs_diff(numbers[index * STRIDE % numbers.len()]);
+    // Fibonacci hashing, so that the pairs do not follow a period of the data.
+    let partner = |index: usize| ((index as u32).wrapping_mul(0x9e37_79b9) >> 8) as usize % numbers.len();
+    let distance = |index: usize| numbers[index].abs_diff(numbers[partner(index)]);
     (0..numbers.len()).map(|index| u64::from(bit_width(distance(index)))).sum()
 }
 

@@ -42,12 +42,15 @@ mod row;
 mod shape;
 mod statistics;
 mod summary;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 pub use decoder::Chunk;
 pub use encoder::{Encoded, EncodedChunk, encode, verify};
 pub use readings::SeriesReadings;
 pub use row::{ChunkRow, MAX_BYTES, MAX_ROW_BYTES, MAX_ROWS, Position, RowFilter};
+pub(crate) use statistics::CompensatedSum;
 pub use statistics::{Point, SeriesStatistics};
 pub use summary::{SeriesSummary, Summary};
 pub use wire::ChunkError;
