@@ -1,7 +1,7 @@
 //! Compresses the cells at one JSON path.
 //!
 //! Numbers are multiplied by the column's `10^scale`, so that similar readings become similar integers. Each cell also
-//! has a *spelling*, which says how to restore its text. Most senders spell all numbers alike, which then costs nothing.
+//! has a *spelling*, which says how to restore its text. Most senders spell all numbers alike, which costs nothing.
 //!
 //! | spelling | next entry of | the cell is | example |
 //! |---|---|---|---|

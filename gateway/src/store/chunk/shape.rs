@@ -132,7 +132,7 @@ fn find_holes(template: &[u8]) -> impl Iterator<Item = usize> {
     memchr::memchr3_iter(NUMBER_HOLE, OTHER_HOLE, TIME_HOLE, template)
 }
 
-/// Turns a template into a JSON object, with 0 for numbers and `other` for other cells. Also returns where each cell is.
+/// Turns a template into a JSON object, with 0 for numbers and `other` for other cells. Also returns their offsets.
 fn example_object(template: &str, other: &str) -> (String, Vec<usize>) {
     let mut object = String::from("{");
     let mut cell_offsets = Vec::new();
@@ -160,8 +160,8 @@ pub(super) fn cell_paths(template: &str) -> Option<Vec<u64>> {
     (paths.len() == cell_offsets.len()).then_some(paths)
 }
 
-/// Filters on unsealed rows find series with SQLite, which takes the first of repeated `value` fields and compares names
-/// up to a NUL. Readings use the last field. Bodies on which the two disagree are not sealed, so that one list of series
+/// Filters on unsealed rows find series with SQLite, which takes the first of repeated `value` fields and ends names
+/// at a NUL. Readings use the last field. Bodies on which the two disagree are not sealed, so that one list of series
 /// serves both.
 fn check_series_are_unambiguous(object: &str) -> Result<(), InvalidInput> {
     json::for_each_object(object, |fragment, reader| {

@@ -134,7 +134,7 @@ fn is_reset(previous: f64, next: f64) -> bool {
     next >= 0.0 && next < previous * RESET_RATIO
 }
 
-/// Neumaier's summation, so that ten times 0.1 is 1. It has about twice the precision of an `f64`, so the total does not
+/// Neumaier's summation, so that ten times 0.1 is 1. It has twice the precision of an `f64`, so the total does not
 /// depend on how the terms were grouped, unless their magnitudes are extremely different.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct CompensatedSum {

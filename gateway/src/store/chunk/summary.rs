@@ -116,7 +116,7 @@ impl Summary {
         let mut summary = Self { body_bytes, kinds: Vec::new(), series: Vec::new() };
         let mut kind_indexes = HashMap::new();
         let mut series_indexes = HashMap::new();
-        // For each shape, the indexes of its type and its series in the summary. This saves hashing names for every row.
+        // For each shape, the indexes of its type and its series in the summary. This saves hashing in every row.
         let mut shape_indexes = vec![None; layout.shapes.len()];
         let mut name_bytes = 0;
         for (row, position) in chunk.positions()?.into_iter().enumerate() {
