@@ -70,7 +70,12 @@ impl GatewayBuilder {
         self.start_now().await
     }
 
-    async fn start_now(self) -> Gateway {
+    async fn start_now(mut self) -> Gateway {
+        // Tests fill small stores with old timestamps. Sealing would free that space after ten seconds.
+        let limits_store = ["[store]\nmax_bytes", "[store]\nreserve_bytes"].iter().any(|key| self.config.contains(key));
+        if limits_store && !self.config.contains("seal_interval_seconds") {
+            self.config = self.config.replace("[store]\n", "[store]\nseal_interval_seconds = 0\n");
+        }
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("config.toml"), &self.config).unwrap();
         let mut gateway = Gateway { process: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
