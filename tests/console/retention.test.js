@@ -16,7 +16,7 @@ test("an operator sees what the history takes, and shortens it only after a conf
   const headers = { authorization: `Basic ${Buffer.from(`admin:${PASSWORD}`).toString("base64")}` };
   await (await fetch(`http://${gateway.addresses.http}/tidegate/v1/compact`, { method: "POST", headers })).text();
 
-  const page = await openConsole(t, gateway, { address: "#/overview" });
+  const page = await openConsole(t, gateway, { address: "#/system" });
   const { see, click, label, confirm } = actionsOn(page);
   await see("2 years; at least 60 days if space runs low");
   await see("More than 20 years");

@@ -27,14 +27,14 @@ async function historyCard({ signal, reload }) {
   const { measurementsDays, setBy, configuredDays } = retention;
   /** @param {Record<string, string>} values */
   async function submit({ days }) {
-    const body = { measurementsDays: days === "" ? null : Number(days) };
-    const { deletes } = await request("PUT", RETENTION, { body, query: { dryRun: true } });
+    const json = { measurementsDays: days === "" ? null : Number(days) };
+    const { deletes } = await request("PUT", RETENTION, { json, query: { dryRun: true } });
     if (deletes) {
       const consequence = `All history from before ${dateTime(deletes.before)} is deleted for good: ` +
         `about ${count(deletes.readings, "reading")}.`;
       if (!(await confirmAction("Delete older history?", consequence, "Delete"))) return;
     }
-    await request("PUT", RETENTION, { body });
+    await request("PUT", RETENTION, { json });
     toast("Saved how long history is kept.");
     await reload();
   }

@@ -12,7 +12,7 @@ use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::data_dir::KEYS_DIR;
 use crate::base::timestamps;
-use crate::core::retention_period::{GUARANTEED_DAYS, RETENTION_KEY};
+use crate::core::retention_period::{DEFAULT_DAYS, GUARANTEED_DAYS, RETENTION_KEY};
 use crate::engine::writer::Writer;
 use crate::store::{Installation, StoreError};
 
@@ -78,6 +78,10 @@ impl RestoreCheck {
         if let Some(days) = recorded(RETENTION_KEY).filter(|days| *days > GUARANTEED_DAYS) {
             config.retention.measurements_days = Some(days);
         }
+        if recorded("store.max_bytes").is_some_and(|bytes| bytes > config.store.max_bytes) {
+            // The store only seems to be low on space. Unlike the default, a configured time is not cut short.
+            config.retention.measurements_days.get_or_insert(DEFAULT_DAYS);
+        }
         let limits = [
             ("retention.events_days", &mut config.retention.events_days),
             ("retention.alarms_days", &mut config.retention.alarms_days),
@@ -109,5 +113,25 @@ impl RestoreCheck {
              still need, and restart; this warning, and the retention times of the backup, end in {left}",
             settings.join(", ")
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restored_history_does_not_give_way_because_of_a_missing_setting() {
+        for (key, value, expected_days) in [
+            (RETENTION_KEY, "365", Some(365)),
+            (RETENTION_KEY, "30", None),
+            ("store.max_bytes", "8000000000", Some(730)),
+            ("store.max_bytes", "8000000", None),
+        ] {
+            let missing = [(key.to_owned(), value.to_owned())].into();
+            let mut config = Config::default();
+            RestoreCheck { missing, restored_ms: None, update: None }.keep_restored_data(&mut config);
+            assert_eq!(config.retention.measurements_days, expected_days, "{key} = {value}");
+        }
     }
 }

@@ -17,7 +17,7 @@ use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value};
 
 pub(crate) const RETENTION_KEY: &str = "retention.measurements_days";
-const DEFAULT_DAYS: u64 = 730;
+pub(crate) const DEFAULT_DAYS: u64 = 730;
 /// The part of the default that is kept even if space runs low.
 pub(crate) const GUARANTEED_DAYS: u64 = 60;
 const HOUR_MS: i64 = 3_600_000;
