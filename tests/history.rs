@@ -5,6 +5,7 @@ mod equivalence;
 mod export;
 pub(crate) mod query;
 mod random_requests;
+mod reads;
 mod retention;
 pub(crate) mod sample;
 mod sealing;

@@ -18,16 +18,11 @@ enum Located<'a> {
     Sealed(SealedRow),
 }
 
-/// Visits the selected measurements in order, except for the first `offset`. It suits one source: with the interleaved
-/// chunks of a tenant, [`read_page`] is much faster.
-pub(crate) fn for_each(
-    snapshot: &Snapshot,
-    selection: &Selection,
-    offset: u64,
-    visit: &mut Visitor<'_>,
-) -> Result<(), StoreError> {
+/// Visits the selected measurements in order. It suits one source: with the interleaved chunks of a tenant,
+/// [`read_page`] is much faster.
+pub(crate) fn for_each(snapshot: &Snapshot, selection: &Selection, visit: &mut Visitor<'_>) -> Result<(), StoreError> {
     let mut rebuilder = RowRebuilder::default();
-    locate(snapshot, selection.clone(), offset, MAX_ROWS, &mut |located| match located {
+    locate(snapshot, selection.clone(), 0, MAX_ROWS, &mut |located| match located {
         Located::Row(measurement) => visit(measurement),
         Located::Sealed(sealed) => rebuilder.rebuild(snapshot, sealed)?.map_or(Ok(true), &mut *visit),
     })

@@ -37,7 +37,7 @@ pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Re
 fn chart_response(snapshot: &Snapshot, selection: &Selection, spec: &ChartSpec) -> Result<Response, ApiError> {
     let mut chart = Chart::new(spec);
     let mut has_space = Ok(true);
-    merge::for_each(snapshot, selection, 0, &mut |measurement| {
+    merge::for_each(snapshot, selection, &mut |measurement| {
         has_space = chart.add(measurement.position.time_ms, &measurement.json());
         Ok(has_space == Ok(true))
     })?;
