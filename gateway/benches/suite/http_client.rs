@@ -1,6 +1,6 @@
-//! A minimal HTTP/1.1 client: keep-alive connections, and responses with a `Content-Length`.
+//! A minimal HTTP/1.1 client with keep-alive connections.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 use std::time::Duration;
@@ -73,17 +73,33 @@ impl HttpClient {
         Ok(Self(stream))
     }
 
-    /// Posts JSON and returns the JSON body of the response, which must be a 200 or 201.
+    /// Posts JSON and returns the JSON body of the response, which must be successful.
     pub(crate) fn create(&mut self, path: &str, body: &Value) -> Result<Value> {
         let headers = "Accept: application/json\r\nContent-Type: application/json\r\n";
-        let response = self.exchange(post(USER, path, headers, &body.to_string()).as_bytes())?;
-        let parsed = ParsedResponse::parse(&response)?.context("incomplete response")?;
-        let body = &response[parsed.body];
-        ensure!(matches!(parsed.status, 200 | 201), "{path}: {} {}", parsed.status, String::from_utf8_lossy(body));
-        serde_json::from_slice(body).with_context(|| format!("{path}: the response is not JSON"))
+        let request = post(USER, path, headers, &body.to_string());
+        let mut response = Vec::new();
+        self.download(&request, &mut |bytes| response.extend_from_slice(bytes)).context(path.to_owned())?;
+        serde_json::from_slice(&response).with_context(|| format!("{path}: the response is not JSON"))
     }
 
-    /// Sends a request and returns the raw response.
+    /// Sends a request, and passes the body of the response to `sink` as it arrives. Fails unless the status is 2xx.
+    pub(crate) fn download(&mut self, request: &str, sink: &mut dyn FnMut(&[u8])) -> Result<()> {
+        self.0.write_all(request.as_bytes())?;
+        let mut reader = BufReader::with_capacity(1 << 16, &self.0);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head += &read_line(&mut reader)?;
+        }
+        let status = head.split(' ').nth(1).context("no status code")?;
+        if status.starts_with('2') {
+            return read_body(&mut reader, &head, sink);
+        }
+        let mut error = Vec::new();
+        read_body(&mut reader, &head, &mut |bytes| error.extend_from_slice(bytes))?;
+        bail!("{status} {}", String::from_utf8_lossy(&error))
+    }
+
+    /// Sends a request and returns the raw response, which must not be chunked.
     pub(crate) fn exchange(&mut self, request: &[u8]) -> Result<Vec<u8>> {
         self.0.write_all(request)?;
         let mut response = Vec::new();
@@ -98,4 +114,32 @@ impl HttpClient {
         }
         bail!("a response is longer than {MAX_RESPONSE_BYTES} bytes")
     }
+}
+
+fn read_body(reader: &mut dyn BufRead, head: &str, sink: &mut dyn FnMut(&[u8])) -> Result<()> {
+    let is_chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
+    if !is_chunked {
+        sink(&read_bytes(reader, content_length(head.as_bytes()).unwrap_or(0))?);
+        return Ok(());
+    }
+    loop {
+        let length = usize::from_str_radix(read_line(reader)?.trim_end(), 16).context("invalid chunk size")?;
+        sink(&read_bytes(reader, length)?);
+        read_line(reader)?;
+        if length == 0 {
+            return Ok(());
+        }
+    }
+}
+
+fn read_bytes(reader: &mut dyn BufRead, length: usize) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    reader.read_exact(&mut bytes).context("incomplete response")?;
+    Ok(bytes)
+}
+
+fn read_line(reader: &mut dyn BufRead) -> Result<String> {
+    let mut line = String::new();
+    ensure!(reader.read_line(&mut line)? > 0, "the connection closed in the middle of a response");
+    Ok(line)
 }

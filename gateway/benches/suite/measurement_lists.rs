@@ -72,7 +72,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
 impl History {
     fn set_up(data: &Path, count: usize) -> Result<Self> {
         log_progress(&format!("lists: {count} measurements"));
-        // The measurements are older than the default retention.
+        // The measurements have fixed dates, which the default retention will pass.
         let gateway = Gateway::start_with(data, &[("TIDEGATE_RETENTION__MEASUREMENTS_DAYS", "36500")])?;
         let mut client = HttpClient::connect(gateway.http)?;
         let devices = (0..DEVICES).map(|number| create_device(&mut client, number)).collect::<Result<Vec<_>>>()?;

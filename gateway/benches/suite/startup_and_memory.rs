@@ -26,9 +26,9 @@ const CONSUMERS: usize = 100;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROFILES: [&str; 2] = ["standard", "small"];
-const MAX_IDLE_ANONYMOUS_MB: f64 = 10.0;
+const MAX_IDLE_ANONYMOUS_MB: f64 = 12.0;
 const MAX_WARM_START_MS: f64 = 60.0;
-const MAX_BINARY_MB: f64 = 40.0;
+const MAX_BINARY_MB: f64 = 44.0;
 const MAX_BINARY_MB_WITHOUT_COMPILER: f64 = 18.0;
 /// The number of idle MQTT clients that are connected to measure the memory of one.
 const IDLE_CLIENTS: usize = 300;

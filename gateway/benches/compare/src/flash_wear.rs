@@ -3,6 +3,7 @@
 //! `docs/benchmarks.md` states the numbers in this file.
 
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -28,7 +29,7 @@ const DEVICES: usize = 10;
 const DURATION: Duration = Duration::from_secs(60);
 const QUICK_DURATION: Duration = Duration::from_secs(5);
 /// Time for the gateway to grow its write-ahead log, which it does once after a start.
-const WARM_UP: Duration = Duration::from_secs(3);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(3);
 const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -72,19 +73,40 @@ const WORKLOADS: [Workload; 11] = [
 ];
 
 pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
+    Ok(WORKLOADS.iter().zip(results(run)?).map(|(workload, bytes)| workload.row(run, bytes)).collect())
+}
+
+/// The names and bytes per message of the first load, and of the two loads that write the least.
+pub(crate) fn typical_and_lowest(run: &BenchmarkRun) -> Result<Vec<(String, f64)>> {
+    let mut loads: Vec<_> = WORKLOADS.iter().zip(results(run)?).map(|(load, bytes)| (load.name(), bytes[0])).collect();
+    loads[1..].sort_by(|(_, left), (_, right)| left.total_cmp(right));
+    loads.truncate(3);
+    Ok(loads)
+}
+
+/// The bytes per message of each load with each binary. Two tables use them, but they are measured once.
+fn results(run: &BenchmarkRun) -> Result<&'static [Vec<f64>]> {
+    static RESULTS: OnceLock<Vec<Vec<f64>>> = OnceLock::new();
+    if let Some(results) = RESULTS.get() {
+        return Ok(results);
+    }
+    let results = run_workloads(run)?;
+    Ok(RESULTS.get_or_init(|| results))
+}
+
+fn run_workloads(run: &BenchmarkRun) -> Result<Vec<Vec<f64>>> {
     // The loads are light, and each process has its own counter, so they can run at the same time.
     std::thread::scope(|scope| {
         let spawn = |workload: &'static Workload| -> Vec<_> {
             run.binaries().map(|binary| scope.spawn(move || workload.bytes_per_message(run, binary))).collect()
         };
         let threads: Vec<_> = WORKLOADS.iter().map(spawn).collect();
-        let mut rows = Vec::new();
+        let mut bytes = Vec::new();
         for (workload, threads) in WORKLOADS.iter().zip(threads) {
             let results = threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a load panicked"))?);
-            let bytes = results.collect::<Result<Vec<f64>>>().context(workload.name())?;
-            rows.push(workload.row(run, &bytes));
+            bytes.push(results.collect::<Result<Vec<f64>>>().context(workload.name())?);
         }
-        Ok(rows)
+        Ok(bytes)
     })
 }
 
@@ -202,7 +224,7 @@ fn wait_until_stored(gateway: SocketAddr, count: u64) -> Result<()> {
     }
 }
 
-fn stop_and_count_written_bytes(gateway: &ChildGuard) -> Result<u64> {
+pub(crate) fn stop_and_count_written_bytes(gateway: &ChildGuard) -> Result<u64> {
     gateway.send_sigterm()?;
     let deadline = Instant::now() + STOP_TIMEOUT;
     // The process stays a zombie until it is reaped, and its statistics can still be read.

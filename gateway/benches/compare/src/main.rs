@@ -6,6 +6,7 @@ mod admin_requests;
 mod builds;
 mod executables;
 mod flash_wear;
+mod history;
 mod inputs;
 mod jetstream;
 mod latency;

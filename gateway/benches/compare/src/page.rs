@@ -6,6 +6,8 @@ use anyhow::{Context, Result};
 
 const PATH: &str = "docs/benchmarks.md";
 const END_MARKER: &str = "<!-- end -->\n";
+/// The section that describes the run of all tables that have no description of their own.
+const RUN_SECTION: &str = "run";
 
 pub(crate) fn check_section(name: &str) -> Result<()> {
     find_section(&read()?, name).map(drop)
@@ -15,6 +17,26 @@ pub(crate) fn write_section(name: &str, text: &str) -> Result<()> {
     let mut page = read()?;
     let section = find_section(&page, name)?;
     page.replace_range(section, text);
+    write(&page)
+}
+
+/// Moves the description of a full run from below its tables to the top. The tables of failed parts are older, so they
+/// get the description that is replaced.
+pub(crate) fn describe_run_once(description: &str, failed: &[&str]) -> Result<()> {
+    let mut page = read()?.replace(&format!("|\n\n{description}"), "|\n");
+    let run_section = find_section(&page, RUN_SECTION)?;
+    let previous = format!("\n{}", &page[run_section.clone()]);
+    page.replace_range(run_section, description);
+    for name in failed {
+        let end = find_section(&page, name)?.end;
+        if page[..end].ends_with("|\n") {
+            page.insert_str(end, &previous);
+        }
+    }
+    write(&page)
+}
+
+fn write(page: &str) -> Result<()> {
     std::fs::write(PATH, page).with_context(|| format!("cannot write {PATH}"))
 }
 

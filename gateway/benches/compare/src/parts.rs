@@ -1,16 +1,18 @@
 //! The parts of a run. Each measures the table in the section of `docs/benchmarks.md` that has its name.
 
 use std::io::{self, Write as _};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 
-use crate::peer::{MOSQUITTO, NATS, NODE_RED, Peer, RUMQTTD, TELEGRAF};
+use crate::peer::{INFLUXDB, MOSQUITTO, NATS, NODE_RED, Peer, RUMQTTD, TELEGRAF};
 use crate::report::log_progress;
 use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
 use crate::{
-    executables, flash_wear, inputs, latency, measurements, modbus, outputs, page, rules, suite_sections, topics,
+    executables, flash_wear, history, inputs, latency, measurements, modbus, outputs, page, rules, suite_sections,
+    topics,
 };
 
 pub(crate) struct Part {
@@ -22,10 +24,11 @@ pub(crate) struct Part {
 }
 
 const TARGETS: &str = "targets";
+const HISTORY: &str = "history";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 12] = [
+static PARTS: [Part; 15] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
@@ -33,6 +36,9 @@ static PARTS: [Part; 12] = [
     Part { name: "rules", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: rules::measure },
     Part { name: "modbus", group: TARGETS, peers: &[&TELEGRAF], measure: modbus::measure },
     Part { name: "wear", group: TARGETS, peers: &[], measure: flash_wear::measure },
+    Part { name: "sizes", group: HISTORY, peers: &[&INFLUXDB], measure: history::sizes::measure },
+    Part { name: "year", group: HISTORY, peers: &[&INFLUXDB], measure: history::year::measure },
+    Part { name: "sealing", group: HISTORY, peers: &[], measure: history::sealing::measure },
     Part { name: "measurements", group: DELIVERY, peers: &[&NATS], measure: measurements::measure },
     Part { name: "outputs", group: DELIVERY, peers: &[], measure: outputs::measure },
     Part { name: "resources", group: SUITE, peers: &[], measure: suite_sections::measure_resources },
@@ -46,8 +52,8 @@ pub(crate) fn select(names: &[&str]) -> Result<Vec<&'static Part>> {
     for name in names {
         ensure!(
             PARTS.iter().any(|part| matches(part, name)),
-            "unknown argument {name:?}; expected --quick, --write, builds, profile LOAD, {TARGETS}, {DELIVERY}, \
-             {SUITE}, {}",
+            "unknown argument {name:?}; expected --quick, --write, builds, profile LOAD, {TARGETS}, {HISTORY}, \
+             {DELIVERY}, {SUITE}, {}",
             PARTS.each_ref().map(|part| part.name).join(", ")
         );
     }
@@ -75,7 +81,8 @@ pub(crate) fn measure(run: &BenchmarkRun, parts: &[&Part], writes_page: bool) ->
     let mut failed = Vec::new();
     for part in parts {
         let started = Instant::now();
-        match (part.measure)(run) {
+        let outcome = catch_unwind(AssertUnwindSafe(|| (part.measure)(run)));
+        match outcome.unwrap_or_else(|_| Err(anyhow!("the benchmark panicked"))) {
             Ok(rows) => {
                 let section = print_section(run, part.name, &rows)?;
                 if writes_page {
@@ -88,6 +95,9 @@ pub(crate) fn measure(run: &BenchmarkRun, parts: &[&Part], writes_page: bool) ->
             }
         }
         log_progress(&format!("{} took {} s", part.name, started.elapsed().as_secs()));
+    }
+    if writes_page && parts.len() == PARTS.len() {
+        page::describe_run_once(&run.description, &failed)?;
     }
     ensure!(failed.is_empty(), "no results for {}", failed.join(", "));
     Ok(())

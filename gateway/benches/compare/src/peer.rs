@@ -30,7 +30,7 @@ pub(crate) struct Peer {
 }
 
 enum VersionSource {
-    /// The last word of the first line that the program prints for this option.
+    /// The last word, before any parentheses, of the first line that the program prints for this argument.
     Option(&'static str),
     /// The `Cargo.lock` that the program is built from.
     LockFile(&'static str),
@@ -82,6 +82,15 @@ pub(crate) const TELEGRAF: Peer = Peer {
                       github.com/influxdata/telegraf/cmd/telegraf@v1.37.2",
 };
 
+pub(crate) const INFLUXDB: Peer = Peer {
+    name: "InfluxDB",
+    program: "influxd",
+    uses_libc: false,
+    config_option: Some("-config"),
+    version: VersionSource::Option("version"),
+    install_command: "apt-get install influxdb",
+};
+
 impl Peer {
     /// The peer's name and version. If the peer is missing, the error says how to install it.
     pub(crate) fn label(&self) -> Result<String> {
@@ -95,7 +104,7 @@ impl Peer {
             VersionSource::Option(option) => {
                 let output = Command::new(program).arg(option).output()?;
                 let text = String::from_utf8_lossy(&output.stdout);
-                let word = text.lines().next().and_then(|line| line.split(' ').next_back());
+                let word = text.lines().next().and_then(|line| line.split(" (").next()?.split(' ').next_back());
                 word.map(|word| word.trim_start_matches('v').to_owned())
             }
             VersionSource::LockFile(text) => text

@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result, ensure};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use crate::admin_requests::post;
 use crate::http_client::HttpClient;
 use crate::report::{Target, log_progress};
 use crate::slow_disk::Disk;
@@ -25,7 +24,7 @@ const ROUNDS: usize = 3;
 pub(super) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     log_progress("storing a year of values");
     let testbed = Testbed::new(run)?;
-    let gateway = testbed.start_gateway(&run.current, &[("TIDEGATE_RETENTION__MEASUREMENTS_DAYS", "400")])?;
+    let gateway = testbed.start_gateway(&run.current, &[])?;
     let mut http = HttpClient::connect(gateway.http)?;
     let values = year_of_values()?;
     let device = store_history(&mut http, &values)?;
@@ -69,19 +68,19 @@ fn year_of_values() -> Result<Vec<(String, f64)>> {
 
 /// Returns the id of the device.
 fn store_history(http: &mut HttpClient, values: &[(String, f64)]) -> Result<String> {
-    let device = post(http, "/inventory/managedObjects", &json!({"c8y_IsDevice": {}}))?;
+    let device = http.create("/inventory/managedObjects", &json!({"c8y_IsDevice": {}}))?;
     let id = device["id"].as_str().context("the device has no id")?;
     let measurement = |(time, value): &(String, f64)| json!({"source": {"id": id}, "time": time, "type": "air", "temperature": {"temperature": {"value": value}}});
     for chunk in values.chunks(MEASUREMENTS_PER_REQUEST) {
         let measurements: Value = chunk.iter().map(measurement).collect();
-        post(http, "/measurement/measurements", &json!({"measurements": measurements}))?;
+        http.create("/measurement/measurements", &json!({"measurements": measurements}))?;
     }
     Ok(id.to_owned())
 }
 
 fn time_trial(http: &mut HttpClient, request: &Value) -> Result<f64> {
     let started = Instant::now();
-    let result = post(http, "/tidegate/v1/rule-trials", request)?;
+    let result = http.create("/tidegate/v1/rule-trials", request)?;
     let seconds = started.elapsed().as_secs_f64();
     ensure!(result["valueCount"] == MINUTES, "the trial read {} values", result["valueCount"]);
     ensure!(result["firingCount"] == 2 * DAYS, "the rule fired {} times", result["firingCount"]);
