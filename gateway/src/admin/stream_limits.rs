@@ -75,3 +75,30 @@ impl Drop for StreamPermit {
         self.streams.closed.notify_waiters();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::base::message::Tenant;
+    use crate::http::caller::Caller;
+
+    #[tokio::test]
+    async fn tenants_share_the_total_and_a_waiter_gets_the_next_permit() {
+        let limits = StreamLimits { per_user: 2, per_tenant: 2, total: 1, name: "stream", advice: "Wait." };
+        let [north, south] = ["north", "south"].map(|name| Caller::internal(&Tenant::from(name), "").principal);
+        let streams = Arc::new(OpenStreams::default());
+        let permit = streams.acquire(&north, &limits).unwrap();
+        assert_eq!(
+            streams.acquire(&south, &limits).err().unwrap().message,
+            "A gateway may have at most 1 stream. Wait."
+        );
+
+        let mut waiter = Box::pin(streams.acquire_within(&south, &limits, Duration::from_secs(60)));
+        assert!(waiter.as_mut().now_or_never().is_none());
+        drop(permit);
+        assert!(waiter.await.is_ok());
+    }
+}
