@@ -4,7 +4,7 @@
 //! of a few hundred bytes, so that of a slow device covers several days, up to the end of the month.
 
 use jiff::Timestamp;
-use jiff::civil::Date;
+use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 
 use crate::base::timestamps::DAY_MS;
@@ -62,7 +62,7 @@ impl Boundaries {
     }
 
     fn start_of(&self, date: Date) -> Option<i64> {
-        Some(date.to_zoned(self.0.clone()).ok()?.timestamp().as_millisecond())
+        Some(self.0.to_ambiguous_timestamp(date.to_datetime(Time::midnight())).compatible().ok()?.as_millisecond())
     }
 
     /// The result is after `time_ms` even where a zone has set its clocks back across midnight.
