@@ -140,7 +140,8 @@ export class ChartHistory {
     const times = timeParameters(this.span);
     const readings = mayBeFew && await this.query(sources, { ...times, limit: MAX_READINGS });
     if (readings && !readings.truncated) return readings;
-    return this.query(sources, { ...times, step: stepFor(this.span), aggregate });
+    const isText = readings && readings.values[0].kind === "text";
+    return this.query(sources, { ...times, step: stepFor(this.span), aggregate: isText ? "last" : aggregate });
   }
 
   /**
@@ -173,11 +174,15 @@ export class ChartHistory {
    */
   async loadSteps(source, now) {
     const { start, end } = this.span;
-    const aggregate = typeof source.reading.value === "string" ? "last" : "mean,last";
-    const response = await this.readingsOrSteps([source], aggregate, true);
+    const response = await this.readingsOrSteps([source], "mean,last", true);
+    const isNumber = response.values[0].kind === "number";
+    // A sensor that now reports a text such as "unavailable" keeps its line.
+    if (isNumber && typeof source.reading.value === "string") {
+      return this.loadLines([{ ...source, style: "line" }], false);
+    }
     const rows = rowsOf(response, 0);
     // The gateway does not know that this number is a state, so it does not add the state at the start.
-    if (response.values[0].kind === "number" && start > 0 && !(rows[0]?.start <= start)) {
+    if (isNumber && start > 0 && !(rows[0]?.start <= start)) {
       const times = timeParameters({ start: start - STATE_LOOKBACK_MS, end: start });
       const earlier = rowsOf(await this.query([source], { ...times, step: "1y", aggregate: "last" }), 0).at(-1);
       if (earlier) rows.unshift({ ...earlier, start, end: start });

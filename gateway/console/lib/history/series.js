@@ -46,9 +46,10 @@ export function linePoints(rows) {
  * @param {number} end
  */
 export function stepPoints(rows, end) {
-  /** @type {string[]} */
-  const texts = [...new Set(rows.map(({ cells }) => cells[0]).filter((state) => typeof state === "string"))].sort();
-  const level = (/** @type {unknown} */ state) => (typeof state === "string" ? texts.indexOf(state) : Number(state));
+  const states = rows.map(({ cells }) => cells[0]);
+  // Decoders read the choice `off` as on/off, so a text can have both kinds of states.
+  const texts = states.some((state) => typeof state === "string") ? [...new Set(states)].sort() : [];
+  const level = (/** @type {unknown} */ state) => (texts.length > 0 ? texts.indexOf(state) : Number(state));
   /** @type {Point[]} */
   const points = [];
   for (const [index, row] of rows.entries()) {

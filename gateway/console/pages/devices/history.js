@@ -45,7 +45,7 @@ export function historyCard({ query, signal }) {
    */
   function update(device, values) {
     const previous = keysOf(sources).join();
-    const drawn = values.filter(({ value, retained }) => typeof value !== "string" && !retained);
+    const drawn = values.filter(({ value }) => typeof value !== "string");
     sources = drawn.map((value) => ({ ...toSource(device, value), name: value.label }));
     element.hidden = sources.length === 0;
     if (keysOf(sources).join() === previous) return;
