@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 42] = files![
+const FILES: [(&str, &str); 43] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -57,6 +57,7 @@ const FILES: [(&str, &str); 42] = files![
     "0041_value_descriptions",
     "0042_allowed_destinations",
     "0043_sealed_history",
+    "0044_pinned_charts",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -91,7 +92,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 42] = [
+    const RELEASED: [(i64, &str); 43] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -134,5 +135,6 @@ mod tests {
         (41, "91fd9d9f01ae"),
         (42, "24a316880bbd"),
         (43, "50dcae161e4e"),
+        (44, "f8726f761e74"),
     ];
 }
