@@ -107,10 +107,10 @@ impl HistoryTable {
         match data {
             EntryData::Damaged { first_ms, last_ms } => return Some(TableEvent::Damaged { value, first_ms, last_ms }),
             EntryData::Number { number, .. } if position.time_ms < self.from_ms => {
-                cells.numbers.previous = Some(number)
+                cells.numbers.previous = Some(number);
             }
             EntryData::Number { text, .. } => {
-                texts[text.start as usize..text.end as usize].clone_into(&mut cells.digits)
+                texts[text.start as usize..text.end as usize].clone_into(&mut cells.digits);
             }
             EntryData::Statistics(statistics) => cells.numbers.add(&statistics),
             EntryData::Change(state) => cells.states.change(position.time_ms, state),
