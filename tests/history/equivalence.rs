@@ -31,7 +31,8 @@ impl GatewayPair {
 
     async fn send(&self, user: &str, method: &str, path: &str, body: &str) -> (TestResponse, TestResponse) {
         let request = |gateway: &Gateway| {
-            gateway.call(method, path).user(user, PASSWORD).body("application/json", body.to_owned()).into_future()
+            let request = gateway.call(method, path).user(user, PASSWORD).header("Accept", "*/*");
+            request.body("application/json", body.to_owned()).into_future()
         };
         tokio::join!(request(&self.sealed), request(&self.unsealed))
     }
