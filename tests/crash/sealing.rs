@@ -1,11 +1,12 @@
-//! Kills, failed commits, backups and recoveries between the steps of sealing.
+//! Kills, races, failed commits, backups and recoveries between the steps of sealing.
 
 use std::fs;
+use std::time::Duration;
 
 use rusqlite::Connection;
 
 use super::switches::FaultSwitches;
-use crate::harness::{Gateway, TestRequest};
+use crate::harness::{Gateway, TestRequest, eventually};
 use crate::history::sample::{
     SUPERSEDED_ROWS, all_measurements, assert_passes_check, assert_same, id_of, post_sample, sample_day,
 };
@@ -19,18 +20,6 @@ fn compaction(gateway: &Gateway) -> TestRequest {
     gateway.call("POST", "/tidegate/v1/compact")
 }
 
-/// Sends a request, and kills the gateway when it has reached `point`.
-async fn kill_at(gateway: &mut Gateway, switches: &FaultSwitches, point: &str, request: TestRequest) {
-    switches.hold(point);
-    let kill = async {
-        switches.reached(point).await;
-        gateway.kill9();
-    };
-    let (response, ()) = tokio::join!(request.send(), kill);
-    assert!(response.is_err(), "the request finished before {point}");
-    switches.release(point);
-}
-
 #[tokio::test]
 async fn kill_at_any_step_of_sealing_changes_no_response() {
     let switches = FaultSwitches::new();
@@ -42,10 +31,9 @@ async fn kill_at_any_step_of_sealing_changes_no_response() {
         let late = reading(&devices[0], "flow", sample_day(0) + 1 + pass, -1.0);
         expected.push(gateway.post_measurement(&late).await.expect(201).json());
         for point in ["seal-encoded", "seal-committed", "seal-swept"] {
-            let request = compaction(&gateway);
-            kill_at(&mut gateway, &switches, point, request).await;
-            assert_passes_check(&gateway).await;
-            gateway.start_process().await;
+            switches.hold(point);
+            let request = tokio::spawn(compaction(&gateway).send());
+            switches.reached(point).await;
             if point == "seal-committed" {
                 assert!(select_number(&gateway, SUPERSEDED_ROWS).await > 0);
                 // In the first pass, this measurement is both in a chunk and in a superseded row.
@@ -54,7 +42,15 @@ async fn kill_at_any_step_of_sealing_changes_no_response() {
                 gateway.get(&path).await.expect(404);
                 // The sweep must skip this row, although it is in the sweep's range.
                 expected.push(gateway.post_measurement(&late).await.expect(201).json());
+                assert_same(&all_measurements(&gateway, &devices).await, &expected);
             }
+            gateway.kill9();
+            assert!(request.await.unwrap().is_err(), "the compaction finished before {point}");
+            switches.release(point);
+            assert_passes_check(&gateway).await;
+            gateway.start_process().await;
+            let is_swept = async || (select_number(&gateway, SUPERSEDED_ROWS).await == 0).then_some(());
+            eventually("the start resumes the sweep", is_swept).await;
             assert_same(&all_measurements(&gateway, &devices).await, &expected);
         }
         compact(&gateway).await;
@@ -62,6 +58,36 @@ async fn kill_at_any_step_of_sealing_changes_no_response() {
     }
     assert_same(&all_measurements(&gateway, &devices).await, &expected);
     assert_passes_check(&gateway).await;
+}
+
+#[tokio::test]
+async fn sealing_and_deletion_do_not_undo_each_other() {
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().start().await;
+    let devices = post_sample(&gateway, 0).await;
+    let mut expected = all_measurements(&gateway, &devices).await;
+    // Each point lies between reading measurements and committing their chunk.
+    for (point, deletes_first) in [("seal-encoded", false), ("chunk-rewrite", true)] {
+        let deleted = expected.remove(0);
+        let late = reading(deleted["source"]["id"].as_str().unwrap(), "flow", sample_day(0) + 1, -1.0);
+        expected.push(gateway.post_measurement(&late).await.expect(201).json());
+        let deletion = gateway.delete(&format!("{MEASUREMENTS}/{}", id_of(&deleted)));
+        let (first, second) =
+            if deletes_first { (deletion, compaction(&gateway)) } else { (compaction(&gateway), deletion) };
+        switches.hold(point);
+        let overtake = async {
+            switches.reached(point).await;
+            let second = tokio::spawn(second.send());
+            // Without the history's lock, the second request would commit in this time.
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            switches.release(point);
+            second.await.unwrap()
+        };
+        let (first, second) = tokio::join!(first.send(), overtake);
+        assert!(first.unwrap().status < 300 && second.unwrap().status < 300);
+        assert_eq!(select_number(&gateway, ROWS).await, 0, "{point}");
+        assert_same(&all_measurements(&gateway, &devices).await, &expected);
+    }
 }
 
 #[tokio::test]
