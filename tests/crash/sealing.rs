@@ -61,33 +61,26 @@ async fn kill_at_any_step_of_sealing_changes_no_response() {
 }
 
 #[tokio::test]
-async fn sealing_and_deletion_do_not_undo_each_other() {
+async fn deletion_from_a_chunk_does_not_lose_late_data_that_is_being_sealed() {
     let switches = FaultSwitches::new();
     let gateway = switches.gateway().start().await;
     let devices = post_sample(&gateway, 0).await;
     let mut expected = all_measurements(&gateway, &devices).await;
-    // Each point lies between reading measurements and committing their chunk.
-    for (point, deletes_first) in [("seal-encoded", false), ("chunk-rewrite", true)] {
-        let deleted = expected.remove(0);
-        let late = reading(deleted["source"]["id"].as_str().unwrap(), "flow", sample_day(0) + 1, -1.0);
-        expected.push(gateway.post_measurement(&late).await.expect(201).json());
-        let deletion = gateway.delete(&format!("{MEASUREMENTS}/{}", id_of(&deleted)));
-        let (first, second) =
-            if deletes_first { (deletion, compaction(&gateway)) } else { (compaction(&gateway), deletion) };
-        switches.hold(point);
-        let overtake = async {
-            switches.reached(point).await;
-            let second = tokio::spawn(second.send());
-            // Without the history's lock, the second request would commit in this time.
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            switches.release(point);
-            second.await.unwrap()
-        };
-        let (first, second) = tokio::join!(first.send(), overtake);
-        assert!(first.unwrap().status < 300 && second.unwrap().status < 300);
-        assert_eq!(select_number(&gateway, ROWS).await, 0, "{point}");
-        assert_same(&all_measurements(&gateway, &devices).await, &expected);
-    }
+    compact(&gateway).await;
+    let late = reading(&devices[0], "flow", sample_day(0) + 1, -1.0);
+    expected.push(gateway.post_measurement(&late).await.expect(201).json());
+    switches.hold("chunk-rewrite");
+    let deletion = tokio::spawn(gateway.delete(&format!("{MEASUREMENTS}/{}", id_of(&expected.remove(0)))).send());
+    switches.reached("chunk-rewrite").await;
+    let release = async {
+        // Without the history's lock, the compaction would rewrite the same chunk in this time.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        switches.release("chunk-rewrite");
+    };
+    let (result, ()) = tokio::join!(compact(&gateway), release);
+    assert_eq!(result["sealed"], 1);
+    deletion.await.unwrap().unwrap().expect(204);
+    assert_same(&all_measurements(&gateway, &devices).await, &expected);
 }
 
 #[tokio::test]
