@@ -135,7 +135,7 @@ impl EquivalenceRun {
             5..7 => ("by id", format!("{MEASUREMENTS}/{}", self.rng.choose(&self.measurement_ids))),
             7..9 => ("series", self.requests.series(device)),
             9 => ("supported", format!("{OBJECTS}/{device}/supported{}", self.rng.choose(&["Series", "Measurements"]))),
-            10 => ("device", format!("/tidegate/v1/devices/{device}")),
+            10 => ("device", format!("/tidegate/v1/devices/id:{device}")),
             11 => ("devices", "/tidegate/v1/devices".to_owned()),
             _ => ("history", self.requests.history(device, &self.rng.choose(&self.devices).id)),
         };
