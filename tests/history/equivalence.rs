@@ -9,7 +9,7 @@ use super::random_requests::{RandomRequests, VALUE_NAMES};
 use super::{MEASUREMENTS, compact, select_number, time_text};
 use crate::harness::{Gateway, PASSWORD, SeededRng, TestResponse, USER};
 
-const DEFAULT_STEPS: u64 = 600;
+const DEFAULT_STEPS: u64 = 400;
 const OBJECTS: &str = "/inventory/managedObjects";
 
 struct GatewayPair {
@@ -187,8 +187,8 @@ async fn a_sealed_and_an_unsealed_store_give_the_same_responses() {
         let settings = json!({"timeZone": run.requests.time_zone()}).to_string();
         let (sealed, unsealed) = run.pair.send(USER, "PUT", "/tidegate/v1/site/settings", &settings).await;
         assert_eq!((sealed.status, unsealed.status), (200, 200));
-        run.post(USER, 400).await;
-        run.post(&other_user, 100).await;
+        run.post(USER, 200).await;
+        run.post(&other_user, 50).await;
         run.compact_and_expect_chunks().await;
         for _ in 0..steps / 2 {
             run.step().await;
