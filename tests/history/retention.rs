@@ -22,7 +22,7 @@ fn aged(device: &str, days: i64) -> Value {
     reading(device, "age", days_ago(days) + 12 * HOUR_MS, days as f64)
 }
 
-/// Stores a measurement of 32 KB for each age, which sealing only halves. Each has its own device, and so its own chunk.
+/// Stores a measurement of 32 KB for each age, which sealing only halves. Each has its own device and chunk.
 async fn post_large(gateway: &Gateway, user: &str, ages: &[i64]) {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     let noise: Vec<_> = (0..2_000).map(|n| format!("{:016x}", hasher.hash_one(n))).collect();

@@ -1,9 +1,9 @@
 //! Deletes history early when the store fills up. The old history of the default retention goes first
-//! (`retention/old_history.rs`). With `retention.when_full = "delete-oldest"`, the oldest measurements and events follow.
+//! (`retention/old_history.rs`).
 //!
-//! "Oldest" is the order of arrival, which is that of the ids. It does not depend on the devices' clocks, and it frees
-//! whole pages. The queues of MQTT sessions, topics and inputs, and dead letters, do not count, so they never push
-//! history out. The changes of on/off and text values are deleted like measurements.
+//! With `retention.when_full = "delete-oldest"`, measurements, value changes and events follow in the order of arrival,
+//! which is that of the ids. It does not depend on the devices' clocks, and it frees whole pages. For this, the queues
+//! of MQTT sessions, topics and inputs, and dead letters, do not count, so they never push that history out.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

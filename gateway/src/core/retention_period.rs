@@ -49,8 +49,8 @@ impl RetentionPeriod {
 
     /// The timestamps that have expired.
     ///
-    /// Each advance of the cutoff rewrites the oldest chunk of every device, which wears flash memory. So it advances in
-    /// steps of at most a thirtieth of the period. With a period of one day, whatever is sealed has expired entirely.
+    /// Each advance of the cutoff rewrites the oldest chunk of every device, which wears flash memory. So it advances
+    /// in steps of at most a thirtieth of the period. One day needs no steps: whatever is sealed has expired entirely.
     pub(crate) fn expired_ranges(self, clock: &Clock) -> Vec<Range<i64>> {
         let step_ms = match self.days {
             0..2 => 1,

@@ -38,7 +38,7 @@ export function diskCard(disk) {
     meter(used, isUrgent ? "warning" : "info"),
     facts([
       ...retentionFacts(disk.retention),
-      ["Forecast", refuses && (hasForecast ? forecast : "Needs 6 hours of history")],
+      ["Forecast", refuses && (hasForecast ? forecast : "Needs 6 hours of uptime")],
       ["Free on the disk", availableBytes !== null && bytes(availableBytes)],
       ["When full", refuses ? "Refuses new data" : "Deletes the oldest data"],
     ]));

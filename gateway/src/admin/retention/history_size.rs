@@ -22,7 +22,8 @@ macro_rules! tenants {
             $table,
             " UNION ALL SELECT (SELECT min(tenant) FROM ",
             $table,
-            " WHERE tenant > t.tenant) FROM t WHERE t.tenant IS NOT NULL) SELECT tenant FROM t WHERE tenant IS NOT NULL)"
+            " WHERE tenant > t.tenant) FROM t WHERE t.tenant IS NOT NULL)",
+            " SELECT tenant FROM t WHERE tenant IS NOT NULL)"
         )
     };
 }

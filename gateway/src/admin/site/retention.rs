@@ -10,7 +10,7 @@ use crate::admin::retention::handlers::{ExpiringHistory, RetentionSpec, apply, p
 use crate::base::spec;
 use crate::core::error::ApiError;
 
-/// A site without the table keeps the time even when pruning, because it concerns all tenants. An empty table removes it.
+/// The time is not pruned, because it concerns all tenants. An empty table removes it.
 pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> Result<(), ApiError> {
     let (app, caller) = (planner.app, planner.caller);
     let Some(SiteItem { path, fields, .. }) = item else { return Ok(()) };
