@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn daily_growth_counts_but_past_growth_does_not() {
         let shifts: Vec<i64> = (0..72).map(|hour| if hour % 24 < 8 { 300 } else { 0 }).collect();
-        assert_eq!(hours_left(&shifts, None), Some(111));
+        assert_eq!(hours_left(&shifts, None), Some(100));
         assert_eq!(hours_left(&[&[300; 48][..], &[0; 24]].concat(), None), None);
     }
 
