@@ -89,13 +89,14 @@ pub(crate) fn parse_relative(text: &str, zone: &TimeZone, now_ms: i64) -> Option
     Some(now.saturating_sub(span.abs()).timestamp().as_millisecond().max(0))
 }
 
-/// Parses a duration that may have months and years. Case only matters in `1M`, which is a month in Grafana and pandas.
+/// Parses a duration that may have months and years. Case only matters in Grafana's `1M` and pandas' `1MS`, which are
+/// a month.
 pub(crate) fn parse_span(text: &str) -> Option<Span> {
     // Otherwise the time 14:30:00 would be a duration, and `+1h` would mean the past.
     if text.contains([':', '+']) {
         return None;
     }
-    match text.strip_suffix('M').filter(|number| number.parse::<i32>().is_ok()) {
+    match text.strip_suffix('M').or(text.strip_suffix("MS")).filter(|number| number.parse::<i32>().is_ok()) {
         Some(months) => format!("{months}mo").parse().ok(),
         None => text.to_ascii_lowercase().parse().ok(),
     }

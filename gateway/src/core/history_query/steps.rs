@@ -147,7 +147,7 @@ mod tests {
         for (texts, length) in [
             (["15m", "15min", "900s", "PT15M"], StepLength::Milliseconds(900_000)),
             (["1d", "1D", "day", "24h"], StepLength::Days(1)),
-            (["1mo", "1M", "month", "1 Month"], StepLength::Months(1)),
+            (["1mo", "1M", "month", "MS"], StepLength::Months(1)),
         ] {
             assert_eq!(texts.map(parse_length), [Some(length); 4]);
         }
