@@ -24,10 +24,9 @@ use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
 
 /// As many as in the loads of [`flash_wear`].
-const WEAR_DEVICES: usize = 10;
-/// Few, so that the job soon finishes the chunks of a day and goes on to delete its rows.
-const INGEST_DEVICES: usize = 2;
-const DAYS: usize = 10;
+const DEVICES: usize = 10;
+/// More than the job can seal in a round.
+const DAYS: usize = 6;
 const ROUNDS: [(Disk, usize); 2] = [(Disk::Fast, 3), (Disk::Slow, 1)];
 const INGEST_WARM_UP: Duration = Duration::from_secs(1);
 /// The job starts in the first second after the warm-up.
@@ -40,13 +39,18 @@ const MAX_WEAR_RATIO: f64 = 1.15;
 
 pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let testbed = Testbed::new(run)?;
-    let fleet = pumps(INGEST_DEVICES);
-    let store = unsealed_store(&testbed, &fleet)?;
+    let first_day_ms = first_of_sealable_days(DAYS);
+    let fleet = Fleet { data: PUMP.generate(), devices: DEVICES, values_per_message: 8, first_day_ms };
+    let store = HistoryStore::create(&testbed, &fleet)?;
+    let gateway = store.start()?;
+    store.fill(&gateway, 0..DAYS)?;
+    gateway.stop()?;
+
     let mut rows = Vec::new();
     for (disk, rounds) in ROUNDS {
         rows.push(compare_ingest(&testbed, &store, disk, if run.is_quick { 1 } else { rounds })?);
     }
-    let sealing_bytes = written_bytes_per_row(&testbed, &pumps(if run.is_quick { 1 } else { WEAR_DEVICES }))?;
+    let sealing_bytes = written_bytes_per_row(&store, DAYS * fleet.messages_per_day())?;
     for (load, ingest_bytes) in flash_wear::typical_and_lowest(run)? {
         let mut row = TableRow::default();
         row.add("load", format!("bytes written: {load}"));
@@ -58,18 +62,6 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
         rows.push(row);
     }
     Ok(rows)
-}
-
-fn pumps(devices: usize) -> Fleet {
-    Fleet { data: PUMP.generate(), devices, values_per_message: 8, first_day_ms: first_of_sealable_days(DAYS) }
-}
-
-fn unsealed_store<'a>(testbed: &'a Testbed<'a>, fleet: &'a Fleet) -> Result<HistoryStore<'a>> {
-    let store = HistoryStore::create(testbed, fleet)?;
-    let gateway = store.start()?;
-    store.fill(&gateway, 0..DAYS)?;
-    gateway.stop()?;
-    Ok(store)
 }
 
 fn compare_ingest(testbed: &Testbed<'_>, store: &HistoryStore<'_>, disk: Disk, rounds: usize) -> Result<TableRow> {
@@ -130,11 +122,9 @@ fn ingest_round(testbed: &Testbed<'_>, store: &HistoryStore<'_>, disk: Disk, is_
     Ok(round)
 }
 
-/// Lets the background job seal all rows of a store, and counts until the gateway has stopped.
-fn written_bytes_per_row(testbed: &Testbed<'_>, fleet: &Fleet) -> Result<f64> {
+/// Lets the background job seal all rows of the store, and counts until the gateway has stopped.
+fn written_bytes_per_row(store: &HistoryStore<'_>, rows: usize) -> Result<f64> {
     log_progress("bytes written by sealing");
-    let store = unsealed_store(testbed, fleet)?;
-    let rows = DAYS * fleet.messages_per_day();
     let gateway = store.start_sealing_after(WARM_UP.as_secs() + 2)?;
     std::thread::sleep(WARM_UP);
     let before = gateway.process.written_bytes()?;

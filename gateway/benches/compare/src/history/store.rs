@@ -58,13 +58,29 @@ impl<'a> HistoryStore<'a> {
         self.testbed.start_gateway_in(&self.dir, &self.testbed.run.current, &settings)
     }
 
-    /// Posts the messages of these days. One connection keeps their order.
-    pub(super) fn fill(&self, gateway: &Gateway, days: Range<usize>) -> Result<()> {
-        let mut http = HttpClient::connect(gateway.http)?;
+    /// Posts the messages of these days, in the order of their arrival.
+    pub(super) fn fill(&self, gateway: &Gateway, mut days: Range<usize>) -> Result<()> {
+        days.try_for_each(|day| self.post_all(gateway, &self.fleet.messages(day)))
+    }
+
+    /// Like [`Self::fill`], but each half of the devices has its own connection, so that parsing overlaps writing.
+    pub(super) fn fill_concurrently(&self, gateway: &Gateway, days: Range<usize>) -> Result<()> {
         for day in days {
-            for messages in self.fleet.messages(day).chunks(MESSAGES_PER_REQUEST) {
-                exchange(&mut http, &self.bulk_request(messages)?).context(MEASUREMENTS)?;
-            }
+            let (even, odd): (Vec<_>, Vec<_>) =
+                self.fleet.messages(day).into_iter().partition(|message| message.device % 2 == 0);
+            std::thread::scope(|scope| {
+                let other = scope.spawn(|| self.post_all(gateway, &even));
+                self.post_all(gateway, &odd)?;
+                other.join().expect("invariant: posting does not panic")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn post_all(&self, gateway: &Gateway, messages: &[DeviceMessage]) -> Result<()> {
+        let mut http = HttpClient::connect(gateway.http)?;
+        for batch in messages.chunks(MESSAGES_PER_REQUEST) {
+            exchange(&mut http, &self.bulk_request(batch)?).context(MEASUREMENTS)?;
         }
         Ok(())
     }

@@ -29,8 +29,8 @@ const DAYS: [usize; 2] = [365, 36];
 const QUICK_DAYS: [usize; 2] = [2, 1];
 const DAYS_PER_COMPACTION: usize = 12;
 
-const ROUNDS: usize = 9;
-const REQUESTS_PER_ROUND: usize = 20;
+const ROUNDS: usize = 7;
+const REQUESTS_PER_ROUND: usize = 12;
 const PAGE_SIZE: usize = 100;
 const MAX_SLOWDOWN: f64 = 2.0;
 
@@ -89,7 +89,7 @@ fn add_sealed_days(store: &HistoryStore<'_>, days: Range<usize>) -> Result<()> {
     for first in days.clone().step_by(DAYS_PER_COMPACTION) {
         let end = days.end.min(first + DAYS_PER_COMPACTION);
         let started = Instant::now();
-        store.fill(&gateway, first..end)?;
+        store.fill_concurrently(&gateway, first..end)?;
         let ingest = started.elapsed();
         store.compact(&gateway, end - first)?;
         log_progress(&format!("year: {end} days, ingest {ingest:.1?}, sealing {:.1?}", started.elapsed() - ingest));
@@ -211,7 +211,7 @@ impl SealedGateway<'_> {
     fn export(&self) -> Result<(f64, String)> {
         let mut path = "/tidegate/v1/history?format=csv".to_owned();
         path.extend((0..EXPORTED_VALUES).map(|number| format!("&value={}", self.value_name(number))));
-        // The first request hashes the password, which takes more memory than an export.
+        // The first request hashes the password, which takes memory of its own.
         self.get(&format!("{MEASUREMENTS}?pageSize=1"))?;
         let mut http = HttpClient::connect(self.gateway.http)?;
         let mut csv = CsvCounter::default();
