@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
 
 use super::removal::{self, Removal, RemovalScope};
 use crate::engine::writer::{Change, WriteError, Writer};
@@ -14,19 +14,25 @@ use crate::store::{LongReads, StoreError};
 pub struct History {
     pub(super) reads: LongReads,
     pub(super) writer: Writer,
-    mutex: Arc<Mutex<()>>,
+    lock: Arc<RwLock<()>>,
 }
 
 impl History {
     /// Creates the lock. A store must have only one.
     #[must_use]
     pub fn new(reads: LongReads, writer: Writer) -> Self {
-        Self { reads, writer, mutex: Arc::default() }
+        Self { reads, writer, lock: Arc::default() }
     }
 
     /// Waits for the lock. Take it after all other locks, and hold it for one read and its commit.
     pub async fn lock(&self) -> HistoryLock {
-        HistoryLock { history: self.clone(), _guard: Arc::new(self.mutex.clone().lock_owned().await) }
+        HistoryLock { history: self.clone(), _guard: Arc::new(self.lock.clone().write_owned().await) }
+    }
+
+    /// Keeps chunks from changing. That is enough to delete rows that no chunk covers, and lets such deletions share a
+    /// commit. Release it before calling [`History::lock`].
+    pub async fn lock_shared(&self) -> RwLockReadGuard<'_, ()> {
+        self.lock.read().await
     }
 }
 
@@ -34,7 +40,7 @@ impl History {
 #[derive(Clone)]
 pub struct HistoryLock {
     history: History,
-    _guard: Arc<OwnedMutexGuard<()>>,
+    _guard: Arc<OwnedRwLockWriteGuard<()>>,
 }
 
 impl HistoryLock {
