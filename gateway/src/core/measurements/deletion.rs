@@ -32,14 +32,21 @@ impl DeletableObject for Measurement {
         let found = storage::find(app, tenant.as_str(), id).await?;
         let (source, row) = found.ok_or_else(|| Self::KIND.not_found(Some(id)))?;
         let mut request = deletion_request(Self::KIND, tenant, &mode, (id, source, Some(&row.kind)));
+        let position = row.position;
+        let find_chunk = move |snapshot: &Snapshot| lookup::chunk_at(snapshot, source, position);
+        let shared_lock;
         let lock;
         if mode.stores() {
-            lock = app.history.lock().await;
-            let position = row.position;
-            let chunk = app.long_reads.read_step(move |snapshot| lookup::chunk_at(snapshot, source, position)).await?;
-            if let Some(chunk) = chunk {
-                let removed = lock.remove_from_chunk(chunk.key, RemovalScope::Ids(vec![id])).await?;
-                request.change.statements.extend(removed.statements);
+            // The shared lock lets concurrent deletions of rows go into one commit.
+            shared_lock = app.history.lock_shared().await;
+            if app.long_reads.read_step(find_chunk).await?.is_some() {
+                drop(shared_lock);
+                lock = app.history.lock().await;
+                // The chunk may have been rewritten between the two locks.
+                if let Some(chunk) = app.long_reads.read_step(find_chunk).await? {
+                    let removed = lock.remove_from_chunk(chunk.key, RemovalScope::Ids(vec![id])).await?;
+                    request.change.statements.extend(removed.statements);
+                }
             }
         }
         app.pipeline.submit(tenant, request).await?;
