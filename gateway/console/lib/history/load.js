@@ -14,7 +14,10 @@ import { PERIOD_STEPS, barPeriod, isoTime, lengthOf, spanOf, stepFor } from "./s
  * @property {"line" | "steps" | "bars"} style
  * @property {number} [colour]
  */
-/** @typedef {Source & {points: import("../chart/shapes.js").Point[], texts?: string[]}} Track */
+/**
+ * @typedef {Source & {points: import("../chart/shapes.js").Point[], texts?: string[], countsReports?: boolean}} Track
+ *   With `countsReports`, the height of a step is a share of the reports, not of the time.
+ */
 
 const HISTORY = "/tidegate/v1/history";
 /** More readings or changes than this are summarized. */
@@ -187,6 +190,7 @@ export class ChartHistory {
       const earlier = rowsOf(await this.query([source], { ...times, step: "1y", aggregate: "last" }), 0).at(-1);
       if (earlier) rows.unshift({ ...earlier, start, end: start });
     }
-    this.tracks.push({ ...source, ...stepPoints(rows, Math.min(end, now)) });
+    const countsReports = isNumber && response.step !== null;
+    this.tracks.push({ ...source, countsReports, ...stepPoints(rows, Math.min(end, now)) });
   }
 }

@@ -77,6 +77,7 @@ function summaryOf(track, format) {
   const points = track.points.filter(([, value]) => value !== null);
   if (points.length === 0) return "No data in this range";
   if (track.texts?.length) return "";
+  if (track.countsReports) return "Mean of its reports; zoom in for exact times";
   if (isOnOff(track)) return `${percent(shareOn(track.points))} on`;
   if (track.style === "bars") return `${format(points.reduce((sum, [, value]) => sum + Number(value), 0))} in total`;
   const min = Math.min(...points.map(([, value, period]) => period?.min ?? Number(value)));

@@ -66,7 +66,8 @@ pub(crate) async fn put(
 
 /// The roles that a request needs depend on its sections, and are checked later.
 fn require_any_site_role(caller: &Caller) -> Result<(), AuthError> {
-    if ItemKind::ALL.iter().any(|kind| caller.principal.allows(kind.role())) {
+    // Clients that only send data often have the role for charts, so it does not open this route by itself.
+    if ItemKind::ALL.iter().any(|kind| *kind != ItemKind::Chart && caller.principal.allows(kind.role())) {
         return Ok(());
     }
     Err(AuthError::NotAllowed(Role::Notification2Admin))
