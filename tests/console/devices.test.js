@@ -106,7 +106,7 @@ test("devices and alarms", async (t) => {
     }
     await page.getByRole("img", { name: "Chart of v1.battery.cell.a in %" }).waitFor();
     const days = await page.locator(".chart-x").first().locator("span").allTextContents();
-    assert.match(days.join(), /^\d+ [A-Z][a-z]+(,\d+ [A-Z][a-z]+){1,4}$/);
+    assert.match(days.join(), /^(12:00,)?(\d+ [A-Z][a-z]+(,12:00)?,?){3,4}$/);
   });
 
   await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {

@@ -86,7 +86,7 @@ test("the shell", async (t) => {
   });
 
   await t.test("every page opens, with documented routes only", async () => {
-    assert.equal(await pageLinks(page).count(), 17);
+    assert.equal(await pageLinks(page).count(), 18);
     const folded = await pageLinks(page).filter({ visible: false }).allTextContents();
     assert.deepEqual(folded, ["Subscriptions", "Streams", "NGSI-LD"]);
     assert.deepEqual(await visitAll(page), []);
