@@ -11,13 +11,12 @@ use super::retention::history_size::HistoryStatistics;
 use super::retention::old_history::lasting_limit;
 use super::store_growth::{HISTORY_HOURS, HourlyGrowth, read_growth};
 use crate::base::config::{Config, FullStorePolicy};
-use crate::base::timestamps::DAY_MS;
+use crate::base::timestamps::{DAY_MS, HOUR_MS};
 use crate::core::App;
 use crate::core::retention_period::days_to_ms;
 use crate::store::{DatabaseSize, StoreError};
 
 const HOURS_PER_DAY: usize = 24;
-const HOUR_MS: i64 = 3_600_000;
 /// A day is sealed one day after its end.
 const MAX_UNSEALED_DAYS: u64 = 2;
 /// How much sealing shrinks rows, until there are chunks to measure. Most data shrinks more.

@@ -7,8 +7,10 @@ use jiff::civil::Time;
 use jiff::fmt::temporal::{DateTimePrinter, Pieces, PiecesOffset};
 use jiff::tz::{Offset, TimeZone};
 
+/// The length of an hour.
+pub const HOUR_MS: i64 = 3_600_000;
 /// The length of a day.
-pub const DAY_MS: i64 = 86_400_000;
+pub const DAY_MS: i64 = 24 * HOUR_MS;
 
 /// Why a text is not a valid timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

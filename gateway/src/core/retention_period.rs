@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::base::clock::Clock;
 use crate::base::config::allowed_range;
-use crate::base::timestamps::DAY_MS;
+use crate::base::timestamps::{DAY_MS, HOUR_MS};
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value};
 
@@ -20,7 +20,6 @@ pub(crate) const RETENTION_KEY: &str = "retention.measurements_days";
 pub(crate) const DEFAULT_DAYS: u64 = 730;
 /// The part of the default that is kept even if space runs low.
 pub(crate) const GUARANTEED_DAYS: u64 = 60;
-const HOUR_MS: i64 = 3_600_000;
 
 /// Where a retention time comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -89,20 +89,6 @@ impl<'a> JsonFields<'a> {
         self
     }
 
-    /// Reads an optional field that holds a whole number.
-    ///
-    /// # Errors
-    /// Fails if the value is not in `range`.
-    pub fn whole_number<T>(&self, name: &str, range: std::ops::RangeInclusive<T>) -> Result<Option<T>, InvalidInput>
-    where
-        T: std::str::FromStr + PartialOrd + std::fmt::Display,
-    {
-        let (min, max) = range.into_inner();
-        let parse = |raw: &str| raw.parse().ok().filter(|value| (&min..=&max).contains(&value));
-        let invalid = || InvalidInput::new(name, format!("must be a whole number from {min} to {max}"));
-        self.get(name).map(|raw| parse(raw).ok_or_else(invalid)).transpose()
-    }
-
     /// Checks that every field is in `names`.
     ///
     /// # Errors

@@ -8,9 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::base::text::shorten;
 use crate::base::time_input::parse_span;
-use crate::base::timestamps::DAY_MS;
+use crate::base::timestamps::{DAY_MS, HOUR_MS};
 
-const HOUR_MS: i64 = 3_600_000;
 const MAX_MONTHS: i64 = 1200;
 const MONTH_MS: i64 = 30 * DAY_MS;
 /// Days are counted from here, so that weeks start on Monday.
