@@ -84,7 +84,7 @@ async fn the_default_is_two_years_and_an_operator_changes_it_without_a_restart()
         gateway.put(RETENTION, &json!({"measurementsDays": days})).await.expect_error(422, "measurementsDays");
     }
     let (succeeded, _, error) = gateway.run(&["retention", "set", "100"], "");
-    assert!(!succeeded && error.contains("about 3; add --yes"), "{error}");
+    assert!(!succeeded && error.contains("(about 3 readings); add --yes"), "{error}");
     assert_eq!(gateway.get(RETENTION).await.json()["setBy"], "default");
     assert!(gateway.run(&["retention", "set", "100", "--yes"], "").0);
     wait_for_ages(&gateway, USER, &[3]).await;
@@ -118,7 +118,7 @@ async fn a_site_file_sets_the_time_but_deletes_history_only_when_pruning() {
     let exported = gateway.get(SITE).header("accept", "application/toml").await.expect(200).text();
     assert_eq!(exported, "[retention]\nmeasurementsDays = 365\n");
     let report = gateway.put(&pruning, &site(100)).await.expect(200).json();
-    assert!(report["changes"][0]["note"].as_str().unwrap().ends_with("about 1"), "{report}");
+    assert!(report["changes"][0]["note"].as_str().unwrap().ends_with("(about 1 reading)"), "{report}");
     wait_for_ages(&gateway, USER, &[3]).await;
 }
 

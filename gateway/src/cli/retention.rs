@@ -60,7 +60,10 @@ async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -
         let preview = client.put(&format!("{RETENTION_PATH}?dryRun=true"), &body).await?;
         if let Some(readings) = preview["deletes"]["readings"].as_u64() {
             let before = text(&preview["deletes"]["before"]);
-            bail!("this would delete the readings from before {before}, about {readings}; add --yes to confirm");
+            let plural = if readings == 1 { "" } else { "s" };
+            bail!(
+                "this would delete the history before {before} (about {readings} reading{plural}); add --yes to confirm"
+            );
         }
     }
     client.put(RETENTION_PATH, &body).await?;
@@ -72,7 +75,7 @@ fn describe(retention: &Value) -> [String; 4] {
         retention[field].as_u64().map(|days| if days == 1 { "1 day".to_owned() } else { format!("{days} days") })
     };
     let origin = match (text(&retention["setBy"]), days("configuredDays")) {
-        ("default", _) => format!("the default; at least {} if space runs low", retention["guaranteedDays"]),
+        ("default", _) => format!("the default; at least {} days if space runs low", retention["guaranteedDays"]),
         ("configuration", _) => "set in the configuration".to_owned(),
         (_, Some(configured)) => format!("set by an operator, instead of the configuration's {configured}"),
         (_, None) => "set by an operator".to_owned(),

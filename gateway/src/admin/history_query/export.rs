@@ -43,7 +43,7 @@ const PART_BYTES: usize = 128 << 10;
 /// A smaller part is sent after this time, so that clients and proxies see progress.
 const PART_TIME: Duration = Duration::from_secs(2);
 
-/// GET.
+/// GET: streams the history of the requested values.
 pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     // Without a device, ownership cannot stand in for the role.

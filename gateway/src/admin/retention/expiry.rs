@@ -151,7 +151,7 @@ impl RetentionTask {
     /// Deletes everything that is currently due.
     async fn run_once(&self) -> Result<(), BackgroundJobError> {
         for tenant in self.list_tenants(&MEASUREMENTS).await? {
-            // The time and the clock are read for each commit, since both may be set in between.
+            // Read the retention time and the clock for each commit, because either may change.
             for table in [&MEASUREMENTS, &VALUE_CHANGES] {
                 while self.expire_batch(table, &tenant, self.expired_history()).await? {
                     tokio::time::sleep(DELETE_INTERVAL).await;

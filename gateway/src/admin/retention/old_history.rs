@@ -1,6 +1,6 @@
 //! With the default retention, deletes history beyond the guaranteed 60 days when space runs low.
 //!
-//! This old history only borrows its space. It gives way to everything else, queues included, and early enough that no
+//! This old history has a lower priority than all other data, including queues. It is deleted early enough that no
 //! limit is reached because of it. The tenant that has the most of it loses its oldest first.
 
 use std::ops::Range;

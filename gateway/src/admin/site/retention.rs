@@ -10,7 +10,7 @@ use crate::admin::retention::handlers::{ExpiringHistory, RetentionSpec, apply, p
 use crate::base::spec;
 use crate::core::error::ApiError;
 
-/// The time is not pruned, because it concerns all tenants. An empty table removes it.
+/// `--prune` does not reset the retention time, because all tenants share it. An empty table resets it.
 pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> Result<(), ApiError> {
     let (app, caller) = (planner.app, planner.caller);
     let Some(SiteItem { path, fields, .. }) = item else { return Ok(()) };
@@ -25,7 +25,8 @@ pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> R
     if let Some(mut change) = planner.compare(ItemKind::Retention, SETTINGS_NAME, Some(&current_fields(app)), &desired)
     {
         if let Some(ExpiringHistory { readings, before }) = preview(app, spec).await? {
-            let effect = format!("deletes the readings from before {before}, about {readings}");
+            let plural = if readings == 1 { "" } else { "s" };
+            let effect = format!("deletes the history before {before} (about {readings} reading{plural})");
             if !planner.prune {
                 planner.warnings.add(&path, format!("is applied only with --prune, because it {effect}"));
                 return Ok(());
