@@ -1,9 +1,12 @@
 //! The lock that serializes changes to stored measurements. Without it, sealing could copy a measurement into a chunk
 //! while a client deletes it. New measurements and reads do not need the lock.
+//!
+//! A deletion by id holds the lock while it passes the pipeline, so that it shares a commit with its notification.
+//! Nothing that the pipeline or the writer waits for may therefore take the lock.
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
 
 use super::removal::{self, Removal, RemovalScope};
 use crate::engine::writer::{Change, WriteError, Writer};
@@ -15,18 +18,29 @@ pub struct History {
     pub(super) reads: LongReads,
     pub(super) writer: Writer,
     lock: Arc<RwLock<()>>,
+    /// See [`History::lock_for_request`].
+    request_queue: Arc<Mutex<()>>,
 }
 
 impl History {
     /// Creates the lock. A store must have only one.
     #[must_use]
     pub fn new(reads: LongReads, writer: Writer) -> Self {
-        Self { reads, writer, lock: Arc::default() }
+        Self { reads, writer, lock: Arc::default(), request_queue: Arc::default() }
     }
 
     /// Waits for the lock. Take it after all other locks, and hold it for one read and its commit.
     pub async fn lock(&self) -> HistoryLock {
-        HistoryLock { history: self.clone(), _guard: Arc::new(self.lock.clone().write_owned().await) }
+        let guard = self.lock.clone().write_owned().await;
+        HistoryLock { history: self.clone(), _guards: Arc::new((guard, None)) }
+    }
+
+    /// Like [`History::lock`], for a client's request. Requests queue among themselves first. Otherwise each step of
+    /// sealing or eviction would wait for all of them, and a burst of deletions could let the store fill up.
+    pub async fn lock_for_request(&self) -> HistoryLock {
+        let request_guard = self.request_queue.clone().lock_owned().await;
+        let guard = self.lock.clone().write_owned().await;
+        HistoryLock { history: self.clone(), _guards: Arc::new((guard, Some(request_guard))) }
     }
 
     /// Keeps chunks from changing. That is enough to delete rows that no chunk covers, and lets such deletions share a
@@ -40,7 +54,7 @@ impl History {
 #[derive(Clone)]
 pub struct HistoryLock {
     history: History,
-    _guard: Arc<OwnedRwLockWriteGuard<()>>,
+    _guards: Arc<(OwnedRwLockWriteGuard<()>, Option<OwnedMutexGuard<()>>)>,
 }
 
 impl HistoryLock {

@@ -41,7 +41,7 @@ impl DeletableObject for Measurement {
             shared_lock = app.history.lock_shared().await;
             if app.long_reads.read_step(find_chunk).await?.is_some() {
                 drop(shared_lock);
-                lock = app.history.lock().await;
+                lock = app.history.lock_for_request().await;
                 // The chunk may have been rewritten between the two locks.
                 if let Some(chunk) = app.long_reads.read_step(find_chunk).await? {
                     let removed = lock.remove_from_chunk(chunk.key, RemovalScope::Ids(vec![id])).await?;
@@ -77,7 +77,7 @@ async fn delete_rows(app: &App, mut remaining: Selection, before_id: u64) -> Res
         let positions = app.long_reads.read(move |snapshot| rows::row_positions(snapshot, &step, limit)).await?;
         let ids: Vec<u64> = positions.iter().map(|position| position.id).filter(|id| *id < before_id).collect();
         if !ids.is_empty() {
-            let lock = app.history.lock().await;
+            let lock = app.history.lock_for_request().await;
             lock.commit(Change::deleting_rows(vec![Measurement::KIND.delete_statement(&ids)])).await?;
         }
         let Some(last) = positions.get(limit - 1) else { return Ok(()) };
@@ -88,7 +88,7 @@ async fn delete_rows(app: &App, mut remaining: Selection, before_id: u64) -> Res
 async fn delete_sealed(app: &App, selection: Selection, before_id: u64) -> Result<(), ApiError> {
     let mut search = ChunkSearch::new(selection, before_id);
     while search.remaining.is_some() {
-        let lock = app.history.lock().await;
+        let lock = app.history.lock_for_request().await;
         let chunks;
         (chunks, search) = app.long_reads.read_step(move |snapshot| Ok((search.step(snapshot)?, search))).await?;
         let mut statements = Vec::new();

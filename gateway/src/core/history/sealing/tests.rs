@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::tz::TimeZone;
 use rusqlite::Connection;
 use sqlx::SqlitePool;
@@ -231,6 +231,37 @@ async fn sparse_years_and_many_slow_devices_take_few_commits() {
     assert_eq!(fixture.seal().await.commits, 2);
     assert_eq!(fixture.numbers(ROWS), [0]);
     fixture.verify();
+}
+
+#[tokio::test]
+async fn most_pages_of_sealed_rows_are_freed_without_being_written() {
+    let mut fixture = Fixture::new().await;
+    let text = format!(r#""text":"{}""#, "x".repeat(300));
+    fixture
+        .write((0..2400).map(|time_ms: i64| (1 + time_ms.cast_unsigned() % 4, time_ms, text.clone())).collect())
+        .await
+        .unwrap();
+    let table_pages = fixture.numbers("SELECT count(*) FROM dbstat WHERE name = 'measurement'")[0];
+    fixture.numbers("PRAGMA wal_checkpoint(TRUNCATE)");
+    fixture.seal().await;
+    let written_pages: i64 = fixture.database.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1)).unwrap();
+    assert!((1..table_pages / 3).contains(&written_pages), "{written_pages} pages written to free {table_pages}");
+    assert_eq!(fixture.numbers(ROWS), [0]);
+    fixture.verify();
+}
+
+#[tokio::test]
+async fn a_background_job_waits_for_only_one_of_many_requests() {
+    let fixture = Fixture::new().await;
+    let first = fixture.history.lock_for_request().await;
+    let mut second = Box::pin(fixture.history.lock_for_request());
+    let mut job = Box::pin(fixture.history.lock());
+    assert!(second.as_mut().now_or_never().is_none());
+    assert!(job.as_mut().now_or_never().is_none());
+    drop(first);
+    assert!(second.as_mut().now_or_never().is_none());
+    assert!(job.now_or_never().is_some());
+    assert!(second.now_or_never().is_some());
 }
 
 #[tokio::test]
