@@ -9,8 +9,13 @@ pub(crate) struct SeededRng(u64);
 impl SeededRng {
     /// Takes the seed from the environment variable `name`, or picks a random one.
     pub(crate) fn new(name: &str) -> Self {
+        Self::with_default(name, RandomState::new().hash_one(0))
+    }
+
+    /// Takes the seed from the environment variable `name`, or uses `default`.
+    pub(crate) fn with_default(name: &str, default: u64) -> Self {
         let seed = std::env::var(name).ok().map(|seed| seed.parse().unwrap());
-        Self(seed.unwrap_or_else(|| RandomState::new().hash_one(0)).max(1))
+        Self(seed.unwrap_or(default).max(1))
     }
 
     /// The seed that reproduces the sequence from this point.

@@ -1,32 +1,92 @@
 //! Sealing changes no response. Two gateways get the same random measurements, deletions and queries, and only one of
-//! them is ever compacted. `HISTORY_SEED` repeats a run, and `HISTORY_STEPS` makes it longer.
+//! them is ever compacted. The run includes requests during sealing, expiry and a restart.
+//!
+//! `HISTORY_SEED` chooses other requests, and `HISTORY_STEPS` makes the run longer. Times are relative to today.
 
 use std::collections::BTreeSet;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::random_requests::{RandomRequests, VALUE_NAMES};
-use super::{MEASUREMENTS, compact, select_number, time_text};
-use crate::harness::{Gateway, PASSWORD, SeededRng, TestResponse, USER};
+use super::sample::SUPERSEDED_ROWS;
+use super::{DAY_MS, HOUR_MS, MEASUREMENTS, compact, select_number, time_text};
+use crate::crash::switches::FaultSwitches;
+use crate::harness::{Gateway, GatewayBuilder, PASSWORD, SeededRng, TestResponse, USER, eventually};
 
+const DEFAULT_SEED: u64 = 1;
 const DEFAULT_STEPS: u64 = 400;
 const OBJECTS: &str = "/inventory/managedObjects";
+const COMPACT: &str = "/tidegate/v1/compact";
+const RETENTION: &str = "/tidegate/v1/retention";
+/// About a third of the measurements are older.
+const RETENTION_DAYS: i64 = 6;
+/// The fault point at which measurements are both in chunks and in rows.
+const BEFORE_SWEEP: &str = "seal-committed";
 
 struct GatewayPair {
     sealed: Gateway,
     unsealed: Gateway,
+    switches: FaultSwitches,
+    is_sealing_paused: bool,
     seed: u64,
 }
 
 impl GatewayPair {
     async fn start(seed: u64) -> Self {
         // The public URL makes the links of both gateways equal.
-        let start = || {
-            let builder = Gateway::builder().env("TIDEGATE_HTTP__PUBLIC_URL", "http://localhost");
+        let start = |builder: GatewayBuilder| {
+            let builder = builder.env("TIDEGATE_HTTP__PUBLIC_URL", "http://localhost");
             builder.env("TIDEGATE_STORE__SEAL_INTERVAL_SECONDS", "0").start()
         };
-        let (sealed, unsealed) = tokio::join!(start(), start());
-        Self { sealed, unsealed, seed }
+        let switches = FaultSwitches::new();
+        let (sealed, unsealed) = tokio::join!(start(switches.gateway()), start(Gateway::builder()));
+        Self { sealed, unsealed, switches, is_sealing_paused: false, seed }
+    }
+
+    async fn seal_and_pause_before_sweep(&mut self) {
+        self.switches.hold(BEFORE_SWEEP);
+        let request = tokio::spawn(self.sealed.call("POST", COMPACT).send());
+        self.switches.reached(BEFORE_SWEEP).await;
+        // The compaction outlives its client.
+        request.abort();
+        self.is_sealing_paused = true;
+        assert!(select_number(&self.sealed, SUPERSEDED_ROWS).await > 0);
+    }
+
+    fn resume_sealing(&mut self) {
+        self.switches.release(BEFORE_SWEEP);
+        self.is_sealing_paused = false;
+    }
+
+    async fn configure(&self, path: &str, settings: &Value) {
+        let (sealed, unsealed) = self.send(USER, "PUT", path, &settings.to_string()).await;
+        assert_eq!((sealed.status, unsealed.status), (200, 200), "{path}");
+    }
+
+    /// Shortens the retention time until both gateways have deleted what has expired.
+    async fn expire_oldest_days(&self, users: [&str; 2]) {
+        // The cutoff advances at each full hour. If one is near, empty the hour that only one gateway might expire.
+        let cutoff_ms = Timestamp::now().as_millisecond() - RETENTION_DAYS * DAY_MS;
+        let margin_ms = HOUR_MS / 20;
+        let [earliest, latest] = [cutoff_ms - margin_ms, cutoff_ms + margin_ms].map(|ms| time_text(ms - ms % HOUR_MS));
+        if earliest != latest {
+            for user in users {
+                self.compare(user, "DELETE", &format!("{MEASUREMENTS}?dateFrom={earliest}&dateTo={latest}"), "").await;
+            }
+        }
+        let expired = format!("{MEASUREMENTS}?pageSize=1&dateTo={earliest}");
+        let is_empty = |list: TestResponse| list.expect(200).json()["measurements"] == json!([]);
+        assert!(!is_empty(self.compare(USER, "GET", &expired, "").await));
+        self.configure(RETENTION, &json!({"measurementsDays": RETENTION_DAYS})).await;
+        for user in users {
+            eventually("the oldest days expire", async || {
+                let (sealed, unsealed) = self.send(user, "GET", &expired, "").await;
+                (is_empty(sealed) && is_empty(unsealed)).then_some(())
+            })
+            .await;
+        }
+        self.configure(RETENTION, &json!({})).await;
     }
 
     async fn send(&self, user: &str, method: &str, path: &str, body: &str) -> (TestResponse, TestResponse) {
@@ -103,9 +163,7 @@ impl EquivalenceRun {
         // This device may belong to another tenant.
         let id = if self.rng.one_in(20) { self.rng.choose(&self.devices).id.clone() } else { id };
         match self.rng.below(100) {
-            0..2 => {
-                compact(&self.pair.sealed).await;
-            }
+            0..2 if !self.pair.is_sealing_paused => self.query_while_compacting(&user, &id).await,
             2..8 => {
                 let count = 1 + self.rng.below(30);
                 self.post(&user, count).await;
@@ -127,6 +185,22 @@ impl EquivalenceRun {
             }
             _ => self.query(&user, &id).await,
         }
+    }
+
+    async fn run_steps(&mut self, count: u64) {
+        for _ in 0..count {
+            self.step().await;
+        }
+    }
+
+    async fn query_while_compacting(&mut self, user: &str, device: &str) {
+        let compaction = tokio::spawn(self.pair.sealed.call("POST", COMPACT).send());
+        // A fixed number, so that the later requests do not depend on timing.
+        for _ in 0..5 {
+            self.query(user, device).await;
+        }
+        let report = compaction.await.unwrap().unwrap().text();
+        assert!(report.contains(r#""phase":"done""#), "{report}");
     }
 
     async fn query(&mut self, user: &str, device: &str) {
@@ -170,7 +244,7 @@ impl EquivalenceRun {
 
 #[tokio::test]
 async fn a_sealed_and_an_unsealed_store_give_the_same_responses() {
-    let mut rng = SeededRng::new("HISTORY_SEED");
+    let mut rng = SeededRng::with_default("HISTORY_SEED", DEFAULT_SEED);
     let steps = std::env::var("HISTORY_STEPS").map_or(DEFAULT_STEPS, |steps| steps.parse().unwrap());
     let pair = GatewayPair::start(rng.seed()).await;
     let (other_user, _) = tokio::join!(pair.sealed.tenant("plant"), pair.unsealed.tenant("plant"));
@@ -183,16 +257,26 @@ async fn a_sealed_and_an_unsealed_store_give_the_same_responses() {
         EquivalenceRun { pair, rng, requests, devices, measurement_ids: Vec::new(), answered: BTreeSet::new() };
 
     // In the second half, the existing chunks may no longer end at the site's midnight.
-    for _ in 0..2 {
-        let settings = json!({"timeZone": run.requests.time_zone()}).to_string();
-        let (sealed, unsealed) = run.pair.send(USER, "PUT", "/tidegate/v1/site/settings", &settings).await;
-        assert_eq!((sealed.status, unsealed.status), (200, 200));
-        run.post(USER, 200).await;
+    for half in 0..2 {
+        let settings = json!({"timeZone": run.requests.time_zone()});
+        run.pair.configure("/tidegate/v1/site/settings", &settings).await;
+        run.post(USER, 140).await;
         run.post(&other_user, 50).await;
         run.compact_and_expect_chunks().await;
-        for _ in 0..steps / 2 {
-            run.step().await;
+        run.run_steps(steps / 6).await;
+
+        run.post(USER, 80).await;
+        run.pair.seal_and_pause_before_sweep().await;
+        run.run_steps(steps / 6).await;
+        if half == 0 {
+            run.pair.expire_oldest_days([USER, &other_user]).await;
+            run.compare_all_measurements(USER).await;
+            // Both restart, because that skips ids.
+            tokio::join!(run.pair.sealed.restart(), run.pair.unsealed.restart());
         }
+        run.pair.resume_sealing();
+        run.run_steps(steps / 6).await;
+
         run.pair.compare(USER, "DELETE", &format!("{OBJECTS}/{}", run.devices[0].id), "").await.expect(204);
         run.devices[0] = run.pair.create_device(USER).await;
         run.compare_all_measurements(USER).await;
