@@ -98,6 +98,26 @@ async fn a_counter_increases_by_local_day_across_a_reset() {
     assert!(relative["from"].as_str().unwrap().contains("T00:00:00.000+"), "{relative}");
 }
 
+#[tokio::test]
+async fn a_meter_that_wrongly_reports_zero_is_not_counted_again() {
+    let gateway = Gateway::start().await;
+    let meter = create_device(&gateway, "meter").await;
+    let on_day = |(day, number): (&str, f64)| reading(&meter, "energy", ms(&format!("2026-{day}T12:00Z")), number);
+    // Each month becomes one chunk.
+    let days = ["01-10", "01-11", "01-12", "01-20", "02-10", "03-10", "03-11", "04-10", "04-11"];
+    let numbers = [1000.0, 0.0, 1002.0, 0.0, 0.0, 0.0, 1007.0, 0.0, 3.0];
+    post_all(&gateway, &Vec::from_iter(days.into_iter().zip(numbers).map(on_day))).await;
+    let query = "value=meter/energy&aggregate=increase&step=1mo";
+    for _ in ["unsealed", "sealed"] {
+        assert_eq!(cells(&gateway, query).await, ["2", "0", "5", "3"]);
+        assert_eq!(cells(&gateway, &format!("{query}&from=2026-01-12")).await, ["2", "0", "5", "3"]);
+        assert_eq!(cells(&gateway, &format!("{query}&from=2026-03-11")).await, ["5", "3"]);
+        compact(&gateway).await;
+    }
+    post_all(&gateway, &[on_day(("01-15", 1003.0))]).await;
+    assert_eq!(cells(&gateway, &format!("{query}&from=2026-03")).await, ["4", "3"]);
+}
+
 /// The cells for `aggregate=count,sum,min,max,first,last,increase`, from sorted times and numbers.
 fn expected_steps(readings: &[(i64, i64)], from_ms: i64, to_ms: i64, step_ms: i64) -> Vec<String> {
     let mut steps: BTreeMap<i64, (Vec<i64>, i64)> = BTreeMap::new();
@@ -199,6 +219,7 @@ async fn odd_names_can_be_addressed_and_mistakes_are_explained() {
     measurement["a.b"] = json!({"c": {"value": 3}});
     post_all(&gateway, &[measurement]).await;
     assert_eq!(cells(&gateway, "device=d&value=km/h&value=c&fragment=&fragment=a.b").await, ["1.5,3"]);
+    assert_eq!(cells(&gateway, "value=d/km%252Fh").await, ["1.5"]);
     for (query, status, reason) in [
         ("", 422, "name 1 to 200 values"),
         (&"value=d/a&".repeat(201), 422, "name 1 to 200 values"),

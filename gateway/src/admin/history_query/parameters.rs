@@ -125,8 +125,8 @@ fn parse_values(query: &QueryParameters<'_>) -> Result<Vec<RequestedValue>, Inva
     let mut values = Vec::new();
     for (index, text) in texts.into_iter().enumerate() {
         let (device, name) = match devices[index] {
-            "" => text.rsplit_once('/').unwrap_or_default(),
-            device => (device, text),
+            "" => split_address(text),
+            device => (device, text.to_owned()),
         };
         let fragment = fragments[index];
         let echo = shorten(text, MAX_ECHO_CHARS);
@@ -138,12 +138,18 @@ fn parse_values(query: &QueryParameters<'_>) -> Result<Vec<RequestedValue>, Inva
         }
         values.push(RequestedValue {
             device: device.to_owned(),
-            name: name.to_owned(),
+            name,
             fragment: (!fragment.is_empty()).then(|| fragment.to_owned()),
             aggregates: parse_aggregates(aggregates[index])?,
         });
     }
     Ok(values)
+}
+
+/// Splits `DEVICE/VALUE`. The value's name has the same escapes as in a chart.
+fn split_address(text: &str) -> (&str, String) {
+    let (device, name) = text.rsplit_once('/').unwrap_or_default();
+    (device, name.replace("%2F", "/").replace("%25", "%"))
 }
 
 fn parse_aggregates(list: &str) -> Result<Vec<Aggregate>, InvalidInput> {

@@ -200,7 +200,7 @@ async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Resu
                 move |snapshot: &Snapshot| Ok((search.advance(snapshot, Instant::now() + SNAPSHOT_TIME)?, search));
             (is_finished, search) = app.long_reads.read_step(advance).await?;
         }
-        for (index, reading) in search.found {
+        for (index, reading) in search.found.by_value {
             values[index].unit = reading.unit;
         }
     }

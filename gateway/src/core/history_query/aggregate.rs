@@ -48,7 +48,7 @@ pub(crate) enum TableCell<'a> {
 /// The readings of a number in the current step.
 #[derive(Default)]
 pub(super) struct NumberStep {
-    /// The last reading before the step.
+    /// Where a counter stood before the step.
     pub(super) previous: Option<f64>,
     statistics: Option<SeriesStatistics>,
 }
@@ -63,7 +63,7 @@ impl NumberStep {
 
     pub(super) fn start_next(&mut self) {
         if let Some(statistics) = self.statistics.take() {
-            self.previous = Some(statistics.last.number);
+            self.previous = Some(statistics.counter_after(self.previous));
         }
     }
 

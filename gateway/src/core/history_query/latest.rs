@@ -7,13 +7,44 @@ use super::series_set::SeriesSet;
 use crate::core::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::core::history::rows::for_each_row;
 use crate::core::history::selection::Selection;
-use crate::store::chunk::{Chunk, ChunkError, Position};
+use crate::store::chunk::{Chunk, ChunkError, Position, Summary};
 use crate::store::{Snapshot, StoreError};
 
 pub(crate) struct LatestReading {
     pub(super) position: Position,
     pub(super) number: f64,
     pub(crate) unit: String,
+}
+
+/// The best readings that a search has seen.
+#[derive(Default)]
+pub(crate) struct LatestReadings {
+    /// By the index of the value.
+    pub(crate) by_value: BTreeMap<usize, LatestReading>,
+    /// Whether a 0 is kept only if the series has no other number.
+    avoids_zero: bool,
+}
+
+impl LatestReadings {
+    fn is_preferred(&self, number: f64) -> bool {
+        !self.avoids_zero || number != 0.0
+    }
+
+    /// Whether no reading up to `position` can replace the one that has been found.
+    fn is_settled(&self, value: usize, position: Position) -> bool {
+        self.by_value.get(&value).is_some_and(|known| self.is_preferred(known.number) && known.position >= position)
+    }
+
+    fn are_settled(&self, series: &SeriesSet, position: Position) -> bool {
+        series.entries().iter().all(|(_, value)| self.is_settled(*value, position))
+    }
+
+    fn offer(&mut self, value: usize, position: Position, number: f64, unit: &str) {
+        let rank = (self.is_preferred(number), position);
+        if self.by_value.get(&value).is_none_or(|known| (self.is_preferred(known.number), known.position) <= rank) {
+            self.by_value.insert(value, LatestReading { position, number, unit: unit.to_owned() });
+        }
+    }
 }
 
 /// A search that can continue in another snapshot. Measurements only move from rows to chunks, so searching all rows
@@ -24,8 +55,7 @@ pub(crate) struct LatestSearch {
     /// `None` once the rows have been searched.
     rows: Option<Selection>,
     chunks: Selection,
-    /// By the index of the value.
-    pub(crate) found: BTreeMap<usize, LatestReading>,
+    pub(crate) found: LatestReadings,
     /// The newest damaged chunk that may hide a later reading.
     pub(super) damaged: Option<ChunkEntry>,
 }
@@ -33,7 +63,14 @@ pub(crate) struct LatestSearch {
 impl LatestSearch {
     pub(crate) fn new(device: u64, series: SeriesSet, end_ms: i64) -> Self {
         let chunks = Selection::of_source(device).between(0, end_ms - 1).newest_first();
-        Self { series, end_ms, rows: Some(chunks.clone()), chunks, found: BTreeMap::new(), damaged: None }
+        Self { series, end_ms, rows: Some(chunks.clone()), chunks, found: LatestReadings::default(), damaged: None }
+    }
+
+    /// Looks past readings of 0, as the increase of a counter does.
+    pub(super) fn for_counters(device: u64, series: SeriesSet, end_ms: i64) -> Self {
+        let mut search = Self::new(device, series, end_ms);
+        search.found.avoids_zero = true;
+        search
     }
 
     /// Returns whether the search has finished.
@@ -46,10 +83,10 @@ impl LatestSearch {
         let mut is_paused = false;
         for_each_row(snapshot, &selection.clone(), &mut |row| {
             self.series.for_each_reading(&row, &mut |value, reading| {
-                keep_later(&mut self.found, value, row.position, reading.number, &reading.unit);
+                self.found.offer(value, row.position, reading.number, &reading.unit);
             });
             selection.resume_after(row.position);
-            if self.found.len() == self.series.entries().len() {
+            if self.found.are_settled(&self.series, row.position) {
                 return Ok(false);
             }
             is_paused = Instant::now() >= deadline;
@@ -64,18 +101,18 @@ impl LatestSearch {
     fn search_chunks(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
         let mut chunks = ChunkCursor::new(snapshot, &self.chunks)?;
         while let Some(chunk) = chunks.next()? {
-            let settled = self.found.values().filter(|reading| reading.position > chunk.last).count();
-            if settled == self.series.entries().len() {
+            if self.found.are_settled(&self.series, chunk.last) {
                 break;
             }
             if chunk.last.time_ms < self.end_ms
                 && let Some(summary) = chunk.summary(snapshot)?
+                && !self.needs_readings(&summary, chunk.last)
             {
                 for series in &summary.series {
                     let last = series.statistics.last;
                     let position = Position { time_ms: last.time_ms, id: series.last_id };
                     for value in self.series.values_of(series.name()) {
-                        keep_later(&mut self.found, value, position, last.number, &series.unit);
+                        self.found.offer(value, position, last.number, &series.unit);
                     }
                 }
             } else if chunk.open(snapshot)?.and_then(|data| chunk.intact(self.search_readings(&data))).is_none() {
@@ -89,21 +126,26 @@ impl LatestSearch {
         Ok(true)
     }
 
+    /// A summary has only the position of a series' last reading, and an earlier one may be preferred.
+    fn needs_readings(&self, summary: &Summary, last: Position) -> bool {
+        summary.series.iter().any(|series| {
+            !self.found.is_preferred(series.statistics.last.number)
+                && self.found.is_preferred(series.statistics.counter_after(None))
+                && self.series.values_of(series.name()).any(|value| !self.found.is_settled(value, last))
+        })
+    }
+
     fn search_readings(&mut self, chunk: &Chunk) -> Result<(), ChunkError> {
         for (name, value) in self.series.entries() {
             let readings = chunk.series(name.borrowed())?;
-            if let Some(index) = readings.times().iter().rposition(|time_ms| *time_ms < self.end_ms) {
+            let end = readings.times().partition_point(|time_ms| *time_ms < self.end_ms);
+            let preferred = (0..end).rfind(|index| self.found.is_preferred(readings.point(*index).number));
+            if let Some(index) = preferred.or(end.checked_sub(1)) {
                 let point = readings.point(index);
                 let position = Position { time_ms: point.time_ms, id: chunk.ids()?[readings.row(index)] };
-                keep_later(&mut self.found, *value, position, point.number, readings.unit(index));
+                self.found.offer(*value, position, point.number, readings.unit(index));
             }
         }
         Ok(())
-    }
-}
-
-fn keep_later(found: &mut BTreeMap<usize, LatestReading>, value: usize, position: Position, number: f64, unit: &str) {
-    if found.get(&value).is_none_or(|known| known.position <= position) {
-        found.insert(value, LatestReading { position, number, unit: unit.to_owned() });
     }
 }

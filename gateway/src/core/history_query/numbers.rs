@@ -54,7 +54,7 @@ impl NumberCursor {
             if !search.advance(snapshot, deadline)? {
                 return Ok(false);
             }
-            for (value, reading) in &search.found {
+            for (value, reading) in &search.found.by_value {
                 page.push(reading.position, *value, EntryData::Number { number: reading.number, text: 0..0 });
             }
             if let Some(chunk) = search.damaged {

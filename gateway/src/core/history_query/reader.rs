@@ -25,7 +25,7 @@ const MAX_INTERRUPTIONS: u32 = 20;
 /// Where the history of a value is stored.
 #[derive(Clone)]
 pub(crate) enum StoredValue {
-    /// If `needs_previous` is set, the history starts with the last reading before the period.
+    /// If `needs_previous` is set, the history starts with the reading at which a counter stood before the period.
     Number { device: u64, name: SeriesName, needs_previous: bool },
     /// The history starts with the last change before the period.
     Discrete { device: u64, name: String },
@@ -77,7 +77,8 @@ impl HistoryReader {
         }
         for (device, series) in all_series {
             let value_count = series.entries().len();
-            let previous = with_previous.remove(&device).map(|series| LatestSearch::new(device, series, period.start));
+            let previous =
+                with_previous.remove(&device).map(|series| LatestSearch::for_counters(device, series, period.start));
             let cursor = NumberCursor::new(device, series, period, steps.cloned(), previous);
             add_cursor(ValueCursor::Numbers(Box::new(cursor)), value_count);
         }

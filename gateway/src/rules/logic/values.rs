@@ -209,6 +209,12 @@ impl DailyTotal {
     }
 
     fn add(&mut self, source: &ValueSource, time_ms: i64, number: f64, calendar: &Calendar) {
+        // Meters report 0 while they start or sleep. A real reset shows in the next reading.
+        let is_skipped = self.last_ms.is_none() && number == 0.0;
+        if is_skipped && time_ms >= calendar.next_midnight(self.day_end_ms) {
+            // Nor may the 0 become the new start after an outage.
+            return;
+        }
         let mut day_start_ms = i64::MIN;
         if time_ms >= self.day_end_ms {
             day_start_ms = self.day_end_ms;
@@ -224,6 +230,7 @@ impl DailyTotal {
             Some(last_ms) if time_ms - last_ms > source.max_age_ms.unwrap_or(DEFAULT_MAX_GAP_MS) => 0.0,
             // Devices report changes, so a reading holds until the next one.
             Some(last_ms) => self.last * ((time_ms - last_ms.max(day_start_ms)).max(0) as f64 / HOUR_MS),
+            None if is_skipped => return,
             None if number >= self.last => number - self.last,
             None if number < self.last * COUNTER_RESET_RATIO => number.max(0.0),
             None => return,

@@ -1,7 +1,8 @@
 //! Statistics of a series that can be merged, so that a long query reads summaries instead of readings.
 //!
 //! ```text
-//! statistics = count first-time duration first last min max sum sum-error resets resets-error
+//! statistics = count first-time duration edge edge min max sum sum-error resets resets-error
+//! edge       = float [float]                       the first or last number; after a 0, the nearest one that is not 0
 //! float      = decimals:u8 digits | 255 bits       the bits of the f64 in reverse order, as a varint
 //! ```
 
@@ -37,6 +38,9 @@ pub struct SeriesStatistics {
     pub first: Point,
     /// The newest reading.
     pub last: Point,
+    /// The oldest and the newest number other than 0. Both are 0 if there is none.
+    first_nonzero: f64,
+    last_nonzero: f64,
     sum: CompensatedSum,
     /// The sum of the readings that were followed by a reset.
     resets: CompensatedSum,
@@ -48,7 +52,17 @@ impl SeriesStatistics {
     pub fn new(point: Point) -> Self {
         let number = point.number;
         let sum = CompensatedSum::new(number);
-        Self { count: 1, min: number, max: number, first: point, last: point, sum, resets: CompensatedSum::new(0.0) }
+        Self {
+            count: 1,
+            min: number,
+            max: number,
+            first: point,
+            last: point,
+            first_nonzero: number,
+            last_nonzero: number,
+            sum,
+            resets: CompensatedSum::new(0.0),
+        }
     }
 
     /// Adds a reading that follows all others.
@@ -64,9 +78,13 @@ impl SeriesStatistics {
         self.min = min_by(self.min, later.min, f64::total_cmp);
         self.max = max_by(self.max, later.max, f64::total_cmp);
         self.sum.merge(later.sum);
-        if is_reset(self.last.number, later.first.number) {
-            self.resets.add(self.last.number);
+        if is_reset(self.last_nonzero, later.first_nonzero) {
+            self.resets.add(self.last_nonzero);
         }
+        if self.first_nonzero == 0.0 {
+            self.first_nonzero = later.first_nonzero;
+        }
+        self.last_nonzero = later.counter_after(Some(self.last_nonzero));
         self.resets.merge(later.resets);
         self.last = later.last;
     }
@@ -85,7 +103,16 @@ impl SeriesStatistics {
         if mean.is_finite() { mean.max(self.min).min(self.max) } else { mean }
     }
 
-    /// How much a counter has counted since `previous`, the reading before these, or else since the first of these.
+    /// Where a counter that stood at `previous` stands after these readings.
+    ///
+    /// Readings of 0 do not move it, because meters report 0 while they start or sleep. A real reset shows in the next
+    /// reading.
+    #[must_use]
+    pub fn counter_after(&self, previous: Option<f64>) -> f64 {
+        if self.last_nonzero == 0.0 { previous.unwrap_or(0.0) } else { self.last_nonzero }
+    }
+
+    /// How much a counter has counted since it stood at `previous`, or else since the first of these readings.
     ///
     /// A fall of more than 10 % is a reset: the counter started again at 0. A smaller fall is jitter, which counts as
     /// negative and so cancels out with the next rise. The increases of adjacent periods add up to that of the whole.
@@ -93,8 +120,8 @@ impl SeriesStatistics {
     pub fn increase(&self, previous: Option<f64>) -> f64 {
         let start = previous.unwrap_or(self.first.number);
         let mut increase = self.resets;
-        increase.add(self.last.number);
-        if !is_reset(start, self.first.number) {
+        increase.add(self.counter_after(previous));
+        if !is_reset(start, self.first_nonzero) {
             increase.add(-start);
         }
         increase.total()
@@ -104,9 +131,10 @@ impl SeriesStatistics {
         wire::write_unsigned(self.count, out);
         wire::write_signed(self.first.time_ms, out);
         wire::write_signed(self.last.time_ms.wrapping_sub(self.first.time_ms), out);
-        for number in [self.first.number, self.last.number, self.min, self.max] {
-            write_float(number, out);
-        }
+        write_edge(self.first.number, self.first_nonzero, out);
+        write_edge(self.last.number, self.last_nonzero, out);
+        write_float(self.min, out);
+        write_float(self.max, out);
         for sum in [self.sum, self.resets] {
             write_float(sum.rounded, out);
             write_float(sum.error, out);
@@ -117,10 +145,14 @@ impl SeriesStatistics {
         let count = reader.count(MAX_CELLS)? as u64;
         let first_ms = reader.signed()?;
         let last_ms = first_ms.wrapping_add(reader.signed()?);
+        let (first, first_nonzero) = read_edge(reader)?;
+        let (last, last_nonzero) = read_edge(reader)?;
         Ok(Self {
             count,
-            first: Point { time_ms: first_ms, number: read_float(reader)? },
-            last: Point { time_ms: last_ms, number: read_float(reader)? },
+            first: Point { time_ms: first_ms, number: first },
+            last: Point { time_ms: last_ms, number: last },
+            first_nonzero,
+            last_nonzero,
             min: read_float(reader)?,
             max: read_float(reader)?,
             sum: CompensatedSum { rounded: read_float(reader)?, error: read_float(reader)? },
@@ -131,7 +163,7 @@ impl SeriesStatistics {
 
 /// A counter that restarts at 0 is never negative, so a meter that runs backwards below 0 has not been reset.
 fn is_reset(previous: f64, next: f64) -> bool {
-    next >= 0.0 && next < previous * RESET_RATIO
+    next > 0.0 && next < previous * RESET_RATIO
 }
 
 /// Neumaier's summation, so that ten times 0.1 is 1. It has twice the precision of an `f64`, so the total does not
@@ -165,6 +197,19 @@ impl CompensatedSum {
     pub(crate) fn total(self) -> f64 {
         self.rounded + self.error
     }
+}
+
+fn write_edge(number: f64, nonzero: f64, out: &mut Vec<u8>) {
+    write_float(number, out);
+    if number == 0.0 {
+        write_float(nonzero, out);
+    }
+}
+
+fn read_edge(reader: &mut WireReader<'_>) -> Result<(f64, f64), ChunkError> {
+    let number = read_float(reader)?;
+    let nonzero = if number == 0.0 { read_float(reader)? } else { number };
+    Ok((number, nonzero))
 }
 
 fn write_float(number: f64, out: &mut Vec<u8>) {

@@ -151,6 +151,13 @@ fn consumption_survives_noise_resets_and_restarts_and_ends_at_local_midnight() {
 }
 
 #[test]
+fn consumption_skips_readings_of_zero() {
+    let mut site = Site::from_guide(&["energy"]);
+    site.read("meter/energy", &[(0, 100), (1, 0), (2, 102), (3 * DAY, 0), (3 * DAY + 1, 150)]);
+    site.expect(3 * DAY + 1, &["0 today=0", "1 today=0", "2 today=2", "4320 today=0", "4321 today=0"]);
+}
+
+#[test]
 fn power_is_not_integrated_across_gaps_or_midnight() {
     let mut site = Site::with("values.e = { value = 'a/w', integrate = 'day' }; on = 'e'; then = [{ event = '{e}' }]");
     site.read("a/w", &[(0, 600), (10, 60), (DAY - 5, 120), (DAY + 5, 0)]);

@@ -27,6 +27,23 @@ fn the_increase_survives_resets_and_ignores_jitter() {
 }
 
 #[test]
+fn zeros_are_skipped_wherever_the_readings_are_split() {
+    let numbers = [0.0, 0.0, 100.0, 0.0, 101.0, 0.0, -0.0, 103.0, 0.0, 2.0, 0.0];
+    for (start, expected) in [(None, 105.0), (Some(99.0), 6.0)] {
+        for length in 1..=numbers.len() {
+            let parts = Vec::from_iter(numbers.chunks(length).map(summarize));
+            let mut merged = parts[0];
+            let mut total = merged.increase(start);
+            for part in &parts[1..] {
+                total += part.increase(Some(merged.counter_after(start)));
+                merged.merge(part);
+            }
+            assert_eq!((total, merged.increase(start)), (expected, expected), "{length}");
+        }
+    }
+}
+
+#[test]
 fn merging_gives_the_same_results_as_adding() {
     let results =
         |all: SeriesStatistics| (all.count, all.min, all.max, all.first, all.last, all.sum(), all.increase(None));
