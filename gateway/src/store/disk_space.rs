@@ -12,7 +12,7 @@ use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
-use super::{PAGE_BYTES, StoreError, wal_path};
+use super::{PAGE_BYTES, StoreError, recover, upgrade_backup, wal_path};
 use crate::base::config;
 
 /// The gateway reserves disk space in this file, so that it can restart, delete data and replace retained messages even
@@ -30,6 +30,8 @@ pub struct DatabaseSize {
     pub free: u64,
     /// The write-ahead log file.
     pub wal: u64,
+    /// The old databases that recoveries and upgrades have kept in the data directory.
+    pub kept_copies: u64,
     /// Free space on the file system, or `None` if it is unknown.
     pub available: Option<u64>,
 }
@@ -47,7 +49,8 @@ impl DatabaseSize {
         let file = readers.connect_options().get_filename().to_owned();
         let wal = file_len(&wal_path(&file));
         let available = file.parent().and_then(|directory| available_bytes(directory).ok());
-        Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
+        let kept_copies = file.parent().map_or(0, kept_copy_bytes);
+        Ok(Self { database: bytes(pages), free: bytes(free), wal, kept_copies, available })
     }
 
     /// Bytes in pages that hold data.
@@ -68,6 +71,14 @@ impl DatabaseSize {
         let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
         self.database.saturating_add(growth)
     }
+}
+
+fn kept_copy_bytes(directory: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
+    let is_copy =
+        |name: &str| name.starts_with(recover::DAMAGED_PREFIX) || name.starts_with(upgrade_backup::FILE_PREFIX);
+    let copies = entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_copy));
+    copies.map(|entry| entry.metadata().map_or(0, |file| file.len())).sum()
 }
 
 /// How much of `store.max_bytes` is used, whatever the free space of the disk.
@@ -177,7 +188,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
         let Store { writer: mut write_connection, readers, .. } = store;
+        for name in ["damaged-1.db", "damaged-1.db-wal", "before-upgrade-0042.db", "other.db"] {
+            std::fs::write(dir.path().join(name), [0; 100]).unwrap();
+        }
         let before = DatabaseSize::measure(&readers).await.unwrap();
+        assert_eq!(before.kept_copies, 300);
         let mut run = async |sql, values| {
             let statements = vec![Statement { sql, values }];
             write_connection.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();

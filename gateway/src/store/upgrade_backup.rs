@@ -16,7 +16,7 @@ use super::{FILE_NAME, StoreError};
 use crate::base::fault_points;
 
 /// File name prefix of the backups. Only the newest one is kept.
-const FILE_PREFIX: &str = "before-upgrade-";
+pub(super) const FILE_PREFIX: &str = "before-upgrade-";
 
 /// Backs up the database in `dir`, whose newest migration is `format`, unless an interrupted upgrade has already done
 /// so.

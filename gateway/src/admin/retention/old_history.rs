@@ -32,7 +32,9 @@ fn immediate_limit(size: DatabaseSize, config: &StoreConfig) -> u64 {
 
 /// The size that old history lets the store grow to in the long run.
 pub(in crate::admin) fn lasting_limit(size: DatabaseSize, config: &StoreConfig) -> u64 {
-    immediate_limit(size, config).min(size.disk_capacity(config) / 100 * DISK_PERCENT)
+    // Otherwise an unattended recovery or upgrade would cost history, although the disk is far from full.
+    let disk_bytes = size.disk_capacity(config).saturating_add(size.kept_copies);
+    immediate_limit(size, config).min(disk_bytes / 100 * DISK_PERCENT)
 }
 
 /// Decides when old history is deleted, and whose. Its times are monotonic.
@@ -104,11 +106,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn kept_copies_cost_history_only_on_a_nearly_full_disk() {
+        let config = StoreConfig { reserve_bytes: 0, ..StoreConfig::default() };
+        let limit = |kept_copies: u64| {
+            let size = DatabaseSize { database: 300, free: 0, wal: 0, kept_copies, available: Some(700 - kept_copies) };
+            lasting_limit(size, &config)
+        };
+        assert_eq!([0, 300, 700].map(limit), [300, 300, 225]);
+    }
+
+    #[test]
     fn space_for_a_backup_is_freed_only_if_it_stays_missing() {
         let config = StoreConfig { max_bytes: 2_000, reserve_bytes: 0, ..StoreConfig::default() };
         let mut old_history = OldHistory::default();
         let mut limit = |available: u64, minute: i64| {
-            let size = DatabaseSize { database: 400, free: 0, wal: 0, available: Some(available) };
+            let size = DatabaseSize { database: 400, free: 0, wal: 0, kept_copies: 0, available: Some(available) };
             old_history.update_limit(size, &config, minute * 60_000)
         };
         assert_eq!(limit(100_000, 0), 1_500, "store.max_bytes is the limit");

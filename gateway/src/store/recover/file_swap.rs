@@ -21,7 +21,7 @@ use nix::unistd::geteuid;
 use crate::base::fault_points;
 use crate::store::{FILE_NAME, with_suffix};
 
-const DAMAGED_PREFIX: &str = "damaged-";
+pub(in crate::store) const DAMAGED_PREFIX: &str = "damaged-";
 
 /// The files of one recovery. Recoveries are numbered rather than timestamped, because the clock may be wrong.
 pub(super) struct RecoveryFiles {
