@@ -20,6 +20,7 @@ async fn assert_bad_charts_are_refused(gateway: &Gateway) {
         ("a", json!({"values": ["a/b"], "range": "7d", "from": time}), "cannot be combined"),
         ("a", json!({"values": ["a/b"], "to": time}), "needs `from`"),
         ("a", json!({"values": ["a/b"], "from": time, "to": time}), "must be later"),
+        ("a", json!({"values": ["a/b", "a/b"]}), "values[1]: is given twice"),
         (&"x".repeat(81), json!({"values": ["a/b"]}), "1 to 80"),
     ] {
         gateway.put(&format!("{CHARTS}/{name}"), &chart).await.expect_error(422, reason);
@@ -56,8 +57,9 @@ async fn charts_are_pinned_exported_limited_and_pruned() {
     gateway.put(SITE, &json!({"charts": {"extra": chart}})).await.expect_error(422, "limit of 12");
     gateway.put(&format!("{CHARTS}/more2"), &charts(&gateway).await[0]).await.expect(200);
 
-    let kept = json!({"charts": {"more2": {"values": ["a/b"]}}});
+    let kept = json!({"charts": {"more2": {"values": ["a/b"], "from": "2026-01-01 01:00:00+0100"}}});
     gateway.put(&format!("{SITE}?prune=true"), &kept).await.expect(200);
-    assert_eq!(charts(&gateway).await, json!([{"name": "more2", "values": ["a/b"]}]));
+    assert_eq!(charts(&gateway).await, json!([{"name": "more2", "values": ["a/b"], "from": "2026-01-01T00:00:00Z"}]));
+    assert_eq!(gateway.put(SITE, &kept).await.expect(200).json()["changes"], json!([]));
     assert_eq!(run(&gateway, "chart unpin more2"), "");
 }

@@ -63,31 +63,38 @@ enum BarPeriod {
 impl ChartSpec {
     /// Parses well-formed JSON.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidInput> {
-        let chart: Self = spec::parse(text)?;
+        let mut chart: Self = spec::parse(text)?;
         if !(1..=MAX_VALUES).contains(&(chart.values.len() + chart.consumption.len())) {
             let reason = format!("a chart needs 1 to {MAX_VALUES} values, including those of `consumption`");
             return Err(InvalidInput::new("values", reason));
         }
         check_values("values", &chart.values)?;
         check_values("consumption", &chart.consumption)?;
-        chart.check_times()?;
+        let from_ms = normalize_time("from", &mut chart.from)?;
+        let to_ms = normalize_time("to", &mut chart.to)?;
+        chart.check_times(from_ms, to_ms)?;
         Ok(chart)
     }
 
-    fn check_times(&self) -> Result<(), InvalidInput> {
+    fn check_times(&self, from_ms: Option<i64>, to_ms: Option<i64>) -> Result<(), InvalidInput> {
         if self.range.as_deref().is_some_and(|range| !is_range(range)) {
             return Err(InvalidInput::new("range", "must be \"all\", or 1 to 9999 with m, h, d or y, such as \"7d\""));
         }
-        let parse = |field: &str, text: Option<&str>| {
-            text.map(timestamps::parse).transpose().map_err(|error| InvalidInput::new(field, error.to_string()))
-        };
-        match (parse("from", self.from.as_deref())?, parse("to", self.to.as_deref())?) {
+        match (from_ms, to_ms) {
             (Some(_), _) if self.range.is_some() => Err(InvalidInput::new("range", "cannot be combined with `from`")),
             (None, Some(_)) => Err(InvalidInput::new("to", "needs `from`")),
             (Some(from), Some(to)) if to <= from => Err(InvalidInput::new("to", "must be later than `from`")),
             _ => Ok(()),
         }
     }
+}
+
+/// Parses a time and rewrites it in UTC, because browsers read fewer spellings than the gateway.
+fn normalize_time(field: &str, text: &mut Option<String>) -> Result<Option<i64>, InvalidInput> {
+    let Some(text) = text else { return Ok(None) };
+    let time_ms = timestamps::parse(text).map_err(|error| InvalidInput::new(field, error.to_string()))?;
+    *text = timestamps::format_ms(time_ms).replace(".000", "");
+    Ok(Some(time_ms))
 }
 
 fn is_range(text: &str) -> bool {
@@ -104,6 +111,9 @@ fn check_values(field: &str, values: &[String]) -> Result<(), InvalidInput> {
             let reason =
                 format!("must be DEVICE/VALUE, such as \"inside/temperature\", of up to {MAX_VALUE_BYTES} bytes");
             return Err(InvalidInput::new(&format!("{field}[{index}]"), reason));
+        }
+        if values[..index].contains(text) {
+            return Err(InvalidInput::new(&format!("{field}[{index}]"), "is given twice"));
         }
     }
     Ok(())
