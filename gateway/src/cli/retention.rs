@@ -85,6 +85,27 @@ fn describe(retention: &Value) -> [String; 4] {
         format!("kept for:         {} ({origin})", days("measurementsDays").unwrap_or_default()),
         format!("oldest reading:   {}", retention["oldestTime"].as_str().unwrap_or("none")),
         format!("size per day:     {}", estimate(retention["bytesPerDay"].as_u64().map(format_bytes))),
-        format!("free space lasts: {}", estimate(days("spaceForDays"))),
+        format!("free space lasts: {}", retention["spaceForDays"].as_u64().map_or(estimate(None), describe_forecast)),
     ]
+}
+
+/// Rounds as the console does.
+fn describe_forecast(days: u64) -> String {
+    match days / 365 {
+        0 if days == 1 => "about 1 day".to_owned(),
+        0 | 1 => format!("about {days} days"),
+        years @ 2..=20 => format!("about {years} years"),
+        _ => "more than 20 years".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_forecasts_are_in_years() {
+        let expected = ["about 1 day", "about 729 days", "about 2 years", "more than 20 years"];
+        assert_eq!([1, 729, 730, 2_000_000].map(describe_forecast), expected);
+    }
 }
