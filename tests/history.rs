@@ -3,6 +3,7 @@
 mod damage;
 mod equivalence;
 mod export;
+mod import;
 pub(crate) mod query;
 mod random_requests;
 mod reads;

@@ -1,11 +1,12 @@
-//! `tidegate import`: reads another broker's files, and sends what they describe to a running gateway.
+//! `tidegate import`: reads another broker's files or a CSV file, and sends what they describe to a running gateway.
 
+mod csv;
 mod login;
 mod mosquitto;
 mod report;
 mod upload;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
@@ -36,15 +37,36 @@ enum ImportCommand {
         #[command(flatten)]
         options: ReadOptions,
     },
+    /// Add older readings to the history of existing values; skips those that are already stored
+    Csv {
+        /// CSV file with a header such as time,inside/temperature
+        file: PathBuf,
+        /// Only show what would be imported
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 /// Runs `tidegate import`.
 ///
 /// # Errors
-/// Fails if the configuration file cannot be read, if a request fails, or if the import is incomplete.
+/// Fails if the file cannot be read, if a request fails, or if the import is incomplete.
 pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::Result<()> {
-    let ImportCommand::Mosquitto { file, dry_run, options } = command;
-    let broker = mosquitto::read(&file, &options)?;
+    match command {
+        ImportCommand::Mosquitto { file, dry_run, options } => {
+            import_mosquitto(gateway, &file, &options, dry_run).await
+        }
+        ImportCommand::Csv { file, dry_run } => csv::run(&login::client(gateway)?, &file, dry_run).await,
+    }
+}
+
+async fn import_mosquitto(
+    gateway: ClientArgs,
+    file: &Path,
+    options: &ReadOptions,
+    dry_run: bool,
+) -> anyhow::Result<()> {
+    let broker = mosquitto::read(file, options)?;
     let gateway_url = gateway.url.clone();
     let uploader = Uploader { client: login::client(gateway)?, is_dry_run: dry_run };
     let mut report = ImportReport::new(broker.findings, dry_run);

@@ -9,10 +9,10 @@
 //! depend on the period. The functions block, so call them on a thread of their own.
 
 mod chart;
-mod csv;
+pub(crate) mod csv;
 mod history;
 mod report;
-mod sample;
+pub(crate) mod sample;
 mod simulation;
 
 use std::borrow::Cow;

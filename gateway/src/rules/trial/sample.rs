@@ -6,11 +6,11 @@ use crate::store::StoreError;
 
 /// One value at one time.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Sample {
-    pub(super) time_ms: i64,
+pub(crate) struct Sample {
+    pub(crate) time_ms: i64,
     /// An index into [`SampleSource::series`].
-    pub(super) series: usize,
-    pub(super) value: DeviceValue,
+    pub(crate) series: usize,
+    pub(crate) value: DeviceValue,
 }
 
 /// The simulated time, including both ends.

@@ -1,7 +1,7 @@
 //! Reads a CSV file with a column of times, and a column for each value.
 //!
 //! The rows may be in any order, so the values that the rule reads are kept in memory and sorted. The separator and the
-//! header are found by looking for the names of those values.
+//! header are found by looking for the names of those values. `tidegate import csv` reads the same format.
 
 mod rows;
 #[cfg(test)]
@@ -28,28 +28,47 @@ const ANY_DEVICE: &str = "device";
 const MAX_CELL_BYTES: usize = 1_024;
 
 /// The content of a file.
-pub(super) struct CsvTable {
-    pub(super) series: Vec<ValueRef>,
+pub(crate) struct CsvTable {
+    pub(crate) series: Vec<ValueRef>,
     /// Sorted by time, and never empty.
-    pub(super) samples: Vec<Sample>,
-    pub(super) warnings: Vec<String>,
+    pub(crate) samples: Vec<Sample>,
+    pub(crate) warnings: Vec<String>,
 }
 
-/// The error has a line number.
+/// Which columns to read, and how many values.
+struct Selection<'a> {
+    series_named: &'a dyn Fn(&str) -> Option<ValueRef>,
+    max_samples: usize,
+    /// Tells the user where `max_samples` comes from.
+    limit_origin: &'static str,
+}
+
+/// Reads all columns that are named `DEVICE/VALUE`.
+pub(crate) fn parse_all(text: &str, zone: &TimeZone, max_samples: usize) -> Result<CsvTable, String> {
+    let series_named = |name: &str| name.rsplit_once('/').map(|(device, value)| ValueRef::new(device, value));
+    let selection = Selection { series_named: &series_named, max_samples, limit_origin: "per file" };
+    let mut reader =
+        find_header(text, &selection).ok_or("has no header with DEVICE/VALUE, such as time,inside/temperature")?;
+    read_table(&mut reader, &selection, zone).map_err(|reason| format!("line {}: {reason}", reader.line))
+}
+
+/// Reads the columns that a rule needs. The error has a line number.
 pub(super) fn parse(text: &str, rule: &Rule, zone: &TimeZone, max_samples: usize) -> Result<CsvTable, String> {
-    let mut reader = find_header(text.trim_start_matches(BYTE_ORDER_MARK), rule).ok_or_else(|| {
+    let selection =
+        Selection { series_named: &|name| series_named(name, rule), max_samples, limit_origin: "limits.bulk_bytes" };
+    let mut reader = find_header(text, &selection).ok_or_else(|| {
         let aliases: Vec<_> = rule.reads().map(|(alias, _)| alias).collect();
         format!("has no header that names a value of the rule; expected: time,{}", aliases.join(","))
     })?;
-    read_table(&mut reader, rule, zone, max_samples).map_err(|reason| format!("line {}: {reason}", reader.line))
+    read_table(&mut reader, &selection, zone).map_err(|reason| format!("line {}: {reason}", reader.line))
 }
 
 /// Returns a reader whose current row is the header.
-fn find_header<'a>(text: &'a str, rule: &Rule) -> Option<RowReader<'a>> {
+fn find_header<'a>(text: &'a str, selection: &Selection<'_>) -> Option<RowReader<'a>> {
     b",;\t|".iter().find_map(|separator| {
-        let mut reader = RowReader::new(text, *separator);
+        let mut reader = RowReader::new(text.trim_start_matches(BYTE_ORDER_MARK), *separator);
         while reader.line < MAX_HEADER_LINE && reader.advance().ok()? {
-            if reader.cells.len() > 1 && reader.cells.iter().any(|cell| series_named(cell, rule).is_some()) {
+            if reader.cells.len() > 1 && reader.cells.iter().any(|cell| (selection.series_named)(cell).is_some()) {
                 return Some(reader);
             }
         }
@@ -81,10 +100,11 @@ fn is_one_of(text: &str, words: &[&str]) -> bool {
     words.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
-fn read_table(reader: &mut RowReader<'_>, rule: &Rule, zone: &TimeZone, max: usize) -> Result<CsvTable, String> {
+fn read_table(reader: &mut RowReader<'_>, selection: &Selection<'_>, zone: &TimeZone) -> Result<CsvTable, String> {
+    let Selection { max_samples, limit_origin, .. } = *selection;
     let width = reader.cells.len();
     let time_index = find_time_column(reader)?;
-    let mut columns = find_value_columns(reader, rule)?;
+    let mut columns = find_value_columns(reader, selection)?;
     let mut samples = Vec::new();
     let mut time_ms = 0;
     while reader.advance()? {
@@ -97,8 +117,8 @@ fn read_table(reader: &mut RowReader<'_>, rule: &Rule, zone: &TimeZone, max: usi
                 samples.push(Sample { time_ms, series, value });
             }
         }
-        if samples.len() > max {
-            return Err(format!("exceeds the limit of {max} values (limits.bulk_bytes); split the file"));
+        if samples.len() > max_samples {
+            return Err(format!("exceeds the limit of {max_samples} values ({limit_origin}); split the file"));
         }
     }
     if samples.is_empty() {
@@ -121,11 +141,11 @@ fn find_time_column(header: &RowReader<'_>) -> Result<usize, String> {
     Ok(first.unwrap_or_default())
 }
 
-fn find_value_columns(header: &RowReader<'_>, rule: &Rule) -> Result<Vec<ValueColumn>, String> {
+fn find_value_columns(header: &RowReader<'_>, selection: &Selection<'_>) -> Result<Vec<ValueColumn>, String> {
     let mut columns = Vec::new();
     let mut seen = BTreeSet::new();
     for (index, name) in header.cells.iter().enumerate() {
-        let Some(series) = series_named(name, rule) else { continue };
+        let Some(series) = (selection.series_named)(name) else { continue };
         if !seen.insert(series.clone()) {
             return Err(format!("has two columns for {series}"));
         }

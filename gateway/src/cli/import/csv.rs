@@ -1,0 +1,184 @@
+//! `tidegate import csv`: adds older readings to the history of existing values.
+//!
+//! The whole file is checked before anything is stored. A time at which a value already has a reading is skipped, so
+//! an interrupted import can be repeated.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, ensure};
+use hyper::Method;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::admin::history_query::HISTORY_PATH;
+use crate::base::text_encoding::read_text;
+use crate::base::time_zones;
+use crate::base::timestamps::{self, DAY_MS, format_ms};
+use crate::cli::client::GatewayClient;
+use crate::cli::output::{eprint, print, show_progress, text};
+use crate::http::request::encode_path_segment;
+use crate::plugin::DeviceValue;
+use crate::rules::spec::ValueRef;
+use crate::rules::trial::csv::{CsvTable, parse_all};
+use crate::rules::trial::sample::Sample;
+
+/// The file is sorted in memory, possibly on the gateway's own small machine.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+const MAX_READINGS: usize = 1_000_000;
+const BATCH_READINGS: usize = 1_000;
+/// A reading from the future would hide the current value until its time.
+const MAX_AHEAD_MS: i64 = 600_000;
+
+/// The value that a column is imported into.
+struct Destination {
+    object_id: String,
+    fragment: String,
+    series: String,
+    unit: String,
+    history_path: String,
+}
+
+impl Destination {
+    /// Returns `None` for an on/off or text value.
+    async fn find(client: &GatewayClient, name: &ValueRef) -> anyhow::Result<Option<Self>> {
+        let history = client.get(&format!("{}&limit=1", history_path(&name.device, "", &name.value))).await?;
+        let description = &history["values"][0];
+        if description["kind"] != "number" {
+            return Ok(None);
+        }
+        let (fragment, series) = name.value.split_once('.').unwrap_or((&name.value, &name.value));
+        let history_path = history_path(&name.device, fragment, series);
+        // Fails if the dot is part of the fragment's name, so that the import does not create a second value.
+        client.get(&format!("{history_path}&limit=1")).await?;
+        let device = client.get(&format!("/tidegate/v1/devices/{}", encode_path_segment(&name.device))).await?;
+        Ok(Some(Self {
+            object_id: text(&device["objectId"]).to_owned(),
+            fragment: fragment.to_owned(),
+            series: series.to_owned(),
+            unit: description["unit"].as_str().unwrap_or_default().to_owned(),
+            history_path,
+        }))
+    }
+
+    /// Removes the readings at whose times one is stored.
+    async fn remove_stored(&self, client: &GatewayClient, readings: &mut BTreeMap<i64, Value>) -> anyhow::Result<()> {
+        let Some((&last_ms, _)) = readings.last_key_value() else { return Ok(()) };
+        let to = format_ms(last_ms + 1);
+        let mut checked_ms = -1;
+        while let Some((&from_ms, _)) = readings.range(checked_ms + 1..).next() {
+            let path = format!("{}&from={}&to={to}&limit={BATCH_READINGS}", self.history_path, format_ms(from_ms));
+            let page = client.get_unlimited(&path).await?;
+            for row in page["rows"].as_array().context("the history has no rows")? {
+                checked_ms = timestamps::parse(text(&row["time"])).ok().context("the history has an invalid time")?;
+                readings.remove(&checked_ms);
+            }
+            if page["truncated"] != true {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn history_path(device: &str, fragment: &str, value: &str) -> String {
+    let parameters = [("device", device), ("fragment", fragment), ("value", value)];
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish();
+    format!("{HISTORY_PATH}?{query}")
+}
+
+pub(super) async fn run(client: &GatewayClient, path: &Path, is_dry_run: bool) -> anyhow::Result<()> {
+    let CsvTable { series, mut samples, warnings } = read_table(client, path).await?;
+    let mut destinations = BTreeMap::new();
+    for (column, name) in series.iter().enumerate() {
+        let context = || format!("nothing was imported; each column needs a value that has reported, so check {name}");
+        if let Some(destination) = Destination::find(client, name).await.with_context(context)? {
+            destinations.insert(column, destination);
+        } else {
+            eprint(&format!("warning: {name} is left out, because it is an on/off or text value"));
+        }
+    }
+    for warning in warnings {
+        eprint(&format!("warning: {warning}"));
+    }
+    let cell_count = samples.len();
+    samples
+        .retain(|sample| matches!(sample.value, DeviceValue::Number(_)) && destinations.contains_key(&sample.series));
+    let (first, last) = samples.first().zip(samples.last()).context("the file has no numbers to import")?;
+    check_period(client, first.time_ms, last.time_ms).await?;
+
+    let mut new_count = 0;
+    for (index, batch) in samples.chunks(BATCH_READINGS).enumerate() {
+        show_progress(&format!("{} of {} readings", index * BATCH_READINGS, samples.len()));
+        let result = import_batch(client, &destinations, batch, is_dry_run).await;
+        show_progress("");
+        new_count += result.context("the import is incomplete; a second run adds only what is missing")?;
+    }
+    let verb = if is_dry_run { "would import" } else { "imported" };
+    let repeated_count = samples.len() - new_count;
+    let left_out_count = cell_count - samples.len();
+    print(&[
+        format!("{verb} readings from {} to {}", format_ms(first.time_ms), format_ms(last.time_ms)),
+        format!("{new_count} new, {repeated_count} already present, {left_out_count} left out as on/off or text"),
+    ])
+}
+
+async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTable> {
+    let content = read_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
+    let site = client.get("/tidegate/v1/site/settings").await?;
+    let zone = time_zones::find(site["timeZone"].as_str().unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
+    parse_all(&content, &zone, MAX_READINGS).map_err(|reason| anyhow!("{}: {reason}", path.display()))
+}
+
+async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> anyhow::Result<()> {
+    let now_ms = Timestamp::now().as_millisecond();
+    ensure!(
+        last_ms <= now_ms + MAX_AHEAD_MS,
+        "nothing was imported, because {} is in the future; check the file and the site's time zone",
+        format_ms(last_ms)
+    );
+    // Not every user who may import may read this.
+    let retention = client.get("/tidegate/v1/retention").await.unwrap_or_default();
+    if let Some(days) = retention["measurementsDays"].as_i64() {
+        ensure!(
+            first_ms >= now_ms - (days + 1) * DAY_MS,
+            "nothing was imported, because the file starts at {}, and history is kept for {days} days; remove the older \
+             rows, or run `tidegate retention set DAYS`",
+            format_ms(first_ms)
+        );
+    }
+    Ok(())
+}
+
+/// Stores one measurement for each time and device, and returns the number of new readings.
+async fn import_batch(
+    client: &GatewayClient,
+    destinations: &BTreeMap<usize, Destination>,
+    batch: &[Sample],
+    is_dry_run: bool,
+) -> anyhow::Result<usize> {
+    let mut measurements = BTreeMap::new();
+    let mut new_count = 0;
+    for (column, destination) in destinations {
+        let mut readings = BTreeMap::new();
+        for sample in batch.iter().filter(|sample| sample.series == *column) {
+            readings.entry(sample.time_ms).or_insert_with(|| json!({"value": sample.value}));
+        }
+        destination.remove_stored(client, &mut readings).await?;
+        new_count += readings.len();
+        let Destination { object_id, fragment, series, unit, .. } = destination;
+        for (time_ms, mut reading) in readings {
+            if !unit.is_empty() {
+                reading["unit"] = json!(unit);
+            }
+            let create = || json!({"source": {"id": object_id}, "type": "import", "time": format_ms(time_ms)});
+            let measurement: &mut Value = measurements.entry((time_ms, object_id)).or_insert_with(create);
+            measurement[fragment][series] = reading;
+        }
+    }
+    if new_count > 0 && !is_dry_run {
+        let body = json!({"measurements": Value::from_iter(measurements.into_values())}).to_string();
+        client.download(Method::POST, "/measurement/measurements", body.into(), &mut Vec::new()).await?;
+    }
+    Ok(new_count)
+}

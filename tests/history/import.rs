@@ -1,0 +1,70 @@
+//! `tidegate import csv`.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::query::{create_device, history};
+use super::{DAY_MS, HOUR_MS, MEASUREMENTS, compact, days_ago, time_text};
+use crate::harness::Gateway;
+
+/// Starts a gateway whose device `hall/plug` has one reading of `t` and `ENERGY.Total`.
+async fn start() -> Gateway {
+    let gateway = Gateway::start().await;
+    let measurement = json!({
+        "source": {"id": create_device(&gateway, "hall/plug").await}, "type": "t", "time": time_text(days_ago(1)),
+        "t": {"t": {"value": 20}}, "ENERGY": {"Total": {"value": 9, "unit": "kWh"}},
+    });
+    gateway.post(MEASUREMENTS, &measurement).await.expect(201);
+    gateway
+}
+
+fn import(gateway: &Gateway, content: &str, options: &[&str]) -> Result<String, String> {
+    fs::write(gateway.path("old.csv"), content).unwrap();
+    let mut arguments = vec!["import", "csv", "old.csv"];
+    arguments.extend(options);
+    let (is_ok, output, errors) = gateway.run(&arguments, "");
+    if is_ok { Ok(output) } else { Err(errors) }
+}
+
+#[tokio::test]
+async fn an_import_adds_only_the_missing_readings() {
+    let gateway = start().await;
+    let start_ms = days_ago(100);
+    let time = |hour: i64| time_text(start_ms + hour * HOUR_MS);
+    let rows: Vec<_> = (0..1_100).rev().map(|hour| format!("{},{hour}.5", time(hour))).collect();
+    let dense = format!("time,hall/plug/t\n{}", rows.join("\n"));
+    assert!(import(&gateway, &dense, &["--dry-run"]).unwrap().contains("1100 new"));
+    assert!(import(&gateway, &dense, &[]).unwrap().contains("1100 new"));
+    compact(&gateway).await;
+
+    // More than a page of stored readings lies between these rows.
+    let sparse = format!("note;time;hall/plug/t;hall/plug/ENERGY.Total\n;{};7;1,5\n;{};7;error", time(0), time(1_099));
+    let report = import(&gateway, &sparse, &[]).unwrap();
+    assert!(report.contains("1 new, 2 already present, 1 left out"), "{report}");
+    let query = format!("value=hall/plug/t&value=hall/plug/ENERGY.Total&to={}", time(1_100));
+    let table = history(&gateway, &query).await.expect(200).json();
+    assert_eq!(table["rows"].as_array().unwrap().len(), 1_100);
+    assert_eq!(table["rows"][0]["hall/plug/t"], 0.5);
+    assert_eq!(table["rows"][0]["hall/plug/ENERGY.Total"], 1.5);
+    assert_eq!(table["values"][1]["unit"], "kWh");
+}
+
+#[tokio::test]
+async fn a_faulty_file_stores_nothing() {
+    let gateway = start().await;
+    let time_ms = days_ago(5);
+    let valid = format!("time,hall/plug/t\n{time_ms},1");
+    for (content, reason) in [
+        (format!("time,t\n{time_ms},1"), "DEVICE/VALUE"),
+        (format!("time,hall/plug/t,hall/plug/typo\n{time_ms},1,2"), "no such value"),
+        (format!("{valid}\nsoon,2"), "line 3"),
+        (format!("{valid}\n{},2", time_ms + 9 * DAY_MS), "in the future"),
+        (format!("{valid}\n{},2", days_ago(800)), "kept for 730 days"),
+    ] {
+        let errors = import(&gateway, &content, &[]).unwrap_err();
+        assert!(errors.contains(reason), "{errors}");
+    }
+    let table = history(&gateway, "value=hall/plug/t").await.expect(200).json();
+    assert_eq!(table["rows"].as_array().unwrap().len(), 1);
+}
