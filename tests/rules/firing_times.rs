@@ -19,6 +19,8 @@ async fn firings_are_listed_by_value_and_time_also_after_a_crash() {
     put_rule(&gateway, "warm", &warm).await.expect(201);
     let double = json!({"values": {"t": "shed/t"}, "on": "t", "then": [{"store": "shed/double", "compute": "2 * t"}]});
     put_rule(&gateway, "double", &double).await.expect(201);
+    let forward = json!({"values": {"t": "shed/t"}, "on": "t", "then": [{"publish": "clean", "payload": "{t}"}]});
+    put_rule(&gateway, "forward", &forward).await.expect(201);
     for minute in 1..=30 {
         clock.advance(MINUTE_MS);
         post_number(&gateway, device["id"].as_str().unwrap(), "t", minute % 2, clock.now()).await.expect(201);
@@ -26,7 +28,7 @@ async fn firings_are_listed_by_value_and_time_also_after_a_crash() {
     gateway.kill9();
     gateway.start_process().await;
 
-    assert_eq!(firings(&gateway, "value=shed/t").await.len(), 30, "more than the full records, and none of `double`");
+    assert_eq!(firings(&gateway, "value=shed/t").await.len(), 30, "more than the full records, and only of `warm`");
     let expected = [
         json!({"time": "2030-01-01T00:02:00.000Z", "rule": "warm", "branch": "else"}),
         json!({"time": "2030-01-01T00:01:00.000Z", "rule": "warm", "branch": "then"}),

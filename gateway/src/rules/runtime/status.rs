@@ -17,12 +17,12 @@ use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::http::problem::Problem;
 use crate::rules::logic::RuleState;
-use crate::rules::spec::Name;
+use crate::rules::spec::{ActionKind, Name, Rule, Trigger};
 
 const MAX_LISTED_INSTANCES: usize = 100;
 /// A step can wait for a disk that hangs, which is when users need an answer most.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-const NOT_LOADED: &str = "it is waiting for the store";
+const NOT_LOADED: &str = "it is still starting, or waiting for the store";
 
 /// The status of one rule.
 #[derive(Serialize)]
@@ -75,6 +75,16 @@ impl<'a> Snapshot<'a> {
     }
 }
 
+/// Such a rule fires with every reading, so its marks in a chart would only hide those of other rules.
+fn only_forwards(rule: &Rule) -> bool {
+    let is_unconditional = matches!(rule.trigger, Trigger::Arrival(_)) && rule.when.is_none() && rule.plugin.is_none();
+    is_unconditional
+        && rule
+            .actions
+            .iter()
+            .all(|action| matches!(action.kind, ActionKind::Publish { .. } | ActionKind::Store { .. }))
+}
+
 impl Rules {
     /// The status of each rule that exists, without its instances and firings.
     pub(crate) async fn summaries(&self, tenant: &Tenant, names: &[Name]) -> Vec<Option<RuleStatus>> {
@@ -119,6 +129,9 @@ impl Rules {
         let set = rules.committed();
         for (name, definition) in &set.definitions {
             let Ok(rule) = &definition.rule else { continue };
+            if only_forwards(rule) {
+                continue;
+            }
             let mut concerns_all_instances = false;
             let mut instances = Vec::new();
             for watched in rule.watches() {
