@@ -139,9 +139,13 @@ test("a greenhouse is automated without code", async (t) => {
     await term("Condition", "is above", "30");
     await label("For at least").fill("2m");
     await addTerm("Until");
-    await term("Until", "is below", "27");
+    assert.equal(await page.getByLabel("Operator").last().inputValue(), "<");
+    await term("Until", "is above", "27");
     await set("fan", "POWER");
     await set("fan", "POWER", "When it clears");
+    await click("Create rule");
+    await see("The rule would never act");
+    await term("Until", "is below", "27");
     await create();
     await report("inside", { temperature: 31.5 });
     await see(/Activates in \d+ (s|min)/, row("Pending"));

@@ -24,6 +24,8 @@ export const CALCULATION = {
   names: [],
 };
 
+/** @type {Record<string, string>} */
+const REVERSED = { ">": "<", ">=": "<", "<": ">", "<=": ">", "==": "!=", "!=": "==" };
 const NUMBER = String.raw`-?(0|[1-9]\d*)(\.\d+)?`;
 const TERM = /^(?: (&&|\|\|) )?([A-Za-z_]\w*)(?: (\S+) (.*))?$/;
 
@@ -88,6 +90,23 @@ function toTerms(source, grammar) {
 }
 
 /**
+ * Refuses limits such as "above 30 until above 27". `until` wins, so that rule would never activate.
+ * @param {{when?: string, until?: string}} rule
+ */
+export function checkLimits({ when = "", until = "" }) {
+  const [start, end] = [when, until].map((source) => /^(\w+) ([<>])(=?) (-?[\d.]+)$/.exec(source));
+  if (!start || !end) return;
+  const [, name, direction, orEqual, limit] = start;
+  const [, endName, endDirection, endOrEqual, endLimit] = end;
+  if (name !== endName || direction !== endDirection) return;
+  const margin = (Number(limit) - Number(endLimit)) * (direction === ">" ? 1 : -1);
+  if (margin > 0 || (margin === 0 && (endOrEqual || !orEqual))) {
+    throw new Error("The rule would never act, because Until holds whenever the condition does. " +
+      `Under Until, choose "is ${direction === ">" ? "below" : "above"}".`);
+  }
+}
+
+/**
  * @param {Term} term
  * @param {Grammar} grammar
  * @param {boolean} isJoined
@@ -130,12 +149,18 @@ function termControls(term, grammar, isJoined, store) {
  */
 export function expressionEditor(model, object, key, { label, grammar: base, optional }) {
   const grammar = { ...base, names: [...aliasesOf(model.value.rule), ...base.names] };
-  const newTerm = () => ({ join: "&&", left: grammar.names[0], operator: grammar.operators[0][0], right: "" });
   const content = h("div", { class: "stack rules-terms" });
   const write = (/** @type {string} */ source) => {
     object[key] = source || undefined;
     model.store();
   };
+
+  /** A term of `until` starts as the reverse of the condition. */
+  function newTerm() {
+    const condition = key === "until" ? toTerms(object.when ?? "", grammar)?.[0] : undefined;
+    const { left = grammar.names[0], operator = grammar.operators[0][0] } = condition ?? {};
+    return { join: "&&", left, operator: key === "until" ? REVERSED[operator] : operator, right: "" };
+  }
 
   function showText() {
     const attributes = { "aria-label": "Expression", class: "mono", required: !optional, ...onEdit(write) };

@@ -10,6 +10,7 @@ import { pluginLink } from "../../lib/plugins.js";
 import { RULES, checkIsNew, requireChange } from "../../lib/resources.js";
 import { button, card, notice, pageHeader, toast } from "../../lib/ui.js";
 import { actionsCard, loadSettables } from "./actions.js";
+import { checkLimits } from "./expression.js";
 import { siteBar } from "./site.js";
 import { loadSpec, triggerOf } from "./spec.js";
 import { savedWarnings } from "./status.js";
@@ -81,6 +82,7 @@ export async function renderRuleForm({ root, signal }, name) {
   }
 
   async function submit() {
+    checkLimits(withTrigger(model.value));
     if (!name) await checkIsNew(RULES, "rule", model.value.name);
     const saved = await request("PUT", RULES + path`/${model.value.name}`, { json: withTrigger(model.value) });
     savedWarnings.set(saved.name, saved.warnings);
@@ -90,6 +92,7 @@ export async function renderRuleForm({ root, signal }, name) {
 
   function unsavedRule() {
     if (!element.reportValidity()) throw new Error("Complete the form first.");
+    checkLimits(withTrigger(model.value));
     return { name: model.value.name, rule: withTrigger(model.value) };
   }
 
