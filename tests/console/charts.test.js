@@ -17,7 +17,7 @@ async function createHistory(gateway) {
   await gateway.api("PUT", "/tidegate/v1/site", {
     site: { timeZone: "Asia/Tokyo" },
     inputs: { site: { topic: "site/+", decoder: { plugin: "json", settings: { device: "{1}" } } } },
-    rules: { door: { values: { open: "shed/open" }, on: "open", then: [{ publish: "bell", payload: "ring" }] } },
+    rules: { door: { values: { open: "shed/open" }, when: "open", then: [{ publish: "bell", payload: "ring" }] } },
   });
   const create = async (externalId, name) => (await gateway.api("POST", "/inventory/managedObjects",
     { name, c8y_IsDevice: {}, externalIds: [{ type: "c8y_Serial", externalId }] })).id;
@@ -102,12 +102,17 @@ test("charts", async (t) => {
   });
 
   await t.test("the data is saved as CSV, with and without access to files", async () => {
+    const whole = address();
+    await visit(page, whole.replace(FOUR_DAYS, `per=day&from=${timeAt(5)}&to=${timeAt(90)}`));
+    await seeHours(5, 90);
     await page.evaluate(() => (window.showSaveFilePicker = undefined));
     await click("Download CSV");
     const [download] = await Promise.all([page.waitForEvent("download"), confirm("Download")]);
     const days = fs.readFileSync(await download.path(), "utf8").trim().split(/\r?\n/);
     assert.deepEqual(days.map((line) => line.split(",").at(-1)), ["fan/energy", "12", "12", "12", "12"]);
 
+    await visit(page, whole);
+    await seeHours(0, 96);
     await page.evaluate(async () => {
       window.file = await (await navigator.storage.getDirectory()).getFileHandle("saved", { create: true });
       window.showSaveFilePicker = async () => window.file;
@@ -131,6 +136,9 @@ test("charts", async (t) => {
     await see("48 kWh in total");
     await checkPage(page, "home-chart");
     await page.locator(".home-charts h2 a").click();
+    assert.equal(address(), pinned);
+    await visit(page, "#/charts");
+    await page.locator(".charts-pinned a").click();
     assert.equal(address(), pinned);
     await visit(page, "#/");
     await click(`Unpin ${AWKWARD_TEXT}`);

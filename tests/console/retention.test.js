@@ -23,6 +23,7 @@ test("an operator sees what the history takes, and shortens it only after a conf
   await checkPage(page, "retention-disk");
 
   await visit(page, "#/settings");
+  await see("Time zone and location");
   await label("Days to keep").fill("100");
   await click("Save");
   await see("about 2 readings");

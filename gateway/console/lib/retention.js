@@ -8,7 +8,7 @@ import { bytes, count, dateTime } from "./format.js";
  */
 
 const YEAR_DAYS = 365;
-const UNKNOWN = "Not known yet";
+const UNKNOWN = "Known after about six hours";
 
 /** @param {number} days */
 function period(days) {

@@ -1,5 +1,6 @@
 // Charts of any values. The address holds the whole chart, and each change is an entry in the browser's history.
 
+import { get } from "../lib/api.js";
 import { DAY_MS, periodText } from "../lib/chart/time.js";
 import { fill, h } from "../lib/dom.js";
 import { checkbox, select } from "../lib/form.js";
@@ -8,7 +9,7 @@ import {
   DEFAULT_RANGE, MAX_VALUES, PERIOD_STEPS, RANGES, chartAddress, joinKey, parseAddress, rangeText, zoomed,
 } from "../lib/history/spec.js";
 import { captionOf, historyView } from "../lib/history/view.js";
-import { RULES, canChange, missingRoleError } from "../lib/resources.js";
+import { PINNED_CHARTS, RULES, canChange, missingRoleError } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { button, card, emptyState, infoDialog, notice, pageHeader, row } from "../lib/ui.js";
 import { chooseDates, downloadCsv, pinChart } from "./charts/dialogs.js";
@@ -113,6 +114,14 @@ function rangeBar(change, current) {
   };
 }
 
+/** @param {AbortSignal} signal */
+async function pinnedLinks(signal) {
+  /** @type {{charts: (ChartSpec & {name: string})[]}} */
+  const { charts } = await get(PINNED_CHARTS, {}, signal);
+  return charts.length > 0 && card({ title: "Pinned charts" }, h("ul", { class: "plain charts-pinned" },
+    charts.map((spec) => h("li", null, h("a", { href: chartAddress(spec) }, spec.name)))));
+}
+
 /** @param {import("../lib/page.js").Page} page */
 export async function render({ root, query, signal }) {
   if (!hasRole("INVENTORY_READ")) throw missingRoleError(["INVENTORY_READ"]);
@@ -129,8 +138,9 @@ export async function render({ root, query, signal }) {
   const marks = checkbox("marks", "Mark rules and alarms", spec.marks !== false,
     { onchange: ({ target }) => change({ marks: target.checked ? undefined : false }) });
   const body = card({ class: "charts-card" }, bar.element, view.elements, row(marks, legend), caption);
-  const intro = card({}, emptyState("chart", "Compare any values of any devices",
+  const explanation = card({}, emptyState("chart", "Compare any values of any devices",
     "Add a temperature, a switch or an energy meter. You can then bookmark the chart, pin it, or download its data."));
+  const intro = h("div", { class: "stack" }, explanation, await pinnedLinks(signal));
   const actions = row(
     hasRole("INVENTORY_ADMIN") && button("Pin to Home", () => shown && pinChart(spec, shown.history), { icon: "pin" }),
     button("Download CSV", () => shown && downloadCsv(spec, shown.history), { icon: "download" }));

@@ -5,10 +5,11 @@ import { deleteButton } from "../lib/delete-button.js";
 import { fill, h } from "../lib/dom.js";
 import { field, form, input } from "../lib/form.js";
 import { count, dateTime } from "../lib/format.js";
-import { DESTINATIONS } from "../lib/resources.js";
+import { DESTINATIONS, RULES, canChange } from "../lib/resources.js";
 import { retentionFacts } from "../lib/retention.js";
 import { table } from "../lib/table.js";
 import { button, card, code, confirmAction, download, facts, muted, notice, pageHeader, row, toast } from "../lib/ui.js";
+import { siteBar } from "./rules/site.js";
 
 /** @import { Page } from "../lib/page.js" */
 
@@ -78,6 +79,7 @@ async function destinationsCard({ signal, reload }) {
 export async function render(page) {
   fill(page.root, pageHeader("Settings"), h("div", { class: "stack narrow" },
     await historyCard(page),
+    canChange(RULES) && card({ title: "Time zone" }, await siteBar(page.signal)),
     card({ title: "Backup" },
       muted("A copy of the database, with all data, users and secrets. Keep it in a safe place, together with the ",
         "configuration file and the folder ", code("keys"), ", which it does not contain."),

@@ -96,8 +96,9 @@ export class ChartHistory {
     const withStyle = (/** @type {string} */ wanted) => sources.filter(({ style }) => style === wanted);
 
     await this.forValid(withStyle("bars"), (some) => this.loadBars(some));
-    // A range up to now grows to whole bars.
-    for (const [, , bar = this.span] of spec.from ? [] : this.tracks.flatMap(({ points }) => points)) {
+    // A range up to now grows to whole bars, unless it is shorter than one.
+    const keepsSpan = spec.from || this.span.end - this.span.start < lengthOf(PERIOD_STEPS[this.period]);
+    for (const [, , bar = this.span] of keepsSpan ? [] : this.tracks.flatMap(({ points }) => points)) {
       this.span = { start: Math.min(this.span.start, bar.start), end: Math.max(this.span.end, bar.end) };
     }
     const bars = this.tracks.splice(0);

@@ -1,7 +1,7 @@
 // The dialogs of the Charts page: dates, the CSV download, and pinning.
 
 import { get, path, request, send } from "../../lib/api.js";
-import { fromWall, periodText, toWall } from "../../lib/chart/time.js";
+import { fromWall, periodText, toWall, wholePeriods } from "../../lib/chart/time.js";
 import { field, fields, formDialog, input, select } from "../../lib/form.js";
 import { QUERY_TIMEOUT_MS, historyPath, timeParameters } from "../../lib/history/load.js";
 import { DEFAULT_RANGE, PERIOD_STEPS, isoTime } from "../../lib/history/spec.js";
@@ -68,8 +68,9 @@ export function downloadCsv({ from, range = DEFAULT_RANGE }, { tracks, span, tim
   const element = formDialog("Download as CSV", {
     submitText: "Download",
     async submit({ step }, close) {
+      const wanted = step ? wholePeriods(span, step, timeZone) : span;
       // The gateway rounds a relative start down to a whole step.
-      const times = from ? timeParameters(span) : { from: range === "all" ? "" : range };
+      const times = from ? timeParameters(wanted) : { from: range === "all" ? "" : range };
       const query = { ...times, step, format: "csv" };
       const distinct = [...new Map(tracks.map((track) => [historyPath([track]), track])).values()];
       const aggregates = tracks.map(({ style }) => (style === "bars" ? "increase" : ""));
@@ -82,7 +83,7 @@ export function downloadCsv({ from, range = DEFAULT_RANGE }, { tracks, span, tim
   },
   muted(periodText(span.start, span.end, timeZone)),
   field("Rows", select("step", [["", "Every reading"], ...steps], hasBars ? PERIOD_STEPS[period] : ""),
-    "A row for a period has the mean, minimum and maximum, or the consumption."));
+    "A row has the mean, minimum and maximum, or the consumption, of its whole period."));
   element.addEventListener("close", () => closed.abort());
 }
 

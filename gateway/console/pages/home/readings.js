@@ -32,7 +32,9 @@ export function toReading(device, value) {
   const isState = (isSwitch || STATE.test(value.name)) && !value.unit && (value.value === 0 || value.value === 1);
   // Tasmota's `POWER` is the relay, and its `ENERGY.Power` the consumption.
   const words = value.label.replace(/^POWER(?=\d*$)/, "Switch ").replace(/^ENERGY\.|_|\.(?!\d)/g, " ").trim();
-  const label = device.descriptions?.[value.name]?.label ?? capitalize(words);
+  // Units such as `kWh` and `dBm` are not split.
+  const spaced = words.replace(/(?<=[a-z]{3})[A-Z](?=[a-z]{2})/g, (letter) => ` ${letter.toLowerCase()}`);
+  const label = device.descriptions?.[value.name]?.label ?? capitalize(spaced.replace(/^cpu\b/, "CPU"));
   return { ...value, label, isSwitch, value: isState ? value.value === 1 : value.value };
 }
 
