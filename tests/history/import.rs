@@ -53,6 +53,7 @@ async fn an_import_adds_only_the_missing_readings() {
 #[tokio::test]
 async fn a_faulty_file_stores_nothing() {
     let gateway = start().await;
+    gateway.put("/tidegate/v1/retention", &json!({"measurementsDays": 730})).await.expect(200);
     let time_ms = days_ago(5);
     let valid = format!("time,hall/plug/t\n{time_ms},1");
     for (content, reason) in [
