@@ -19,7 +19,7 @@ async fn start() -> Gateway {
     gateway
 }
 
-fn import(gateway: &Gateway, content: &str, options: &[&str]) -> Result<String, String> {
+fn import(gateway: &Gateway, content: impl AsRef<[u8]>, options: &[&str]) -> Result<String, String> {
     fs::write(gateway.path("old.csv"), content).unwrap();
     let mut arguments = vec!["import", "csv", "old.csv"];
     arguments.extend(options);
@@ -40,6 +40,8 @@ async fn an_import_adds_only_the_missing_readings() {
 
     // More than a page of stored readings lies between these rows.
     let sparse = format!("note;time;hall/plug/t;hall/plug/ENERGY.Total\n;{};7;1,5\n;{};7;error", time(0), time(1_099));
+    // Excel saves Windows-1252.
+    let sparse = [b"\xb0C ", sparse.as_bytes()].concat();
     let report = import(&gateway, &sparse, &[]).unwrap();
     assert!(report.contains("1 new, 2 already present, 1 left out"), "{report}");
     let query = format!("value=hall/plug/t&value=hall/plug/ENERGY.Total&to={}", time(1_100));
@@ -62,6 +64,7 @@ async fn a_faulty_file_stores_nothing() {
         (format!("{valid}\nsoon,2"), "line 3"),
         (format!("{valid}\n{},2", time_ms + 9 * DAY_MS), "in the future"),
         (format!("{valid}\n{},2", days_ago(800)), "kept for 730 days"),
+        (" ".repeat((64 << 20) + 1), "larger than 64 MiB"),
     ] {
         let errors = import(&gateway, &content, &[]).unwrap_err();
         assert!(errors.contains(reason), "{errors}");

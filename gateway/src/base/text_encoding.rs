@@ -35,9 +35,9 @@ pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
 }
 
-/// Like [`read_small_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
-pub(crate) fn read_spreadsheet_text(path: &Path) -> io::Result<String> {
-    let text = decode(read_small_file(path)?).unwrap_or_else(|error| decode_windows_1252(error.as_bytes()));
+/// Like [`read_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
+pub(crate) fn read_spreadsheet_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+    let text = decode(read_file(path, max_bytes)?).unwrap_or_else(|error| decode_windows_1252(error.as_bytes()));
     if text.contains('\0') {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not text; save it as CSV in UTF-8"));
     }
@@ -98,9 +98,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for bytes in [b"\xb0C;\x80;\x9f\r\n", "°C;€;Ÿ\n".as_bytes()] {
             std::fs::write(&file, bytes).unwrap();
-            assert_eq!(read_spreadsheet_text(file.path()).unwrap(), "°C;€;Ÿ\n");
+            assert_eq!(read_spreadsheet_text(file.path(), MAX_FILE_BYTES).unwrap(), "°C;€;Ÿ\n");
         }
         std::fs::write(&file, b"PK\x03\x04\x14\0").unwrap();
-        assert!(read_spreadsheet_text(file.path()).unwrap_err().to_string().contains("save it as CSV"));
+        assert!(read_spreadsheet_text(file.path(), MAX_FILE_BYTES).unwrap_err().to_string().contains("save it as CSV"));
     }
 }

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::admin::history_query::HISTORY_PATH;
-use crate::base::text_encoding::read_text;
+use crate::base::text_encoding::read_spreadsheet_text;
 use crate::base::time_zones;
 use crate::base::timestamps::{self, DAY_MS, format_ms};
 use crate::cli::client::GatewayClient;
@@ -124,7 +124,8 @@ pub(super) async fn run(client: &GatewayClient, path: &Path, is_dry_run: bool) -
 }
 
 async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTable> {
-    let content = read_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
+    let content =
+        read_spreadsheet_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
     let site = client.get("/tidegate/v1/site/settings").await?;
     let zone = time_zones::find(site["timeZone"].as_str().unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
     parse_all(&content, &zone, MAX_READINGS).map_err(|reason| anyhow!("{}: {reason}", path.display()))

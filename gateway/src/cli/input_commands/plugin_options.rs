@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::options::{DecoderChoice, InputOptions};
 use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
-use crate::base::text_encoding::read_spreadsheet_text;
+use crate::base::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
 use crate::cli::client::GatewayClient;
 use crate::cli::output::{cell, eprint, text};
 use crate::cli::plugin::arguments::detect_language;
@@ -51,7 +51,7 @@ pub(super) async fn resolve_plugin(
 
 /// Sets `maps.NAME` to the text of a file, and keeps the other maps.
 fn add_map(settings: &PluginSettings, name: &str, file: &Path) -> anyhow::Result<PluginSettings> {
-    let map = read_spreadsheet_text(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let map = read_spreadsheet_text(file, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", file.display()))?;
     let fields = JsonFields::parse(settings.as_str().as_bytes(), &JsonLimits::default()).context("--settings")?;
     let maps = PluginSettings::new(fields.get("maps").unwrap_or("{}"))?;
     let maps = merge_settings(&maps, &json!({name: map}).to_string())?;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::admin::rules::TRIALS_PATH;
 use crate::base::text::suggestion;
-use crate::base::text_encoding::read_text;
+use crate::base::text_encoding::read_spreadsheet_text;
 use crate::cli::client::GatewayClient;
 use crate::cli::output::{eprint, print, show_progress, text};
 use crate::cli::site::apply::{field_errors, items};
@@ -51,7 +51,8 @@ pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) ->
         request["site"] = file.site["site"].clone();
     }
     if let Some(path) = &args.csv {
-        let csv = read_text(path, MAX_CSV_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
+        let csv =
+            read_spreadsheet_text(path, MAX_CSV_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
         request["csv"] = csv.into();
     }
     let report = send(client, &request).await.map_err(|error| locate_errors(error, site_file.as_ref(), &args.name))?;

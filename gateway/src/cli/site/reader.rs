@@ -15,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::admin::site::toml_writer::format_key;
 use crate::admin::site::{FieldError, PLUGIN_CONTENT};
-use crate::base::text_encoding::{read_spreadsheet_text, read_text};
+use crate::base::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
 use crate::cli::output::eprint;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 
@@ -280,7 +280,7 @@ impl Converter<'_> {
             }
             DeValue::Table(table) => {
                 if let Some(file) = self.driver_file(table) {
-                    let text = self.read_file(file, read_spreadsheet_text)?;
+                    let text = self.read_file(file, |path| read_spreadsheet_text(path, MAX_FILE_BYTES))?;
                     self.reserve(text.len())?;
                     return Ok(text.into());
                 }
