@@ -203,7 +203,9 @@ async fn a_full_store_acknowledges_nothing_and_can_be_drained() {
         assert!(accepted < 105, "the store is larger than its limit");
     }
     assert!(accepted > 10, "{accepted}");
-    assert!(!try_publish(&broker, MqttPublish { retain: true, ..publication("state", 1, payload(0)) }).await);
+    // In another table, a message of the same size may need one page less.
+    let state = publication("state", 1, payload(0).repeat(2));
+    assert!(!try_publish(&broker, MqttPublish { retain: true, ..state }).await);
     let mut old = broker.mqtt3_client("old", true).await;
     old.try_publish("log", payload(0)).await;
     assert_eq!(old.next().await, None);
