@@ -12,7 +12,7 @@ use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
-use super::{PAGE_BYTES, StoreError, recover, upgrade_backup, wal_path};
+use super::{DAMAGED_PREFIX, PAGE_BYTES, StoreError, UPGRADE_BACKUP_PREFIX, wal_path};
 use crate::base::config;
 
 /// The gateway reserves disk space in this file, so that it can restart, delete data and replace retained messages even
@@ -75,8 +75,7 @@ impl DatabaseSize {
 
 fn kept_copy_bytes(directory: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
-    let is_copy =
-        |name: &str| name.starts_with(recover::DAMAGED_PREFIX) || name.starts_with(upgrade_backup::FILE_PREFIX);
+    let is_copy = |name: &str| name.starts_with(DAMAGED_PREFIX) || name.starts_with(UPGRADE_BACKUP_PREFIX);
     let copies = entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_copy));
     copies.map(|entry| entry.metadata().map_or(0, |file| file.len())).sum()
 }

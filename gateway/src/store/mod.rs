@@ -65,6 +65,10 @@ use crate::base::{config, fault_points};
 
 /// Name of the database file in the data directory.
 pub const FILE_NAME: &str = "tidegate.db";
+/// The file name prefix of the databases that recoveries have replaced.
+const DAMAGED_PREFIX: &str = "damaged-";
+/// The file name prefix of the backups before an upgrade. Only the newest one is kept.
+const UPGRADE_BACKUP_PREFIX: &str = "before-upgrade-";
 
 /// Size of a database page in bytes, fixed when the file is created.
 const PAGE_BYTES: u64 = 4096;

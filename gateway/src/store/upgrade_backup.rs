@@ -12,11 +12,8 @@ use sqlx::AssertSqlSafe;
 use sqlx::sqlite::SqliteConnection;
 
 use super::backup::{BackupError, TEMP_DIR_NAME, back_up_stopped, ensure_free_space, remove_leftovers};
-use super::{FILE_NAME, StoreError};
+use super::{FILE_NAME, StoreError, UPGRADE_BACKUP_PREFIX};
 use crate::base::fault_points;
-
-/// File name prefix of the backups. Only the newest one is kept.
-pub(super) const FILE_PREFIX: &str = "before-upgrade-";
 
 /// Backs up the database in `dir`, whose newest migration is `format`, unless an interrupted upgrade has already done
 /// so.
@@ -29,7 +26,7 @@ pub(super) async fn create(
     if upgrade_marker(connection).await? > 0 {
         return Ok(());
     }
-    let name = format!("{FILE_PREFIX}{schema_version:04}.db");
+    let name = format!("{UPGRADE_BACKUP_PREFIX}{schema_version:04}.db");
     let copied = async {
         remove_leftovers(dir)?;
         ensure_free_space(connection, dir, reserve_bytes).await?;
@@ -74,7 +71,8 @@ fn remove_older_backups(dir: &Path, newest: &str) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let schema_version = name.to_str().and_then(|name| name.strip_prefix(FILE_PREFIX)?.strip_suffix(".db"));
+        let schema_version =
+            name.to_str().and_then(|name| name.strip_prefix(UPGRADE_BACKUP_PREFIX)?.strip_suffix(".db"));
         if name != newest
             && schema_version.is_some_and(|schema_version| schema_version.len() == 4 && schema_version.starts_with('0'))
         {

@@ -32,7 +32,6 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at};
 
-pub(super) use self::file_swap::DAMAGED_PREFIX;
 pub use self::report::RecoveryReport;
 
 use self::file_swap::RecoveryFiles;
