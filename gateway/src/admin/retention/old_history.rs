@@ -32,7 +32,7 @@ fn immediate_limit(size: DatabaseSize, config: &StoreConfig) -> u64 {
 
 /// The size that old history lets the store grow to in the long run.
 pub(in crate::admin) fn lasting_limit(size: DatabaseSize, config: &StoreConfig) -> u64 {
-    // Otherwise an unattended recovery or upgrade would cost history, although the disk is far from full.
+    // Kept copies count as free space, so that a recovery or an upgrade does not evict history from a half-empty disk.
     let disk_bytes = size.disk_capacity(config).saturating_add(size.kept_copies);
     immediate_limit(size, config).min(disk_bytes / 100 * DISK_PERCENT)
 }

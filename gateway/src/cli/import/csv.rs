@@ -138,7 +138,7 @@ async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> an
         "nothing was imported, because {} is in the future; check the file and the site's time zone",
         format_ms(last_ms)
     );
-    // Not every user who may import may read this.
+    // Only operators may read the retention time, so other users skip this check.
     let retention = client.get("/tidegate/v1/retention").await.unwrap_or_default();
     if let Some(days) = retention["measurementsDays"].as_i64() {
         ensure!(

@@ -212,7 +212,7 @@ impl DailyTotal {
         // Meters report 0 while they start or sleep. A real reset shows in the next reading.
         let is_skipped = self.last_ms.is_none() && number == 0.0;
         if is_skipped && time_ms >= calendar.next_midnight(self.day_end_ms) {
-            // Nor may the 0 become the new start after an outage.
+            // After an outage, a skipped 0 must not become the counter's baseline.
             return;
         }
         let mut day_start_ms = i64::MIN;
