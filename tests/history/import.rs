@@ -8,12 +8,12 @@ use super::query::{create_device, history};
 use super::{DAY_MS, HOUR_MS, MEASUREMENTS, compact, days_ago, time_text};
 use crate::harness::Gateway;
 
-/// Starts a gateway whose device `hall/plug` has one reading of `t` and `ENERGY.Total`.
+/// Starts a gateway whose device `hall/plug` has one reading of `t`, `ENERGY.Total` and `wind.km/h`.
 async fn start() -> Gateway {
     let gateway = Gateway::start().await;
     let measurement = json!({
         "source": {"id": create_device(&gateway, "hall/plug").await}, "type": "t", "time": time_text(days_ago(1)),
-        "t": {"t": {"value": 20}}, "ENERGY": {"Total": {"value": 9, "unit": "kWh"}},
+        "t": {"t": {"value": 20}}, "ENERGY": {"Total": {"value": 9, "unit": "kWh"}}, "wind": {"km/h": {"value": 3}},
     });
     gateway.post(MEASUREMENTS, &measurement).await.expect(201);
     gateway
@@ -50,6 +50,14 @@ async fn an_import_adds_only_the_missing_readings() {
     assert_eq!(table["rows"][0]["hall/plug/t"], 0.5);
     assert_eq!(table["rows"][0]["hall/plug/ENERGY.Total"], 1.5);
     assert_eq!(table["values"][1]["unit"], "kWh");
+}
+
+#[tokio::test]
+async fn a_column_escapes_a_slash_in_the_name_of_its_value() {
+    let gateway = start().await;
+    import(&gateway, format!("time,hall/plug/wind.km%2Fh\n{},12", days_ago(5)), &[]).unwrap();
+    let table = history(&gateway, "device=hall/plug&value=wind.km/h").await.expect(200).json();
+    assert_eq!(table["rows"][0]["hall/plug/wind.km/h"], 12);
 }
 
 #[tokio::test]

@@ -35,6 +35,7 @@ use crate::http::shared_state::{HandlerState, SharedState};
 pub mod alarms;
 pub mod api;
 pub mod blob_store;
+pub(crate) mod csv_readings;
 pub mod device_data;
 pub mod devices;
 pub(crate) mod discrete;

@@ -9,6 +9,7 @@ use crate::base::text::{join_with_or, shorten};
 use crate::base::time_input::{parse_bound, parse_relative};
 use crate::base::time_zones;
 use crate::base::timestamps::{END_MS, format_ms};
+use crate::core::devices::address::split_value_address;
 use crate::core::history_query::aggregate::Aggregate;
 use crate::core::history_query::steps::Steps;
 use crate::core::parameters::{QueryParameters, parse_flag, reject_unknown_parameters};
@@ -125,7 +126,7 @@ fn parse_values(query: &QueryParameters<'_>) -> Result<Vec<RequestedValue>, Inva
     let mut values = Vec::new();
     for (index, text) in texts.into_iter().enumerate() {
         let (device, name) = match devices[index] {
-            "" => split_address(text),
+            "" => split_value_address(text).unwrap_or_default(),
             device => (device, text.to_owned()),
         };
         let fragment = fragments[index];
@@ -144,12 +145,6 @@ fn parse_values(query: &QueryParameters<'_>) -> Result<Vec<RequestedValue>, Inva
         });
     }
     Ok(values)
-}
-
-/// Splits `DEVICE/VALUE`. The value's name has the same escapes as in a chart.
-fn split_address(text: &str) -> (&str, String) {
-    let (device, name) = text.rsplit_once('/').unwrap_or_default();
-    (device, name.replace("%2F", "/").replace("%25", "%"))
 }
 
 fn parse_aggregates(list: &str) -> Result<Vec<Aggregate>, InvalidInput> {

@@ -7,21 +7,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::admin::history_query::HISTORY_PATH;
+use crate::admin::retention::handlers::RETENTION_PATH;
 use crate::base::text_encoding::read_spreadsheet_text;
 use crate::base::time_zones;
 use crate::base::timestamps::{self, DAY_MS, format_ms};
 use crate::cli::client::GatewayClient;
 use crate::cli::output::{eprint, print, show_progress, text};
+use crate::core::csv_readings::{self, ColumnSelection, CsvTable, Sample};
+use crate::core::devices::address::split_value_address;
 use crate::http::request::encode_path_segment;
 use crate::plugin::DeviceValue;
 use crate::rules::spec::ValueRef;
-use crate::rules::trial::csv::{CsvTable, parse_all};
-use crate::rules::trial::sample::Sample;
 
 /// The file is sorted in memory, possibly on the gateway's own small machine.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -123,12 +124,18 @@ pub(super) async fn run(client: &GatewayClient, path: &Path, is_dry_run: bool) -
     ])
 }
 
-async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTable> {
+async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTable<ValueRef>> {
     let content =
         read_spreadsheet_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
     let site = client.get("/tidegate/v1/site/settings").await?;
     let zone = time_zones::find(site["timeZone"].as_str().unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
-    parse_all(&content, &zone, MAX_READINGS).map_err(|reason| anyhow!("{}: {reason}", path.display()))
+    let selection = ColumnSelection {
+        series_named: &|name| split_value_address(name).map(|(device, value)| ValueRef::new(device, &value)),
+        expected_header: "with DEVICE/VALUE, such as time,inside/temperature",
+        max_samples: MAX_READINGS,
+        limit_origin: "per file",
+    };
+    csv_readings::parse(&content, &selection, &zone).map_err(|reason| anyhow!("{}: {reason}", path.display()))
 }
 
 async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> anyhow::Result<()> {
@@ -138,8 +145,11 @@ async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> an
         "nothing was imported, because {} is in the future; check the file and the site's time zone",
         format_ms(last_ms)
     );
-    // Only operators may read the retention time, so other users skip this check.
-    let retention = client.get("/tidegate/v1/retention").await.unwrap_or_default();
+    let retention = match client.get(RETENTION_PATH).await {
+        // Only operators may read the retention time, so other users skip this check.
+        Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => return Ok(()),
+        result => result.context("nothing was imported, because the retention time cannot be read")?,
+    };
     if let Some(days) = retention["measurementsDays"].as_i64() {
         ensure!(
             first_ms >= now_ms - (days + 1) * DAY_MS,

@@ -49,6 +49,12 @@ pub(crate) async fn address_of(app: &App, tenant: &Tenant, id: u64) -> sqlx::Res
     Ok(format!("id:{id}"))
 }
 
+/// Splits `DEVICE/VALUE` at the last slash. In the value's name, `%2F` is a slash and `%25` a percent sign.
+pub(crate) fn split_value_address(text: &str) -> Option<(&str, String)> {
+    let (device, name) = text.rsplit_once('/')?;
+    Some((device, name.replace("%2F", "/").replace("%25", "%")))
+}
+
 pub(crate) fn no_such_device() -> ApiError {
     let message = "There is no such device. Use the id in the first column of `tidegate device list --values`, which \
                    renaming does not change, or the device's number as in id:42.";

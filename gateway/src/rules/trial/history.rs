@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 use std::time::Instant;
 
-use super::sample::{Period, Sample, SampleSource};
+use super::sample::{Period, SampleSource};
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised_thread;
 use crate::core::App;
+use crate::core::csv_readings::Sample;
 use crate::core::devices::address::{address_of, candidates};
 use crate::core::devices::value_names;
 use crate::core::history_query::page::EntryData;

@@ -9,10 +9,10 @@
 //! depend on the period. The functions block, so call them on a thread of their own.
 
 mod chart;
-pub(crate) mod csv;
+mod csv;
 mod history;
 mod report;
-pub(crate) mod sample;
+mod sample;
 mod simulation;
 
 use std::borrow::Cow;
@@ -21,7 +21,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use self::csv::CsvTable;
 use self::report::RuleTrialReport;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
@@ -34,6 +33,7 @@ use crate::base::message::Tenant;
 use crate::base::time_input::parse_bound;
 use crate::base::timestamps::{DAY_MS, format_ms};
 use crate::core::App;
+use crate::core::csv_readings::CsvTable;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::problem::Problem;

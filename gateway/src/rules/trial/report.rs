@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::chart::ChartSeries;
-use super::sample::{Period, Sample, SampleSource};
+use super::sample::{Period, SampleSource};
 use crate::base::timestamps::format_ms;
+use crate::core::csv_readings::Sample;
 use crate::rules::logic::{Effect, Firing};
 use crate::rules::runtime::firings::FiringRecord;
 use crate::rules::spec::{Branch, Rule, ValueRef};

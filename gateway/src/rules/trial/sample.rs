@@ -1,17 +1,8 @@
 //! The timed values that a trial runs on.
 
-use crate::plugin::DeviceValue;
+use crate::core::csv_readings::Sample;
 use crate::rules::spec::ValueRef;
 use crate::store::StoreError;
-
-/// One value at one time.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Sample {
-    pub(crate) time_ms: i64,
-    /// An index into [`SampleSource::series`].
-    pub(crate) series: usize,
-    pub(crate) value: DeviceValue,
-}
 
 /// The simulated time, including both ends.
 #[derive(Clone, Copy)]

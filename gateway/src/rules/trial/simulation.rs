@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::report::RuleTrialReport;
-use super::sample::{Sample, SampleSource};
+use super::sample::SampleSource;
+use crate::core::csv_readings::Sample;
 use crate::core::error::ApiError;
 use crate::http::problem::Problem;
 use crate::rules::logic::{Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};

@@ -3,8 +3,9 @@
 use super::*;
 use crate::base::timestamps::format_ms;
 use crate::base::{spec, time_zones};
+use crate::core::csv_readings::Sample;
 
-fn read(text: &str) -> Result<CsvTable, String> {
+fn read(text: &str) -> Result<CsvTable<ValueRef>, String> {
     let rule = r#"{"values":{"t":"inside/temperature","b":"*/battery"},"when":"t > b","then":[{"alarm":"x"}]}"#;
     let rule = Rule::new("test", &spec::parse(rule).unwrap()).unwrap();
     parse(text, &rule, &time_zones::find("Europe/Berlin").unwrap(), 4)

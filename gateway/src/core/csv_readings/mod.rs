@@ -1,0 +1,188 @@
+//! Reads a CSV file with a column of times, and a column for each value, for imports and for trials of rules.
+//!
+//! The rows may be in any order, so the selected values are kept in memory and sorted. The separator and the header are
+//! found by looking for the names of those values.
+
+mod rows;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use jiff::tz::TimeZone;
+
+use self::rows::RowReader;
+use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::base::time_input::parse_time;
+use crate::plugin::DeviceValue;
+
+/// The header can follow a title or comments.
+const MAX_HEADER_LINE: usize = 20;
+const TIME_HEADERS: [&str; 4] = ["time", "timestamp", "datetime", "date"];
+/// What other programs write where they have no value.
+const NO_VALUE: [&str; 8] = ["", "-", "null", "nan", "na", "n/a", "#n/a", "unavailable"];
+const MAX_CELL_BYTES: usize = 1_024;
+
+/// One value at one time.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Sample {
+    pub(crate) time_ms: i64,
+    /// An index into the list of series that comes with the samples.
+    pub(crate) series: usize,
+    pub(crate) value: DeviceValue,
+}
+
+/// The content of a file. `S` names a series.
+pub(crate) struct CsvTable<S> {
+    pub(crate) series: Vec<S>,
+    /// Sorted by time, and never empty.
+    pub(crate) samples: Vec<Sample>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Which columns to read, and how many values.
+pub(crate) struct ColumnSelection<'a, S> {
+    /// Returns the series that a column's name means, or `None` to ignore the column.
+    pub(crate) series_named: &'a dyn Fn(&str) -> Option<S>,
+    /// Completes the error "has no header".
+    pub(crate) expected_header: &'a str,
+    pub(crate) max_samples: usize,
+    /// Tells the user where `max_samples` comes from.
+    pub(crate) limit_origin: &'static str,
+}
+
+/// Reads the selected columns. Times without an offset are in `zone`. An error after the header has a line number.
+pub(crate) fn parse<S: Clone + Ord + Display>(
+    text: &str,
+    selection: &ColumnSelection<'_, S>,
+    zone: &TimeZone,
+) -> Result<CsvTable<S>, String> {
+    let mut reader =
+        find_header(text, selection).ok_or_else(|| format!("has no header {}", selection.expected_header))?;
+    read_table(&mut reader, selection, zone).map_err(|reason| format!("line {}: {reason}", reader.line))
+}
+
+/// Returns a reader whose current row is the header.
+fn find_header<'a, S>(text: &'a str, selection: &ColumnSelection<'_, S>) -> Option<RowReader<'a>> {
+    b",;\t|".iter().find_map(|separator| {
+        let mut reader = RowReader::new(text.trim_start_matches(BYTE_ORDER_MARK), *separator);
+        while reader.line < MAX_HEADER_LINE && reader.advance().ok()? {
+            if reader.cells.len() > 1 && reader.cells.iter().any(|cell| (selection.series_named)(cell).is_some()) {
+                return Some(reader);
+            }
+        }
+        None
+    })
+}
+
+fn is_one_of(text: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
+
+fn read_table<S: Clone + Ord + Display>(
+    reader: &mut RowReader<'_>,
+    selection: &ColumnSelection<'_, S>,
+    zone: &TimeZone,
+) -> Result<CsvTable<S>, String> {
+    let ColumnSelection { max_samples, limit_origin, .. } = *selection;
+    let width = reader.cells.len();
+    let time_index = find_time_column(reader)?;
+    let mut columns = find_value_columns(reader, selection)?;
+    let mut samples = Vec::new();
+    let mut time_ms = 0;
+    while reader.advance()? {
+        if reader.cells.iter().skip(width).any(|cell| !cell.is_empty()) {
+            return Err("has more cells than the header; with decimal commas, separate the cells with ;".to_owned());
+        }
+        time_ms = parse_time(reader.cells.get(time_index).map_or("", |cell| cell), zone, time_ms)?;
+        for (series, column) in columns.iter_mut().enumerate() {
+            if let Some(value) = column.read(reader)? {
+                samples.push(Sample { time_ms, series, value });
+            }
+        }
+        if samples.len() > max_samples {
+            return Err(format!("exceeds the limit of {max_samples} values ({limit_origin}); split the file"));
+        }
+    }
+    if samples.is_empty() {
+        return Err("the file ends without a value".to_owned());
+    }
+    // A stable sort allocates a buffer even if there is nothing to do.
+    if !samples.is_sorted_by_key(|sample| sample.time_ms) {
+        samples.sort_by_key(|sample| sample.time_ms);
+    }
+    let warnings = columns.iter().filter_map(ValueColumn::warning).collect();
+    Ok(CsvTable { series: columns.into_iter().map(|column| column.series).collect(), samples, warnings })
+}
+
+fn find_time_column(header: &RowReader<'_>) -> Result<usize, String> {
+    let mut named = (0..header.cells.len()).filter(|index| is_one_of(&header.cells[*index], &TIME_HEADERS));
+    let first = named.next();
+    if named.next().is_some() {
+        return Err("has several columns for the time; put the date and the time into one".to_owned());
+    }
+    Ok(first.unwrap_or_default())
+}
+
+fn find_value_columns<S: Clone + Ord + Display>(
+    header: &RowReader<'_>,
+    selection: &ColumnSelection<'_, S>,
+) -> Result<Vec<ValueColumn<S>>, String> {
+    let mut columns = Vec::new();
+    let mut seen = BTreeSet::new();
+    for (index, name) in header.cells.iter().enumerate() {
+        let Some(series) = (selection.series_named)(name) else { continue };
+        if !seen.insert(series.clone()) {
+            return Err(format!("has two columns for {series}"));
+        }
+        columns.push(ValueColumn { index, series, decimal_mark: None, looks_numeric: false, first_text_line: None });
+    }
+    Ok(columns)
+}
+
+struct ValueColumn<S> {
+    index: usize,
+    series: S,
+    decimal_mark: Option<char>,
+    /// Whether a cell is a number, or ends or starts like one.
+    looks_numeric: bool,
+    first_text_line: Option<usize>,
+}
+
+impl<S: Display> ValueColumn<S> {
+    fn read(&mut self, row: &RowReader<'_>) -> Result<Option<DeviceValue>, String> {
+        let Some(cell) = row.cells.get(self.index).filter(|cell| !is_one_of(cell, &NO_VALUE)) else { return Ok(None) };
+        if cell.len() > MAX_CELL_BYTES {
+            return Err(format!("{} is longer than {MAX_CELL_BYTES} bytes", self.series));
+        }
+        self.looks_numeric |= cell.trim_matches(|char: char| char.is_ascii_digit()).len() < cell.len();
+        let value = if let Some(number) = self.read_number(cell, row.separator)? {
+            DeviceValue::Number(number)
+        } else if is_one_of(cell, &["true", "on"]) {
+            DeviceValue::OnOff(true)
+        } else if is_one_of(cell, &["false", "off"]) {
+            DeviceValue::OnOff(false)
+        } else {
+            self.first_text_line.get_or_insert(row.line);
+            DeviceValue::Text(cell.as_ref().into())
+        };
+        Ok(Some(value))
+    }
+
+    fn read_number(&mut self, cell: &str, separator: u8) -> Result<Option<f64>, String> {
+        let mark = cell.chars().find(|char| matches!(char, '.' | ','));
+        let has_comma = mark == Some(',');
+        let parsed = if has_comma { cell.replace(',', ".").parse::<f64>() } else { cell.parse() };
+        let Some(number) = parsed.ok().filter(|number| number.is_finite()) else { return Ok(None) };
+        self.decimal_mark = self.decimal_mark.or(mark);
+        if (has_comma && separator == b',') || (mark.is_some() && mark != self.decimal_mark) {
+            return Err(format!("'{cell}' is ambiguous; write numbers as 1234.5, without thousands separators"));
+        }
+        Ok(Some(number))
+    }
+
+    /// A comparison with a text such as `21 °C` is silently false.
+    fn warning(&self) -> Option<String> {
+        let line = self.first_text_line.filter(|_| self.looks_numeric)?;
+        Some(format!("line {line}: {} is read as text; write a number as 1234.5, without a unit", self.series))
+    }
+}
