@@ -2,11 +2,12 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use super::output::{print, text};
-use crate::admin::retention::handlers::RETENTION_PATH;
+use crate::admin::retention::handlers::{ExpiringHistory, RETENTION_PATH};
 use crate::admin::status::format_bytes;
 
 /// `tidegate retention`
@@ -58,12 +59,8 @@ async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -
     let body = json!({"measurementsDays": days});
     if !is_confirmed {
         let preview = client.put(&format!("{RETENTION_PATH}?dryRun=true"), &body).await?;
-        if let Some(readings) = preview["deletes"]["readings"].as_u64() {
-            let before = text(&preview["deletes"]["before"]);
-            let plural = if readings == 1 { "" } else { "s" };
-            bail!(
-                "this would delete the history before {before} (about {readings} reading{plural}); add --yes to confirm"
-            );
+        if let Some(expiring) = Option::<ExpiringHistory>::deserialize(&preview["deletes"])? {
+            bail!("this would delete {expiring}; add --yes to confirm");
         }
     }
     client.put(RETENTION_PATH, &body).await?;

@@ -1,5 +1,6 @@
 //! `/tidegate/v1/retention`: shows and changes how long history is kept.
 
+use std::fmt;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -81,11 +82,19 @@ pub(in crate::admin) async fn apply(app: &AdminState, caller: &Caller, spec: Ret
 }
 
 /// The history that expires at once under a shorter time.
-#[derive(Serialize)]
-pub(in crate::admin) struct ExpiringHistory {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ExpiringHistory {
     /// An estimate of the number of measurements and value changes.
-    pub(in crate::admin) readings: u64,
-    pub(in crate::admin) before: String,
+    readings: u64,
+    before: String,
+}
+
+impl fmt::Display for ExpiringHistory {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { readings, before } = self;
+        let plural = if *readings == 1 { "" } else { "s" };
+        write!(formatter, "the history before {before} (about {readings} reading{plural})")
+    }
 }
 
 /// Returns what `spec` would delete, if anything.

@@ -6,7 +6,7 @@ use super::document::{ItemKind, SETTINGS_NAME, SiteItem};
 use super::field_errors::{Fields, into_fields, to_text};
 use super::plan::Planner;
 use crate::admin::AdminState;
-use crate::admin::retention::handlers::{ExpiringHistory, RetentionSpec, apply, preview};
+use crate::admin::retention::handlers::{RetentionSpec, apply, preview};
 use crate::base::spec;
 use crate::core::error::ApiError;
 
@@ -24,9 +24,8 @@ pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> R
     let desired = into_fields(json!(spec));
     if let Some(mut change) = planner.compare(ItemKind::Retention, SETTINGS_NAME, Some(&current_fields(app)), &desired)
     {
-        if let Some(ExpiringHistory { readings, before }) = preview(app, spec).await? {
-            let plural = if readings == 1 { "" } else { "s" };
-            let effect = format!("deletes the history before {before} (about {readings} reading{plural})");
+        if let Some(expiring) = preview(app, spec).await? {
+            let effect = format!("deletes {expiring}");
             if !planner.prune {
                 planner.warnings.add(&path, format!("is applied only with --prune, because it {effect}"));
                 return Ok(());
