@@ -17,7 +17,7 @@ use super::retention::old_history::OldHistory;
 use crate::base::config::FullStorePolicy;
 use crate::core::retention_period::GUARANTEED_DAYS;
 use crate::engine::writer::BackgroundJobError;
-use crate::store::{DatabaseSize, estimate_table_bytes_without_rowid};
+use crate::store::{DatabaseSize, estimate_table_bytes_without_rowid, kept_copy_bytes};
 
 /// `delete-oldest` keeps the store below this percentage of its capacity.
 pub(super) const HIGH_WATERMARK_PERCENT: u64 = 90;
@@ -81,7 +81,9 @@ impl Eviction {
         let time_to_reach = |limit: u64| Duration::from_millis(limit.saturating_sub(size.used()) / MAX_BYTES_PER_MS);
         let mut delay = MAX_INTERVAL;
         if self.app.retention.get().yields_space() {
-            let limit = self.old_history.update_limit(size, &self.app.config.store, self.app.clock.monotonic_ms());
+            let kept_bytes = kept_copy_bytes(&self.app.store);
+            let now_ms = self.app.clock.monotonic_ms();
+            let limit = self.old_history.update_limit(size, kept_bytes, &self.app.config.store, now_ms);
             if size.used() <= limit {
                 delay = time_to_reach(limit);
             } else if self.evict_old_history(size.used() - limit + limit / 100).await? {

@@ -14,7 +14,7 @@ use crate::base::config::{Config, FullStorePolicy};
 use crate::base::timestamps::{DAY_MS, HOUR_MS};
 use crate::core::App;
 use crate::core::retention_period::days_to_ms;
-use crate::store::{DatabaseSize, StoreError};
+use crate::store::{DatabaseSize, StoreError, kept_copy_bytes};
 
 const HOURS_PER_DAY: usize = 24;
 /// A day is sealed one day after its end.
@@ -103,7 +103,7 @@ impl StoreUsage {
             self.full_in = forecast.time_until_full(self.capacity.saturating_sub(self.used));
             self.has_forecast = true;
         }
-        let old_history_limit = lasting_limit(self.size, &app.config.store);
+        let old_history_limit = lasting_limit(self.size, kept_copy_bytes(&app.store), &app.config.store);
         self.history = forecast.outlook(limit.saturating_sub(self.used), old_history_limit.saturating_sub(self.used));
         Ok(())
     }

@@ -30,8 +30,6 @@ pub struct DatabaseSize {
     pub free: u64,
     /// The write-ahead log file.
     pub wal: u64,
-    /// The old databases that recoveries and upgrades have kept in the data directory.
-    pub kept_copies: u64,
     /// Free space on the file system, or `None` if it is unknown.
     pub available: Option<u64>,
 }
@@ -49,8 +47,7 @@ impl DatabaseSize {
         let file = readers.connect_options().get_filename().to_owned();
         let wal = file_len(&wal_path(&file));
         let available = file.parent().and_then(|directory| available_bytes(directory).ok());
-        let kept_copies = file.parent().map_or(0, kept_copy_bytes);
-        Ok(Self { database: bytes(pages), free: bytes(free), wal, kept_copies, available })
+        Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
     }
 
     /// Bytes in pages that hold data.
@@ -73,8 +70,11 @@ impl DatabaseSize {
     }
 }
 
-fn kept_copy_bytes(directory: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
+/// The size of the old databases that recoveries and upgrades have kept next to the database.
+#[must_use]
+pub fn kept_copy_bytes(readers: &SqlitePool) -> u64 {
+    let options = readers.connect_options();
+    let Some(Ok(entries)) = options.get_filename().parent().map(std::fs::read_dir) else { return 0 };
     let is_copy = |name: &str| name.starts_with(DAMAGED_PREFIX) || name.starts_with(UPGRADE_BACKUP_PREFIX);
     let copies = entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_copy));
     copies.map(|entry| entry.metadata().map_or(0, |file| file.len())).sum()
@@ -191,7 +191,7 @@ mod tests {
             std::fs::write(dir.path().join(name), [0; 100]).unwrap();
         }
         let before = DatabaseSize::measure(&readers).await.unwrap();
-        assert_eq!(before.kept_copies, 300);
+        assert_eq!(kept_copy_bytes(&readers), 300);
         let mut run = async |sql, values| {
             let statements = vec![Statement { sql, values }];
             write_connection.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();

@@ -264,9 +264,7 @@ pub(super) async fn ensure_usable(file: &Path) -> Result<(), StoreError> {
     if access(file, AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES) {
         return Err(StoreError::NotPermitted);
     }
-    // A crash while the database was being created leaves a rollback journal, which SQLite replays when it opens the
-    // file for writing.
-    if !is_empty(&with_suffix(file, "-journal")) {
+    if may_be_new(file) {
         return Ok(());
     }
     let mut connection = open_read_only(file).await?;
@@ -290,6 +288,12 @@ pub(super) async fn ensure_usable(file: &Path) -> Result<(), StoreError> {
     let usable = usable.await;
     connection.close().await?;
     usable
+}
+
+/// Whether the database may still have to be created. A crash during its creation leaves a rollback journal, which
+/// SQLite replays when it opens the file for writing.
+pub(super) fn may_be_new(file: &Path) -> bool {
+    is_empty(file) || !is_empty(&with_suffix(file, "-journal"))
 }
 
 /// The result of [`check`].

@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sqlx::pool::PoolConnection;
-use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
+use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Sqlite, SqlitePool};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::StoreError;
 use super::read_timer::ReadLimit;
 use super::snapshot::{ReadJob, ReadLength, Snapshot, SnapshotPool};
+use super::{StoreError, pool_options};
 
 /// Concurrent long reads per pool. Further ones are queued.
 const MAX_CONNECTIONS: u32 = 2;
@@ -39,10 +39,7 @@ impl LongReads {
     pub(super) fn new(options: SqliteConnectOptions, time_limit: Duration, snapshot_cache_bytes: u64) -> Self {
         let limit = ReadLimit { duration: time_limit, wal_pressure: Arc::default() };
         let snapshots = SnapshotPool::new(options.get_filename().to_owned(), snapshot_cache_bytes, limit.clone());
-        let pool = SqlitePoolOptions::new()
-            .max_connections(MAX_CONNECTIONS)
-            .min_connections(0)
-            .acquire_timeout(ACQUIRE_TIMEOUT);
+        let pool = pool_options(MAX_CONNECTIONS).acquire_timeout(ACQUIRE_TIMEOUT);
         let (step_pool, pool) = (pool.clone().connect_lazy_with(options.clone()), pool.connect_lazy_with(options));
         Self { pool, step_pool, snapshots: Arc::new(snapshots), limit }
     }

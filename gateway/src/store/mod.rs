@@ -44,7 +44,7 @@ use sqlx::{ConnectOptions as _, SqlitePool};
 pub use backup::{BackupError, back_up_running, back_up_stopped};
 pub use damaged_chunks::{DamagedChunk, is_reported_as_damaged, report_damaged_chunk};
 pub(crate) use damaged_chunks::{damaged_chunks, refresh_damaged_chunks};
-pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill};
+pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, kept_copy_bytes};
 pub use installation::Installation;
 pub use integrity::{CheckReport, check};
 pub use long_reads::LongReads;
@@ -75,6 +75,7 @@ const PAGE_BYTES: u64 = 4096;
 /// Upper bound of the write connection's page cache. SQLite visits every cached page at the end of most commits, which
 /// costs more than re-reading the few pages that a larger cache would save.
 const WRITER_CACHE_BYTES: u64 = 2 << 20;
+const MAX_SHORT_READERS: u32 = 4;
 /// How long a statement waits for a lock that another process holds.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -224,10 +225,12 @@ impl Store {
         if let Some(wal) = wal.as_ref().filter(|wal| wal.has_commits()) {
             wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(|error| wal_error(&error))?;
         }
-        let mut connection = connect_options(Path::new(&padded_uri(&file)))
-            .create_if_missing(true)
-            .page_size(PAGE_BYTES as u32)
-            .auto_vacuum(SqliteAutoVacuum::Incremental)
+        let mut options = connect_options(Path::new(&padded_uri(&file))).create_if_missing(true);
+        // The file keeps these settings. Setting `auto_vacuum` again would cost a commit and its flush.
+        if integrity::may_be_new(&file) {
+            options = options.page_size(PAGE_BYTES as u32).auto_vacuum(SqliteAutoVacuum::Incremental);
+        }
+        let mut connection = options
             .journal_mode(SqliteJournalMode::Wal)
             .synchronous(match config.durability {
                 config::Durability::Commit => SqliteSynchronous::Full,
@@ -250,7 +253,7 @@ impl Store {
             .pragma("temp_store", "MEMORY");
         let long_reads =
             LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), config.cache_bytes / 8);
-        let readers = SqlitePoolOptions::new().max_connections(4).min_connections(0).connect_lazy_with(read_options);
+        let readers = pool_options(MAX_SHORT_READERS).connect_lazy_with(read_options);
         let writer = WriteConnection::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
         read_faults::reset();
         Ok(Self { writer, readers, long_reads, data_loss })
@@ -320,6 +323,12 @@ fn connect_options(file: &Path) -> SqliteConnectOptions {
         .disable_statement_logging()
 }
 
+/// The options that all pools of read connections share.
+fn pool_options(max_connections: u32) -> SqlitePoolOptions {
+    // A connection to a file cannot break while it is idle, and the test would cost each query two thread switches.
+    SqlitePoolOptions::new().max_connections(max_connections).test_before_acquire(false)
+}
+
 /// The write-ahead log in the data directory `dir`. Every commit modifies this file.
 #[must_use]
 pub fn wal_path_in(dir: &Path) -> PathBuf {
@@ -334,4 +343,23 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reopening_commits_once_and_keeps_incremental_vacuum() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = config::StoreConfig::default();
+        Store::open(dir.path(), &config).await.unwrap().close().await.unwrap();
+        let store = Store::open(dir.path(), &config).await.unwrap();
+        let frames = disk_space::file_len(&wal_path_in(dir.path())) / wal_format::FRAME_BYTES;
+        assert_eq!(frames, 2, "the marker of a running gateway, and its padding");
+        let mode: i64 = sqlx::query_scalar("PRAGMA auto_vacuum").fetch_one(&store.readers).await.unwrap();
+        assert_eq!(mode, 2, "SQLite's number for INCREMENTAL");
+    }
 }

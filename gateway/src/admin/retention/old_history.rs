@@ -31,9 +31,9 @@ fn immediate_limit(size: DatabaseSize, config: &StoreConfig) -> u64 {
 }
 
 /// The size that old history lets the store grow to in the long run.
-pub(in crate::admin) fn lasting_limit(size: DatabaseSize, config: &StoreConfig) -> u64 {
+pub(in crate::admin) fn lasting_limit(size: DatabaseSize, kept_copy_bytes: u64, config: &StoreConfig) -> u64 {
     // Kept copies count as free space, so that a recovery or an upgrade does not evict history from a half-empty disk.
-    let disk_bytes = size.disk_capacity(config).saturating_add(size.kept_copies);
+    let disk_bytes = size.disk_capacity(config).saturating_add(kept_copy_bytes);
     immediate_limit(size, config).min(disk_bytes / 100 * DISK_PERCENT)
 }
 
@@ -48,8 +48,14 @@ pub(in crate::admin) struct OldHistory {
 
 impl OldHistory {
     /// The size above which old history must be deleted now.
-    pub(in crate::admin) fn update_limit(&mut self, size: DatabaseSize, config: &StoreConfig, now_ms: i64) -> u64 {
-        let lasting = lasting_limit(size, config);
+    pub(in crate::admin) fn update_limit(
+        &mut self,
+        size: DatabaseSize,
+        kept_copy_bytes: u64,
+        config: &StoreConfig,
+        now_ms: i64,
+    ) -> u64 {
+        let lasting = lasting_limit(size, kept_copy_bytes, config);
         if size.used() <= lasting {
             self.above_limit_since_ms = None;
             return immediate_limit(size, config);
@@ -109,8 +115,8 @@ mod tests {
     fn kept_copies_cost_history_only_on_a_nearly_full_disk() {
         let config = StoreConfig { reserve_bytes: 0, ..StoreConfig::default() };
         let limit = |kept_copies: u64| {
-            let size = DatabaseSize { database: 300, free: 0, wal: 0, kept_copies, available: Some(700 - kept_copies) };
-            lasting_limit(size, &config)
+            let size = DatabaseSize { database: 300, free: 0, wal: 0, available: Some(700 - kept_copies) };
+            lasting_limit(size, kept_copies, &config)
         };
         assert_eq!([0, 300, 700].map(limit), [300, 300, 225]);
     }
@@ -120,8 +126,8 @@ mod tests {
         let config = StoreConfig { max_bytes: 2_000, reserve_bytes: 0, ..StoreConfig::default() };
         let mut old_history = OldHistory::default();
         let mut limit = |available: u64, minute: i64| {
-            let size = DatabaseSize { database: 400, free: 0, wal: 0, kept_copies: 0, available: Some(available) };
-            old_history.update_limit(size, &config, minute * 60_000)
+            let size = DatabaseSize { database: 400, free: 0, wal: 0, available: Some(available) };
+            old_history.update_limit(size, 0, &config, minute * 60_000)
         };
         assert_eq!(limit(100_000, 0), 1_500, "store.max_bytes is the limit");
         assert_eq!(limit(600, 1), 750, "a backup is running");

@@ -738,10 +738,7 @@ mod tests {
         let mut config = Config::default();
         config.store.max_bytes = 1 << 30;
         let usage = |database, available| {
-            StoreUsage::new(
-                DatabaseSize { database, free: 100 << 20, wal: 0, kept_copies: 0, available: Some(available) },
-                &config,
-            )
+            StoreUsage::new(DatabaseSize { database, free: 100 << 20, wal: 0, available: Some(available) }, &config)
         };
         let states = |usage, config: &Config| {
             check_disk(usage, config, 0).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>()
