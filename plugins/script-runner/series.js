@@ -217,7 +217,7 @@ export class SeriesMapping {
     if (this.#leftOut.size < MAX_VALUE_NOTICES) {
       const [kind, explanation] = LEFT_OUT[result];
       const name = selector(fragment, series);
-      const scope = isDiscrete ? " of charts and outputs" : "";
+      const scope = isDiscrete ? " of measurements and outputs" : "";
       this.#leftOut.add(`${kind}:${name}`);
       report(`${kind}:${name}`,
         `\`${name}\` is left out${scope}: ${excerpt(text)} ${explanation}, or add the name to \`exclude\``);

@@ -155,6 +155,11 @@ impl Failure {
         matches!(self, Self::Exception(ILLEGAL_ADDRESS | ILLEGAL_VALUE))
     }
 
+    /// Whether the unit reports that it could not carry out the request.
+    pub fn is_device_failure(self) -> bool {
+        self == Self::Exception(DEVICE_FAILURE)
+    }
+
     pub(crate) fn is_busy(self) -> bool {
         matches!(self, Self::Exception(IN_PROGRESS | BUSY))
     }

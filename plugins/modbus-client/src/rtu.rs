@@ -3,29 +3,18 @@
 //! The standard delimits frames by silence, which USB adapters and TCP converters do not preserve. But the request
 //! determines how its answer starts and how long it is, so the framer searches for that, and skips everything else.
 
+use readings::crc::crc16_modbus;
+
 use crate::request::{Failure, Request, Response};
 
 /// The unit id and the CRC.
 pub(crate) const OVERHEAD_BYTES: usize = 3;
 const MAX_FRAME_BYTES: usize = 256;
 const EXCEPTION_PDU_BYTES: usize = 2;
-const CRC_POLYNOMIAL: u16 = 0xa001;
-
-/// Returns CRC-16/MODBUS. It is zero for a frame that ends with its correct CRC.
-fn crc(bytes: &[u8]) -> u16 {
-    let mut crc = u16::MAX;
-    for byte in bytes {
-        crc ^= u16::from(*byte);
-        for _ in 0..8 {
-            crc = (crc >> 1) ^ ((crc & 1) * CRC_POLYNOMIAL);
-        }
-    }
-    crc
-}
 
 pub(crate) fn frame(unit: u8, pdu: &[u8]) -> Vec<u8> {
     let mut frame = [&[unit], pdu].concat();
-    frame.extend(crc(&frame).to_le_bytes());
+    frame.extend(crc16_modbus(&frame).to_le_bytes());
     frame
 }
 
@@ -73,7 +62,7 @@ impl RtuFramer {
             };
             // An incomplete frame ends the search, because its data could look like an exception.
             let frame = candidate.get(..pdu_len + OVERHEAD_BYTES)?;
-            if crc(frame) == 0 {
+            if crc16_modbus(frame) == 0 {
                 return Some(request.parse_answer(&frame[1..=pdu_len]));
             }
         }

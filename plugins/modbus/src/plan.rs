@@ -12,8 +12,6 @@ use crate::map::Field;
 
 /// After this many polls, requests are merged afresh.
 const POLLS_PER_PLAN: u32 = 100;
-/// Some units report a register that they cannot read as a failure of the device.
-const DEVICE_FAILURE: Failure = Failure::Exception(4);
 
 /// The settings `maxRegisters`, `maxBits` and `maxGap`.
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +54,8 @@ impl ReadPlan {
     }
 
     fn should_split(&self, failure: Failure) -> bool {
-        (failure.is_bad_span() || failure == DEVICE_FAILURE) && self.requests[self.current].len() > 1
+        // Some units report a register that they cannot read as a failure of the device.
+        (failure.is_bad_span() || failure.is_device_failure()) && self.requests[self.current].len() > 1
     }
 
     fn split_current(&mut self, fields: &[Field]) {

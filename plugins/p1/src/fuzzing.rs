@@ -1,9 +1,10 @@
 //! The invariants that the fuzzer and the property tests check.
 
+use readings::crc::crc16_arc;
+
 use crate::decoder::decode;
 use crate::listener::Listener;
 use crate::settings::MeterSettings;
-use crate::telegram::checksum;
 
 /// Feeds arbitrary bytes to the driver: as they are, and as a telegram with a correct checksum.
 ///
@@ -35,7 +36,7 @@ pub fn fuzz(data: &[u8]) {
 pub(crate) fn with_checksum(telegram: &[u8]) -> Vec<u8> {
     let mut bytes: Vec<u8> = telegram.iter().copied().take_while(|byte| *byte != b'!').collect();
     bytes.push(b'!');
-    let last_line = format!("{:04X}\r\n", checksum(&bytes));
+    let last_line = format!("{:04X}\r\n", crc16_arc(&bytes));
     bytes.extend(last_line.bytes());
     bytes
 }

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-/// The reflected polynomial of CRC-16/ARC.
-const POLYNOMIAL: u16 = 0xA001;
+use readings::crc::crc16_arc;
+
 /// Keeps scaled numbers and their sums within an `i64`.
 const MAX_DIGITS: usize = 12;
 
@@ -46,7 +46,7 @@ impl<'a> Telegram<'a> {
         let end = bytes.iter().position(|byte| *byte == b'!').ok_or(Damage::Truncated)?;
         let written = trimmed(&bytes[end + 1..]).ok_or(Damage::WrongChecksum)?;
         let has_checksum = !written.is_empty();
-        if has_checksum && u16::from_str_radix(written, 16) != Ok(checksum(&bytes[..=end])) {
+        if has_checksum && u16::from_str_radix(written, 16) != Ok(crc16_arc(&bytes[..=end])) {
             return Err(Damage::WrongChecksum);
         }
         let mut telegram = Self { lines: BTreeMap::new(), has_checksum };
@@ -94,11 +94,6 @@ impl<'a> Telegram<'a> {
 /// Removes white space, and the NUL bytes that a serial line can give when it is idle.
 fn trimmed(line: &[u8]) -> Option<&str> {
     Some(str::from_utf8(line).ok()?.trim_matches(['\r', '\n', ' ', '\0']))
-}
-
-pub(crate) fn checksum(bytes: &[u8]) -> u16 {
-    let shift = |crc: u16, _| if crc & 1 == 1 { (crc >> 1) ^ POLYNOMIAL } else { crc >> 1 };
-    bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte), shift))
 }
 
 /// A number from a telegram. It is an integer, so that sums and differences are exact.

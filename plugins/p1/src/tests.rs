@@ -9,7 +9,6 @@ use crate::framing::MAX_TELEGRAM_BYTES;
 use crate::fuzzing::{fuzz, with_checksum};
 use crate::listener::{DISCARDED_TOPIC, Listener, TELEGRAM_TOPIC};
 use crate::settings::MeterSettings;
-use crate::telegram::checksum;
 
 const DSMR_3: &str = include_str!("../telegrams/dsmr-3.txt");
 const DSMR_5: &str = include_str!("../telegrams/dsmr-5.txt");
@@ -55,11 +54,6 @@ impl Meter {
 fn edited(telegram: &str, from: &str, to: &str) -> Vec<u8> {
     assert!(telegram.contains(from), "{from}");
     with_checksum(telegram.replace(from, to).as_bytes())
-}
-
-#[test]
-fn checksum_has_the_check_value_of_crc_16_arc() {
-    assert_eq!(checksum(b"123456789"), 0xBB3D);
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! Code shared by the built-in decoders and processors: JSON, times, templates and measurements.
+//! Code shared by the built-in decoders, drivers and processors: JSON, times, checksums, templates and measurements.
 //!
 //! Everything here bounds its work and memory, because a trap or a timeout would quarantine a built-in plugin for the
 //! whole tenant, while an error affects only one message.
 
+pub mod crc;
 pub mod discrete;
 pub mod document;
 pub mod family;

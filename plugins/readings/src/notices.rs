@@ -53,8 +53,8 @@ impl<'a> Notices<'a> {
     /// Reports that the value `name` is left out. `reason` follows the name in a sentence.
     pub fn left_out(&mut self, kind: &str, name: &str, reason: &dyn Fn() -> String) {
         if self.subjects.len() < MAX_VALUE_NOTICES {
-            // The device still shows a value that is on/off or text.
-            let scope = if kind == "number" { ": " } else { " of charts and outputs: " };
+            // Devices, charts and rules still have a value that is on/off or text.
+            let scope = if kind == "number" { ": " } else { " of measurements and outputs: " };
             self.report(&[kind, ":", name].concat(), &|| ["`", name, "` is left out", scope, &reason()].concat());
         }
     }
