@@ -46,7 +46,7 @@ async fn recipes_send_raised_and_cleared_alarms_as_text() {
     gateway.put(&format!("/alarm/alarms/{}", id.as_str().unwrap()), &json!({"status": "CLEARED"})).await.expect(200);
 
     for status in ["ACTIVE", "CLEARED"] {
-        let text = format!(r#"{status}: hall: 31 °C","chat_id":"7\ <!channel> & {{token}}"#);
+        let text = format!(r#"{status}: Hall: 31 °C","chat_id":"7\ <!channel> & {{token}}"#);
         assert_eq!(next_request(&mut ntfy, "/s3cret-topic", "text/plain; charset=utf-8").await.text(), text);
         let request = next_request(&mut telegram, "/bot123:s3cret_A/sendMessage", "application/json").await;
         assert_eq!(request.json(), json!({"chat_id": 12345, "text": text}));
@@ -57,7 +57,7 @@ async fn recipes_send_raised_and_cleared_alarms_as_text() {
 
     raised["text"] = "🔥".repeat(2_000).into();
     gateway.post("/alarm/alarms", &raised).await.expect(201);
-    assert_eq!(ntfy.next().await.text(), format!("ACTIVE: hall: {}…", "🔥".repeat(500)));
+    assert_eq!(ntfy.next().await.text(), format!("ACTIVE: Hall: {}…", "🔥".repeat(500)));
     assert!(gateway.run(&["output", "test", "ntfy"], "").0);
     assert_eq!(ntfy.next().await.text(), "TEST: tidegate-test: This is a test message.");
 

@@ -23,21 +23,29 @@ const BODY_FIELDS: [&str; 4] = ["time", "text", "severity", "status"];
 pub(super) enum Placeholder {
     /// The external id of the message's source.
     Device,
+    /// The name of the message's source.
+    Name,
     Source,
     Api,
     /// A string in the message's body.
     Field(&'static str),
 }
 
+/// Looks up the device of a message.
+pub(super) trait DeviceLookup {
+    /// The external id of the message's source, or else its id.
+    fn external_id(&self, message: &OutgoingMessage) -> String;
+
+    /// The name of the message's source, or else its external id.
+    fn name(&self, message: &OutgoingMessage) -> String;
+}
+
 impl Placeholder {
-    /// Its value for a message, or an empty text. `device` looks up the external id.
-    pub(super) fn value_in<'m>(
-        self,
-        message: &'m OutgoingMessage,
-        device: &dyn Fn(&OutgoingMessage) -> String,
-    ) -> Cow<'m, str> {
+    /// Its value for a message, or an empty text.
+    pub(super) fn value_in<'m>(self, message: &'m OutgoingMessage, devices: &dyn DeviceLookup) -> Cow<'m, str> {
         match self {
-            Self::Device => device(message).into(),
+            Self::Device => devices.external_id(message).into(),
+            Self::Name => devices.name(message).into(),
             Self::Source => message.notification_path().source.into(),
             Self::Api => message.notification_path().api.into(),
             // The test message is a measurement, and chat services refuse an empty text.
@@ -140,13 +148,14 @@ fn parse_placeholder(name: &str, kind: TemplateKind) -> Result<Placeholder, Inva
     let body_field = BODY_FIELDS.into_iter().find(|field| is_body && *field == name);
     let placeholder = match name {
         "device" => Some(Placeholder::Device),
+        "name" if is_body => Some(Placeholder::Name),
         "source" => Some(Placeholder::Source),
         "api" => Some(Placeholder::Api),
         "type" => Some(Placeholder::Field("type")),
         _ => body_field.map(Placeholder::Field),
     };
     let (field, known) = if is_body {
-        ("body", "{device}, {source}, {api}, {type}, {time}, {text}, {severity} and {status}")
+        ("body", "{device}, {name}, {source}, {api}, {type}, {time}, {text}, {severity} and {status}")
     } else {
         ("uri", "{device}, {source}, {api} and {type}, and a literal brace is written %7B")
     };

@@ -8,6 +8,7 @@ use super::formats::RenderContext;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::OutputLoopGuard;
 use super::mqtt::payload::encode_payload;
+use super::placeholders::DeviceLookup;
 use super::target_options::PushTarget;
 use super::transport::{
     ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, TEST_API, text_headers,
@@ -18,7 +19,7 @@ use crate::base::timestamps;
 use crate::engine::backlog::TopicKey;
 use crate::plugin::SourceDirectory;
 
-/// The value of `{device}` in a test message.
+/// The value of `{device}` and `{name}` in a test message.
 const TEST_DEVICE: &str = "tidegate-test";
 /// Limit on a topic or URL path after its placeholders are replaced. Many servers refuse longer URLs.
 const MAX_DESTINATION_BYTES: usize = 8 << 10;
@@ -49,8 +50,7 @@ impl MessageRenderer<'_> {
             let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else { return Ok(None) };
             message.trace = trace;
         }
-        let device = |message: &OutgoingMessage| self.device(message);
-        let context = RenderContext { message_id, device: &device, influx_points: self.influx_points };
+        let context = RenderContext { message_id, devices: self, influx_points: self.influx_points };
         let Some(mut message) = format.render(message, &context) else { return Ok(None) };
         // A batch has one content type, and needs the type of each body to join them.
         if let Some(content_type) = format.content_type().filter(|_| !destination.is_batched()) {
@@ -75,7 +75,7 @@ impl MessageRenderer<'_> {
 
     fn destination(&self, message: &OutgoingMessage) -> Result<Option<String>, PushFailure> {
         let Some(template) = &self.target.template else { return Ok(None) };
-        let destination = template.expand(|placeholder| placeholder.value_in(message, &|message| self.device(message)));
+        let destination = template.expand(|placeholder| placeholder.value_in(message, self));
         if destination.len() > MAX_DESTINATION_BYTES {
             return Err(PushFailure::message_refused(format!(
                 "the topic or URL for this message would have {} bytes, and the limit is {MAX_DESTINATION_BYTES}",
@@ -83,15 +83,6 @@ impl MessageRenderer<'_> {
             )));
         }
         Ok(Some(destination))
-    }
-
-    /// The external id of the message's source, or else its id.
-    fn device(&self, message: &OutgoingMessage) -> String {
-        if message.is_test() {
-            return TEST_DEVICE.into();
-        }
-        let source = message.notification_path().source;
-        self.sources.external_id(&self.topic.tenant, source).unwrap_or_else(|| source.to_owned())
     }
 
     fn check_size(&self, message: &OutgoingMessage) -> Result<(), PushFailure> {
@@ -107,6 +98,21 @@ impl MessageRenderer<'_> {
             )));
         }
         Ok(())
+    }
+}
+
+impl DeviceLookup for MessageRenderer<'_> {
+    fn external_id(&self, message: &OutgoingMessage) -> String {
+        if message.is_test() {
+            return TEST_DEVICE.into();
+        }
+        let source = message.notification_path().source;
+        self.sources.external_id(&self.topic.tenant, source).unwrap_or_else(|| source.to_owned())
+    }
+
+    fn name(&self, message: &OutgoingMessage) -> String {
+        let name = self.sources.name(&self.topic.tenant, message.notification_path().source);
+        name.filter(|name| !name.is_empty()).unwrap_or_else(|| self.external_id(message))
     }
 }
 

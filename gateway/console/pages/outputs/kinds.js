@@ -44,7 +44,7 @@ const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "
 const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body only"]];
 const PLACEHOLDERS = "To tell the receiver which device a message is from, put {device} in it: the external ID. " +
   "It can also contain {source}, {api} and {type}.";
-const TEXT_PLACEHOLDERS = "It can contain {status}, {severity}, {device}, {text}, {type} and {time}.";
+const TEXT_PLACEHOLDERS = "It can contain {status}, {severity}, {name}, {device}, {text}, {type} and {time}.";
 /** @param {Record<string, string>} values */
 const hasBatches = (values) => values["batch.encoding"] !== "";
 
@@ -130,7 +130,7 @@ export const MQTT_CONNECTION = [
 ];
 const MQTT = ["qos", ...QUEUE, ...MQTT_CONNECTION, "headers"];
 const AWS_LOGIN = ["clientId!", "tls.certificate!", "tls.key!"];
-const ALARM_TEXT = "{status}: {device}: {text}";
+const ALARM_TEXT = "{status}: {name}: {text}";
 /** @type {Omit<Kind, "title" | "description">} Once created, all these outputs are of the kind `template`. */
 const TEMPLATE = {
   icon: "phone",

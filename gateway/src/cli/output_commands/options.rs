@@ -83,7 +83,7 @@ pub(super) struct OutputOptions {
     /// Read the secret that replaces {token} in the URI from this file
     #[arg(long, help_heading = HTTP_HEADING, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Send this text, such as '{status}: {device}: {text}'; implies --format template
+    /// Send this text, such as '{status}: {name}: {text}'; implies --format template
     #[arg(long, help_heading = HTTP_HEADING, value_name = "TEMPLATE")]
     body: Option<String>,
     /// Also escape the values in --body for this markup

@@ -22,6 +22,7 @@ use self::influx::points::InfluxPoints;
 use super::http_client::EndpointClient;
 use super::kinds::http::batch::BatchEncoding;
 use super::kinds::http::uri::parse_uri;
+use super::placeholders::DeviceLookup;
 use super::transport::{BatchTransport, OutgoingMessage};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
@@ -104,8 +105,7 @@ pub(super) trait Format: Send + Sync {
 /// What a format can know about a message besides its content.
 pub(super) struct RenderContext<'a> {
     pub message_id: u64,
-    /// Looks up the external id of the message's device.
-    pub device: &'a dyn Fn(&OutgoingMessage) -> String,
+    pub devices: &'a dyn DeviceLookup,
     pub influx_points: &'a InfluxPoints,
 }
 

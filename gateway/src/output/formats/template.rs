@@ -22,8 +22,8 @@ const MAX_VALUE_CHARS: usize = 500;
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct TemplateConfig {
-    /// The body of each request. Required for the format `template`. It can contain `{device}`, `{source}`, `{api}`,
-    /// `{type}`, `{time}`, `{text}`, `{severity}` and `{status}`, whose values are escaped for `contentType`.
+    /// The body of each request. Required for the format `template`. It can contain `{device}`, `{name}`, `{source}`,
+    /// `{api}`, `{type}`, `{time}`, `{text}`, `{severity}` and `{status}`, whose values are escaped for `contentType`.
     #[schemars(length(min = 1, max = 8192))]
     body: Option<String>,
     /// The media type to declare, such as `text/csv`. Only for the formats `raw` and `template`. Default: the type of
@@ -55,7 +55,7 @@ impl FormatConfig for TemplateConfig {
         if target.get("batch").is_some_and(|raw| !json::is_null(raw)) {
             return Err(InvalidInput::new("batch", "cannot be combined with the format template"));
         }
-        let missing = || InvalidInput::new("body", "is required, such as '{status}: {device}: {text}'");
+        let missing = || InvalidInput::new("body", "is required, such as '{status}: {name}: {text}'");
         let text = self.body.ok_or_else(missing)?;
         let text = text.trim_start_matches(BYTE_ORDER_MARK);
         // In JSON, this letter is valid only inside a string, and not after a backslash.
@@ -104,7 +104,7 @@ impl Format for TemplateFormat {
             return None;
         }
         let body = self.body.expand(|placeholder| {
-            let value = placeholder.value_in(&message, context.device);
+            let value = placeholder.value_in(&message, context.devices);
             let value = shorten(&value, MAX_VALUE_CHARS);
             match self.markup {
                 Some(Markup::Slack) => escape_markup(&value).into(),

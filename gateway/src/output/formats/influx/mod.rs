@@ -61,7 +61,7 @@ impl Format for InfluxFormat {
             points: context.influx_points,
             message_id: context.message_id.cast_signed(),
             api: message.notification_path().api,
-            device: &(context.device)(&message),
+            device: &context.devices.external_id(&message),
         };
         let lines = renderer.render(&message.body);
         if lines.is_empty() {
