@@ -99,6 +99,11 @@ pub fn check_acl_line(line: &str) -> Result<(), String> {
     check_filter(line.filter).map_err(|reason| format!("has an invalid filter: {reason}"))
 }
 
+/// The filter of a line that denies.
+pub(super) fn denied_filter(line: &str) -> Option<&str> {
+    AclLine::parse(line).filter(|line| line.grant == Grant::Deny).map(|line| line.filter)
+}
+
 /// The rules of valid lines, in the order in which Mosquitto applies them.
 pub(super) fn acl_rules(lines: &[String], user: &str, client_id: Option<&str>) -> Vec<AccessRule> {
     let mut lines: Vec<_> = lines.iter().filter_map(|line| AclLine::parse(line)).collect();

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::acl::{AccessRule, Grant, acl_rules, check_acl_line, insert_names};
+use super::acl::{AccessRule, Grant, acl_rules, check_acl_line, denied_filter, insert_names};
 use super::reserved_topics::is_reserved;
 use crate::base::json::InvalidInput;
 use crate::mqtt::topics::{check_filter, filter_covers, filters_overlap};
@@ -56,6 +56,18 @@ impl TopicPermissions {
         Ok(())
     }
 
+    /// The ACL lines that deny topics which `publish` or `subscribe` allow. Those two lists take precedence.
+    #[must_use]
+    pub fn overridden_denials(&self) -> Vec<&str> {
+        let is_overridden = |line: &&str| {
+            let Some(denied) = denied_filter(line).map(widen_placeholders) else { return false };
+            let mut allowed = self.publish.iter().chain(&self.subscribe);
+            allowed.any(|filter| filters_overlap(&widen_placeholders(filter), &denied))
+                && !self.deny.iter().any(|filter| filter_covers(&widen_placeholders(filter), &denied))
+        };
+        self.acl.iter().map(String::as_str).filter(is_overridden).collect()
+    }
+
     /// Whether the user may publish to all topics of a filter. Permissions with `{client}` are for clients only.
     pub(super) fn cover_publishing(&self, user: &str, filter: &str) -> bool {
         self.compile(user, None).may_publish(filter)
@@ -101,6 +113,13 @@ fn check_pattern(filter: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Replaces each level that has a placeholder with `+`, so that the filter applies to every client.
+fn widen_placeholders(filter: &str) -> String {
+    let has_placeholder = |level: &str| [USER, CLIENT, "%u", "%c"].iter().any(|name| level.contains(name));
+    let levels: Vec<_> = filter.split('/').map(|level| if has_placeholder(level) { "+" } else { level }).collect();
+    levels.join("/")
+}
+
 /// Returns `None` if a name would add a level or a wildcard to the filter.
 fn expand(filter: &str, user: &str, client_id: &str) -> Option<String> {
     let is_unsafe = |placeholder: &str, name: &str| filter.contains(placeholder) && name.contains(['/', '+', '#']);
@@ -141,6 +160,16 @@ impl TopicAccess {
         self.is_admin || self.rules.iter().find_map(|rule| rule.decide(needed, name)).unwrap_or(false)
     }
 
+    /// Tells the user what to do about a refusal. Allowing a topic is the wrong advice if it is denied on purpose.
+    pub(super) fn advice(&self, user: &str, needed: Grant, name: &str) -> String {
+        let is_denied = self.rules.iter().find_map(|rule| rule.decide(needed, name)) == Some(false);
+        if is_denied {
+            return "a deny entry excludes it; see: tidegate mqtt permissions".to_owned();
+        }
+        let option = if needed == Grant::Write { "--publish" } else { "--subscribe" };
+        format!("allow it with: tidegate mqtt allow {user} {option} FILTER")
+    }
+
     pub(super) fn may_publish_anything(&self) -> bool {
         self.is_admin || self.rules.iter().any(|rule| rule.grant.includes(Grant::Write))
     }
@@ -179,6 +208,25 @@ mod tests {
         for (topic, is_allowed) in [("door/bell", true), ("$aws/x", true), ("door/lock", false), ("log/pc", false)] {
             assert_eq!((access.may_publish(topic), access.may_receive(topic)), (is_allowed, is_allowed), "{topic}");
         }
+    }
+
+    #[test]
+    fn a_denied_topic_gets_no_advice_to_allow_it() {
+        let access = acl(&["topic readwrite cmnd/#", "topic deny cmnd/heater/#"]).for_client("ann", "pc");
+        assert!(access.advice("ann", Grant::Write, "cmnd/heater/POWER").starts_with("a deny entry excludes it"));
+        assert!(access.advice("ann", Grant::Write, "tele/x").ends_with("tidegate mqtt allow ann --publish FILTER"));
+    }
+
+    #[test]
+    fn filters_that_override_a_denying_line_are_found() {
+        let mut permissions = acl(&["topic deny cmnd/heater/#", "pattern deny log/%c", "topic write cmnd/#"]);
+        permissions.publish.push("cmnd/fan/#".to_owned());
+        assert!(permissions.overridden_denials().is_empty());
+        permissions.publish.push("cmnd/#".to_owned());
+        permissions.subscribe.push("log/{user}".to_owned());
+        assert_eq!(permissions.overridden_denials(), ["topic deny cmnd/heater/#", "pattern deny log/%c"]);
+        permissions.deny.push("cmnd/heater/#".to_owned());
+        assert_eq!(permissions.overridden_denials(), ["pattern deny log/%c"]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use crate::broker::TopicPermissions;
-use crate::cli::output::{cell, print, print_result, table, text};
+use crate::cli::output::{cell, eprint, print, print_result, table, text};
 use crate::http::request::encode_path_segment;
 
 const PATH: &str = "/tidegate/v1/mqtt";
@@ -181,6 +181,13 @@ async fn update_permissions(
         edit(list, given)?;
     }
     let stored = client.put(&path, &permissions).await?;
+    for line in permissions.overridden_denials() {
+        eprint(&format!(
+            "warning: the user's publish or subscribe filters override the ACL line '{line}'; to keep those topics \
+             denied, run: tidegate mqtt allow {} --deny FILTER",
+            args.name
+        ));
+    }
     if json { print(&[stored]) } else { print(&permission_table(&[stored])) }
 }
 

@@ -4,6 +4,7 @@ use super::limits::MemoryRequest;
 use super::{BrokerState, session_removed};
 use crate::access::Principal;
 use crate::base::message::Tenant;
+use crate::broker::acl::Grant;
 use crate::broker::drops::DropReason;
 use crate::broker::limit_statistics::SharedLimit;
 use crate::broker::pending_writes::QueuedWrite;
@@ -236,9 +237,11 @@ impl BrokerState {
         now_ms: i64,
     ) -> Result<(), Reason> {
         let session = self.sessions.get(&id).filter(|session| !session.is_evicted).ok_or_else(session_removed)?;
-        if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_subscribe(filter)) {
-            let command = format!("tidegate mqtt allow {} --subscribe FILTER", session.user);
-            let text = format!("the user may not subscribe to this filter; allow it with: {command}");
+        if let FilterKind::Ordinary { filter, .. } = kind
+            && !session.access.may_subscribe(filter)
+        {
+            let advice = session.access.advice(&session.user, Grant::Read, filter);
+            let text = format!("the user may not subscribe to this filter; {advice}");
             return Err(Reason::new(ReasonCode::NotAuthorized, text));
         }
         if session.subscriptions.contains_key(name) {

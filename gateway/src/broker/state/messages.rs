@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::{BrokerState, session_removed};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
+use crate::broker::acl::Grant;
 use crate::broker::drops::DropReason;
 use crate::broker::durable_subscribers::Publisher;
 use crate::broker::pending_writes::RoutedMessage;
@@ -38,8 +39,8 @@ impl BrokerState {
             return Err(self.refuse(id, &message, RefusalReason::UnknownTopic, reason));
         }
         if !session.access.may_publish(&message.topic) {
-            let command = format!("tidegate mqtt allow {} --publish FILTER", session.user);
-            let text = format!("the user may not publish to this topic; allow it with: {command}");
+            let advice = session.access.advice(&session.user, Grant::Write, &message.topic);
+            let text = format!("the user may not publish to this topic; {advice}");
             return Err(self.refuse(
                 id,
                 &message,
