@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use serde_json::{Value, json};
+use sqlx::Connection as _;
 
 use super::{HOUR_MS, MEASUREMENTS, compact, days_ago, post_all, reading, select_number, time_text};
 use crate::harness::{Gateway, PASSWORD, USER, event, eventually};
@@ -77,6 +78,12 @@ async fn the_default_is_two_years_and_an_operator_changes_it_without_a_restart()
     let shown = gateway.get(RETENTION).await.expect(200).json();
     assert_eq!([&shown["measurementsDays"], &shown["guaranteedDays"]], [730, 60]);
     assert_eq!(shown["oldestTime"], time_text(days_ago(728) + 12 * HOUR_MS));
+    assert_eq!(shown["bytesPerDay"], Value::Null, "a new gateway has only imported history");
+    let mut database = gateway.database().await;
+    let six_quiet_hours = "INSERT INTO meta(k, v) SELECT 'growth_' || value, 0 FROM json_each('[0,1,2,3,4,5]')";
+    sqlx::query(six_quiet_hours).execute(&mut database).await.unwrap();
+    database.close().await.unwrap();
+    let shown = gateway.get(RETENTION).await.expect(200).json();
     assert!((200..1_000).contains(&shown["bytesPerDay"].as_u64().unwrap()), "{shown}");
     assert!((1_000..10_000).contains(&shown["spaceForDays"].as_u64().unwrap()), "{shown}");
 

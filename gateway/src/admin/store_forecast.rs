@@ -138,10 +138,14 @@ impl GrowthForecast<'_> {
     }
 
     fn history_rate(&self) -> u64 {
-        let measurements = match (self.seals, self.history.chunk_bytes_per_day) {
-            (true, 0) => self.row_rate() / ASSUMED_COMPRESSION,
-            (true, sealed) => sealed,
-            (false, sealed) => self.row_rate().max(sealed),
+        let sealed = self.history.chunk_bytes_per_day;
+        let measurements = if !self.seals {
+            self.row_rate().max(sealed)
+        } else if sealed == 0 || self.hours.len() < HISTORY_HOURS {
+            // The chunks of a new gateway hold imported readings, which say little about its devices.
+            (self.row_rate() / ASSUMED_COMPRESSION).max(sealed)
+        } else {
+            sealed
         };
         measurements + self.history.change_bytes_per_day
     }
@@ -189,7 +193,7 @@ impl GrowthForecast<'_> {
 
     /// History that yields its space may use only `free_for_old_history` of the `free` bytes.
     fn outlook(&self, free: u64, free_for_old_history: u64) -> HistoryOutlook {
-        let is_known = self.hours.len() >= MIN_HOURS || self.history.chunk_bytes_per_day > 0;
+        let is_known = self.hours.len() >= MIN_HOURS;
         let bytes_per_day = Some(self.history_rate()).filter(|rate| is_known && *rate > 0);
         let space_for_days = bytes_per_day.map(|rate| {
             let days_in = |bytes: u64| bytes.saturating_sub(self.pending_row_bytes()) / (rate + self.other_rate());
@@ -275,6 +279,16 @@ mod tests {
         assert_eq!(hours_until_full(default, 2_000), None);
         let sealing_fails = GrowthForecast { hours: &[ROWS; 72], ..default };
         assert_eq!(hours_until_full(sealing_fails, 60_000), Some(100), "the old history adds 48,000 bytes");
+    }
+
+    #[test]
+    fn a_sparse_import_does_not_hide_the_rate_of_the_devices() {
+        let history = HistoryStatistics { chunk_bytes_per_day: 10, ..HistoryStatistics::default() };
+        let bytes_per_day = |hours: &[HourlyGrowth]| {
+            GrowthForecast { hours, history, seals: true, ..GrowthForecast::default() }.outlook(0, 0).bytes_per_day
+        };
+        assert_eq!(bytes_per_day(&[]), None);
+        assert_eq!(bytes_per_day(&[ROWS; 6]), Some(24_000 / ASSUMED_COMPRESSION));
     }
 
     #[test]
