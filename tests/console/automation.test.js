@@ -190,10 +190,11 @@ test("a greenhouse is automated without code", async (t) => {
   });
 
   await t.test("inside is compared with outside, and their difference is stored", async () => {
-    await begin("compare", "A value arrives", ["inside", "temperature"], ["outside", "temperature"]);
+    await begin("compare", "A condition holds", ["inside", "temperature"], ["outside", "temperature"]);
+    await act("Store a value");
+    assert.equal(await label("Trigger").inputValue(), "on", "a computed value needs no condition");
     await addTerm("Only if");
     await term("Only if", "is above", "outside_temperature + 2");
-    await act("Store a value");
     await label("Store as").fill("inside/warmer");
     await label("Unit").fill("K");
     await term("Value", "minus", "outside_temperature");

@@ -165,7 +165,12 @@ function addAction(model, branch, kind) {
   if (kind === "set") return pickTarget(model, branch === "then", (fields, to) => add({ ...fields, to }));
   const [alias] = aliasesOf(rule);
   const initial = { store: alias ? { compute: alias } : { to: 0 }, publish: { payload: alias && `{${alias}}` } }[kind];
-  model.change(() => add({ [kind]: "", ...initial }));
+  // The default trigger needs a condition, but a computed value is usually wanted for every reading.
+  const isComputation = kind === "store" && branch === "then" && !rule.then?.length && !rule.when;
+  model.change(() => {
+    add({ [kind]: "", ...initial });
+    if (isComputation && model.value.trigger === "when") model.value.trigger = "on";
+  });
   focusLast(`.rules-${branch} .rules-item`);
 }
 
