@@ -9,17 +9,20 @@ use jiff::{Span, Timestamp};
 use crate::base::text::shorten;
 use crate::base::timestamps::{self, TimeError};
 
-/// Unix times from 1973 to 2255. In these years, seconds and milliseconds cannot be confused.
+/// Unix times from 1973 to 2255. In these years, the units from seconds to nanoseconds cannot be confused.
 const UNIX_MS: Range<f64> = 1e11..9e12;
 /// What spreadsheets write. `01/07/2026` is left out, because it can mean two dates.
 const SPREADSHEET_FORMATS: [&str; 4] = ["%d.%m.%Y %H:%M", "%d.%m.%Y %H:%M:%S", "%Y/%m/%d %H:%M", "%Y/%m/%d %H:%M:%S"];
 const MAX_ECHO_CHARS: usize = 40;
 
-/// Parses ISO 8601, or Unix time in seconds or milliseconds. A time without an offset is local. When the clocks go
+/// Parses ISO 8601, or Unix time in seconds to nanoseconds. A time without an offset is local. When the clocks go
 /// back, a local time occurs twice: it means the first occurrence, unless `previous_ms` is already past that.
 pub(crate) fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Result<i64, String> {
     let parsed = match text.parse::<f64>() {
-        Ok(number) => [number, number * 1e3].into_iter().find(|ms| UNIX_MS.contains(ms)).map(|ms| ms.round() as i64),
+        Ok(number) => {
+            let candidates_ms = [number * 1e3, number, number / 1e3, number / 1e6];
+            candidates_ms.into_iter().find(|ms| UNIX_MS.contains(ms)).map(|ms| ms.round() as i64)
+        }
         Err(_) => match timestamps::parse(text) {
             Ok(time_ms) => Some(time_ms),
             Err(TimeError::Syntax) => parse_local(text, zone, previous_ms),
@@ -32,6 +35,11 @@ pub(crate) fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Resul
             shorten(text, MAX_ECHO_CHARS)
         )
     })
+}
+
+/// Whether [`parse_time`] needs the time zone to read this valid time.
+pub(crate) fn is_local_time(text: &str) -> bool {
+    text.parse::<f64>().is_err() && timestamps::parse(text).is_err()
 }
 
 fn parse_local(text: &str, zone: &TimeZone, previous_ms: i64) -> Option<i64> {
@@ -118,6 +126,7 @@ mod tests {
         for (texts, expected) in [
             ("2026-07-01|2026-7-1|2026-07|1.7.2026|2026/07/01|20260701| Yesterday", "2026-06-30T22:00:00.000Z"),
             ("2026-07-01 0:00|2026-07-01T01:00:00 03:00|1782856800|1782856800000", "2026-06-30T22:00:00.000Z"),
+            ("1782856800000000|1782856800000000000", "2026-06-30T22:00:00.000Z"),
             ("7d|-7d|now-7d|7 days ago|1W|168h", "2026-06-25T10:00:00.000Z"),
             ("1y|12mo|now-12M", "2025-07-02T10:00:00.000Z"),
             ("2026", "2025-12-31T23:00:00.000Z"),

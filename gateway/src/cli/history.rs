@@ -101,6 +101,9 @@ pub(crate) async fn run(args: HistoryArgs) -> anyhow::Result<()> {
         None => download(&args, None).await.map(drop),
     };
     show_progress("");
+    if args.skip_damaged && result.is_ok() {
+        eprint("damaged history, if there is any, was left out; `tidegate status` lists its devices and times");
+    }
     result
 }
 

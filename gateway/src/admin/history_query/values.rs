@@ -10,6 +10,7 @@ use crate::access::Role;
 use crate::base::reading::ValueName;
 use crate::base::text::{join_with_or, suggestion};
 use crate::core::App;
+use crate::core::devices::address::value_address;
 use crate::core::devices::{listing, value_names};
 use crate::core::error::ApiError;
 use crate::core::history_query::aggregate::Aggregate::{self, Count, First, Increase, Last, Max, Mean, Min};
@@ -64,7 +65,7 @@ pub(super) async fn resolve(
     let mut values = Vec::new();
     let mut column_names = BTreeSet::new();
     for (requested, candidates) in request.values.iter().zip(all_candidates) {
-        let address = format!("{}/{}", requested.device, candidates.name);
+        let address = value_address(&requested.device, &candidates.name);
         let (stored, kind) = choose(app, request, requested, &address, candidates).await?;
         let columns = match request.steps {
             Some(_) => aggregate_columns(&address, kind, &requested.aggregates)?,

@@ -6,17 +6,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use clap::Args;
 use hyper::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::admin::history_query::HISTORY_PATH;
 use crate::admin::retention::handlers::RETENTION_PATH;
+use crate::base::text::shorten;
 use crate::base::text_encoding::read_spreadsheet_text;
 use crate::base::time_zones;
 use crate::base::timestamps::{self, DAY_MS, format_ms};
-use crate::cli::client::GatewayClient;
+use crate::cli::client::{self, GatewayClient};
 use crate::cli::output::{eprint, print, show_progress, text};
 use crate::core::csv_readings::{self, ColumnSelection, CsvTable, Sample};
 use crate::core::devices::address::split_value_address;
@@ -30,6 +32,9 @@ const MAX_READINGS: usize = 1_000_000;
 const BATCH_READINGS: usize = 1_000;
 /// A reading from the future would hide the current value until its time.
 const MAX_AHEAD_MS: i64 = 600_000;
+const MAX_ECHO_CHARS: usize = 200;
+const REQUIRED_ROLES: &str =
+    "ROLE_MEASUREMENT_ADMIN, ROLE_MEASUREMENT_READ, ROLE_INVENTORY_READ and ROLE_TIDEGATE_CONFIG_READ";
 
 /// The value that a column is imported into.
 struct Destination {
@@ -88,8 +93,30 @@ fn history_path(device: &str, fragment: &str, value: &str) -> String {
     format!("{HISTORY_PATH}?{query}")
 }
 
-pub(super) async fn run(client: &GatewayClient, path: &Path, is_dry_run: bool) -> anyhow::Result<()> {
-    let CsvTable { series, mut samples, warnings } = read_table(client, path).await?;
+#[derive(Args, Clone, Copy, Debug)]
+pub(super) struct CsvImportOptions {
+    /// Only show what would be imported
+    #[arg(long)]
+    dry_run: bool,
+    /// If the file has different readings of a value with the same time, import the first one instead of failing
+    #[arg(long)]
+    keep_first: bool,
+}
+
+pub(super) async fn run(client: &GatewayClient, path: &Path, options: CsvImportOptions) -> anyhow::Result<()> {
+    // The import uses several routes, whose errors would name the missing roles one at a time.
+    import(client, path, options).await.map_err(|error| match error.downcast_ref().and_then(client::Error::status) {
+        Some(StatusCode::FORBIDDEN) => anyhow!("the user lacks a role; an import needs {REQUIRED_ROLES}"),
+        _ => error,
+    })
+}
+
+async fn import(client: &GatewayClient, path: &Path, options: CsvImportOptions) -> anyhow::Result<()> {
+    let CsvTable { series, mut samples, warnings, ignored_columns, .. } = read_table(client, path).await?;
+    if !ignored_columns.is_empty() {
+        let names = ignored_columns.join(", ");
+        eprint(&format!("warning: ignoring columns that are not DEVICE/VALUE: {}", shorten(&names, MAX_ECHO_CHARS)));
+    }
     let mut destinations = BTreeMap::new();
     for (column, name) in series.iter().enumerate() {
         let context = || format!("nothing was imported; each column needs a value that has reported, so check {name}");
@@ -105,22 +132,26 @@ pub(super) async fn run(client: &GatewayClient, path: &Path, is_dry_run: bool) -
     let cell_count = samples.len();
     samples
         .retain(|sample| matches!(sample.value, DeviceValue::Number(_)) && destinations.contains_key(&sample.series));
+    let left_out_count = cell_count - samples.len();
+    let repeated_count = remove_repetitions(&mut samples, &series, options.keep_first)?;
+    if repeated_count > 0 {
+        eprint(&format!("warning: skipping readings whose value and time are already in the file: {repeated_count}"));
+    }
     let (first, last) = samples.first().zip(samples.last()).context("the file has no numbers to import")?;
     check_period(client, first.time_ms, last.time_ms).await?;
 
     let mut new_count = 0;
     for (index, batch) in samples.chunks(BATCH_READINGS).enumerate() {
         show_progress(&format!("{} of {} readings", index * BATCH_READINGS, samples.len()));
-        let result = import_batch(client, &destinations, batch, is_dry_run).await;
+        let result = import_batch(client, &destinations, batch, options.dry_run).await;
         show_progress("");
         new_count += result.context("the import is incomplete; a second run adds only what is missing")?;
     }
-    let verb = if is_dry_run { "would import" } else { "imported" };
-    let repeated_count = samples.len() - new_count;
-    let left_out_count = cell_count - samples.len();
+    let verb = if options.dry_run { "would import" } else { "imported" };
+    let present_count = samples.len() - new_count;
     print(&[
         format!("{verb} readings from {} to {}", format_ms(first.time_ms), format_ms(last.time_ms)),
-        format!("{new_count} new, {repeated_count} already present, {left_out_count} left out as on/off or text"),
+        format!("{new_count} new, {present_count} already present, {left_out_count} left out as on/off or text"),
     ])
 }
 
@@ -128,14 +159,44 @@ async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTa
     let content =
         read_spreadsheet_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
     let site = client.get("/tidegate/v1/site/settings").await?;
-    let zone = time_zones::find(site["timeZone"].as_str().unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
+    let zone_name = site["timeZone"].as_str();
+    let zone = time_zones::find(zone_name.unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
     let selection = ColumnSelection {
         series_named: &|name| split_value_address(name).map(|(device, value)| ValueRef::new(device, &value)),
         expected_header: "with DEVICE/VALUE, such as time,inside/temperature",
         max_samples: MAX_READINGS,
         limit_origin: "per file",
     };
-    csv_readings::parse(&content, &selection, &zone).map_err(|reason| anyhow!("{}: {reason}", path.display()))
+    let table =
+        csv_readings::parse(&content, &selection, &zone).map_err(|reason| anyhow!("{}: {reason}", path.display()))?;
+    ensure!(
+        zone_name.is_some() || !table.has_local_times,
+        "nothing was imported, because the file's times have no offset and the site has no time zone; set the zone \
+         under Settings in the console, or as site.timeZone in the site file"
+    );
+    Ok(table)
+}
+
+/// Keeps the first reading for each series and time, and returns the number of the others. If they differ from it, the
+/// times have probably been misread.
+fn remove_repetitions(samples: &mut Vec<Sample>, series: &[ValueRef], keeps_first: bool) -> anyhow::Result<usize> {
+    // The sort is stable, so the first reading in the file stays first.
+    samples.sort_by_key(|sample| (sample.time_ms, sample.series));
+    let is_repetition = |left: &Sample, right: &Sample| (left.time_ms, left.series) == (right.time_ms, right.series);
+    let conflict = samples.windows(2).find(|pair| is_repetition(&pair[0], &pair[1]) && pair[0].value != pair[1].value);
+    if let Some([first, second]) = conflict.filter(|_| !keeps_first) {
+        bail!(
+            "nothing was imported, because {} is both {} and {} at {}; check that one column has the date and the time, \
+             and that each column has one sensor, or add --keep-first",
+            series[first.series],
+            json!(first.value),
+            json!(second.value),
+            format_ms(first.time_ms)
+        );
+    }
+    let count = samples.len();
+    samples.dedup_by(|later, earlier| is_repetition(later, earlier));
+    Ok(count - samples.len())
 }
 
 async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> anyhow::Result<()> {
@@ -173,7 +234,7 @@ async fn import_batch(
     for (column, destination) in destinations {
         let mut readings = BTreeMap::new();
         for sample in batch.iter().filter(|sample| sample.series == *column) {
-            readings.entry(sample.time_ms).or_insert_with(|| json!({"value": sample.value}));
+            readings.insert(sample.time_ms, json!({"value": sample.value}));
         }
         destination.remove_stored(client, &mut readings).await?;
         new_count += readings.len();

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
+use self::csv::CsvImportOptions;
 use self::mosquitto::ReadOptions;
 use self::report::ImportReport;
 use self::upload::Uploader;
@@ -41,9 +42,8 @@ enum ImportCommand {
     Csv {
         /// CSV file with a header such as time,inside/temperature
         file: PathBuf,
-        /// Only show what would be imported
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        options: CsvImportOptions,
     },
 }
 
@@ -56,7 +56,7 @@ pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::
         ImportCommand::Mosquitto { file, dry_run, options } => {
             import_mosquitto(gateway, &file, &options, dry_run).await
         }
-        ImportCommand::Csv { file, dry_run } => csv::run(&login::client(gateway)?, &file, dry_run).await,
+        ImportCommand::Csv { file, options } => csv::run(&login::client(gateway)?, &file, options).await,
     }
 }
 

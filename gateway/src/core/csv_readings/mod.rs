@@ -12,12 +12,13 @@ use jiff::tz::TimeZone;
 
 use self::rows::RowReader;
 use crate::base::text_encoding::BYTE_ORDER_MARK;
-use crate::base::time_input::parse_time;
+use crate::base::time_input::{is_local_time, parse_time};
 use crate::plugin::DeviceValue;
 
 /// The header can follow a title or comments.
 const MAX_HEADER_LINE: usize = 20;
-const TIME_HEADERS: [&str; 4] = ["time", "timestamp", "datetime", "date"];
+/// The last two are those of InfluxDB 2 and Home Assistant.
+const TIME_HEADERS: [&str; 6] = ["time", "timestamp", "datetime", "date", "_time", "last_changed"];
 /// What other programs write where they have no value.
 const NO_VALUE: [&str; 8] = ["", "-", "null", "nan", "na", "n/a", "#n/a", "unavailable"];
 const MAX_CELL_BYTES: usize = 1_024;
@@ -37,6 +38,10 @@ pub(crate) struct CsvTable<S> {
     /// Sorted by time, and never empty.
     pub(crate) samples: Vec<Sample>,
     pub(crate) warnings: Vec<String>,
+    /// The names of the columns that are neither the time nor selected.
+    pub(crate) ignored_columns: Vec<String>,
+    /// Whether the first time depends on the caller's time zone.
+    pub(crate) has_local_times: bool,
 }
 
 /// Which columns to read, and how many values.
@@ -87,17 +92,31 @@ fn read_table<S: Clone + Ord + Display>(
     let width = reader.cells.len();
     let time_index = find_time_column(reader)?;
     let mut columns = find_value_columns(reader, selection)?;
+    let ignored_columns = find_ignored_columns(reader, time_index, selection);
+    let is_utc = says_utc(&reader.cells[time_index]);
+    let zone = if is_utc { &TimeZone::UTC } else { zone };
+    let mut has_local_times = None;
     let mut samples = Vec::new();
+    let mut row_values = Vec::new();
     let mut time_ms = 0;
     while reader.advance()? {
         if reader.cells.iter().skip(width).any(|cell| !cell.is_empty()) {
             return Err("has more cells than the header; with decimal commas, separate the cells with ;".to_owned());
         }
-        time_ms = parse_time(reader.cells.get(time_index).map_or("", |cell| cell), zone, time_ms)?;
+        let mut earliest_ms = time_ms;
         for (series, column) in columns.iter_mut().enumerate() {
             if let Some(value) = column.read(reader)? {
-                samples.push(Sample { time_ms, series, value });
+                row_values.push((series, value));
+                // Hourly readings have the same local time twice when the clocks go back.
+                earliest_ms = earliest_ms.max(column.last_ms + 1);
             }
+        }
+        let time_text = reader.cells.get(time_index).map_or("", |cell| cell);
+        time_ms = parse_time(time_text, zone, earliest_ms)?;
+        has_local_times.get_or_insert_with(|| !is_utc && is_local_time(time_text));
+        for (series, value) in row_values.drain(..) {
+            columns[series].last_ms = time_ms;
+            samples.push(Sample { time_ms, series, value });
         }
         if samples.len() > max_samples {
             return Err(format!("exceeds the limit of {max_samples} values ({limit_origin}); split the file"));
@@ -111,7 +130,22 @@ fn read_table<S: Clone + Ord + Display>(
         samples.sort_by_key(|sample| sample.time_ms);
     }
     let warnings = columns.iter().filter_map(ValueColumn::warning).collect();
-    Ok(CsvTable { series: columns.into_iter().map(|column| column.series).collect(), samples, warnings })
+    let series = columns.into_iter().map(|column| column.series).collect();
+    Ok(CsvTable { series, samples, warnings, ignored_columns, has_local_times: has_local_times == Some(true) })
+}
+
+/// Recognizes headers such as `Time (UTC)` and `time_utc`, but not `Time (UTC+1)`.
+fn says_utc(time_header: &str) -> bool {
+    time_header.trim_end_matches([')', ']']).to_ascii_lowercase().ends_with("utc")
+}
+
+fn find_ignored_columns<S>(
+    header: &RowReader<'_>,
+    time_index: usize,
+    selection: &ColumnSelection<'_, S>,
+) -> Vec<String> {
+    let others = header.cells.iter().enumerate().filter(|(index, name)| *index != time_index && !name.is_empty());
+    others.filter(|(_, name)| (selection.series_named)(name).is_none()).map(|(_, name)| name.to_string()).collect()
 }
 
 fn find_time_column(header: &RowReader<'_>) -> Result<usize, String> {
@@ -134,7 +168,7 @@ fn find_value_columns<S: Clone + Ord + Display>(
         if !seen.insert(series.clone()) {
             return Err(format!("has two columns for {series}"));
         }
-        columns.push(ValueColumn { index, series, decimal_mark: None, looks_numeric: false, first_text_line: None });
+        columns.push(ValueColumn::new(index, series));
     }
     Ok(columns)
 }
@@ -146,9 +180,27 @@ struct ValueColumn<S> {
     /// Whether a cell is a number, or ends or starts like one.
     looks_numeric: bool,
     first_text_line: Option<usize>,
+    /// The time of the last value that was read.
+    last_ms: i64,
+    has_integers: bool,
+    /// Whether a number shows that `decimal_mark` cannot separate thousands.
+    has_clear_decimals: bool,
 }
 
 impl<S: Display> ValueColumn<S> {
+    fn new(index: usize, series: S) -> Self {
+        Self {
+            index,
+            series,
+            decimal_mark: None,
+            looks_numeric: false,
+            first_text_line: None,
+            last_ms: 0,
+            has_integers: false,
+            has_clear_decimals: false,
+        }
+    }
+
     fn read(&mut self, row: &RowReader<'_>) -> Result<Option<DeviceValue>, String> {
         let Some(cell) = row.cells.get(self.index).filter(|cell| !is_one_of(cell, &NO_VALUE)) else { return Ok(None) };
         if cell.len() > MAX_CELL_BYTES {
@@ -177,12 +229,25 @@ impl<S: Display> ValueColumn<S> {
         if (has_comma && separator == b',') || (mark.is_some() && mark != self.decimal_mark) {
             return Err(format!("'{cell}' is ambiguous; write numbers as 1234.5, without thousands separators"));
         }
+        self.has_integers |= mark.is_none();
+        if let Some(mark) = mark.filter(|_| !self.has_clear_decimals) {
+            self.has_clear_decimals = separator == b',' || !may_separate_thousands(cell, mark);
+        }
         Ok(Some(number))
     }
 
-    /// A comparison with a text such as `21 °C` is silently false.
     fn warning(&self) -> Option<String> {
-        let line = self.first_text_line.filter(|_| self.looks_numeric)?;
-        Some(format!("line {line}: {} is read as text; write a number as 1234.5, without a unit", self.series))
+        let series = &self.series;
+        // A comparison with a text such as `21 °C` is silently false.
+        if let Some(line) = self.first_text_line.filter(|_| self.looks_numeric) {
+            return Some(format!("line {line}: {series} is read as text; write a number as 1234.5, without a unit"));
+        }
+        let mark = self.decimal_mark.filter(|_| self.has_integers && !self.has_clear_decimals)?;
+        Some(format!("in {series}, '{mark}' is read as a decimal mark; if it separates thousands, remove it"))
     }
+}
+
+fn may_separate_thousands(number: &str, mark: char) -> bool {
+    let Some((before, after)) = number.trim_start_matches('-').split_once(mark) else { return false };
+    (1..=3).contains(&before.len()) && !before.starts_with('0') && after.len() == 3
 }

@@ -49,6 +49,12 @@ pub(crate) async fn address_of(app: &App, tenant: &Tenant, id: u64) -> sqlx::Res
     Ok(format!("id:{id}"))
 }
 
+/// The reverse of [`split_value_address`]. A percent sign is escaped only where it would be misread.
+pub(crate) fn value_address(device: &str, name: &str) -> String {
+    let name = name.replace("%25", "%2525").replace("%2F", "%252F").replace('/', "%2F");
+    format!("{device}/{name}")
+}
+
 /// Splits `DEVICE/VALUE` at the last slash. In the value's name, `%2F` is a slash and `%25` a percent sign.
 pub(crate) fn split_value_address(text: &str) -> Option<(&str, String)> {
     let (device, name) = text.rsplit_once('/')?;
@@ -65,4 +71,17 @@ pub(crate) fn ambiguous_address(candidates: &[u64]) -> ApiError {
     let addresses: Vec<String> = candidates.iter().map(|id| format!("id:{id}")).collect();
     let message = format!("Several devices have this external id. Use one of: {}.", addresses.join(", "));
     ApiError::new(StatusCode::CONFLICT, "device/Ambiguous", message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_of_a_value_splits_into_its_parts() {
+        assert_eq!(value_address("hall/car", "km/h %"), "hall/car/km%2Fh %");
+        for name in ["km/h", "%", "%/", "%2F", "%25", "%252F"] {
+            assert_eq!(split_value_address(&value_address("a/b", name)), Some(("a/b", name.to_owned())));
+        }
+    }
 }

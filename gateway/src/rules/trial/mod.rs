@@ -95,7 +95,7 @@ impl RuleTrialRequest<'_> {
         };
         let max_samples = app.config.limits.bulk_bytes / BULK_BYTES_PER_CSV_VALUE;
         let table = csv::parse(text, &self.rule, self.calendar.zone(), max_samples);
-        let CsvTable { series, samples, warnings } = table.map_err(|reason| InvalidInput::new("csv", reason))?;
+        let CsvTable { series, samples, warnings, .. } = table.map_err(|reason| InvalidInput::new("csv", reason))?;
         let period = self.period(Some(samples[0].time_ms), samples[samples.len() - 1].time_ms)?;
         let samples = samples.into_iter().take_while(move |sample| sample.time_ms <= period.to_ms);
         Ok(SampleSource { period, series, samples: Box::new(samples.map(Ok)), warnings })

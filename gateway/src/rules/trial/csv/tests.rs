@@ -25,6 +25,8 @@ fn dialects_give_the_same_samples() {
     for text in [
         "time,temperature\n2026-07-01T10:00:00Z,21.5\n2026-07-01T12:01:00+02:00,22",
         "\u{feff}Export\r\n\r\nZeit;T;\r\n01.07.2026 12:00;21,5;\r\n;;\r\n2026/07/01 12:01:00;22;\r\n",
+        "Time (UTC),t\n2026-07-01 10:00,21.5\n2026-07-01 10:01,22",
+        "entity_id,t,last_changed\nsensor.t,21.5,1782900000000000000\nsensor.t,22,2026-07-01T10:01:00.000Z",
         "inside/temperature\tnote\tTimestamp\r22\t\"a\t\"\"\nb\"\t1782900060\r \"21.5\" \t\t1782900000000\r",
     ] {
         assert_eq!(describe(text), ["10:00 inside/temperature 21.5", "10:01 inside/temperature 22"], "{text}");
@@ -41,6 +43,10 @@ fn columns_name_the_devices_of_a_wildcard_and_cells_can_be_missing() {
 fn the_repeated_hour_follows_the_order_of_the_rows() {
     let samples = describe("time,b\n2026-10-25 02:30,1\n2026-10-25 02:00,2\n2026-10-25 02:30,3");
     assert_eq!(samples, ["00:30 device/battery 1", "01:00 device/battery 2", "01:30 device/battery 3"]);
+    let hourly = describe("time,b\n2026-10-25 02:00,1\n2026-10-25 02:00,2\n2026-10-25 03:00,3");
+    assert_eq!(hourly, ["00:00 device/battery 1", "01:00 device/battery 2", "02:00 device/battery 3"]);
+    let row_per_value = describe("time,b,t\n2026-10-25 02:00,1,\n2026-10-25 02:00,,2");
+    assert_eq!(row_per_value, ["00:00 device/battery 1", "00:00 inside/temperature 2"]);
 }
 
 #[test]
@@ -64,4 +70,7 @@ fn errors_and_warnings_name_the_line() {
     }
     let warnings = read("time,t\n2026-07-01,21 °C").unwrap().warnings;
     assert!(warnings[0].starts_with("line 2: inside/temperature is read as text"), "{warnings:?}");
+    let warnings = read("time;t\n2026-07-01;999\n2026-07-02;1.002").unwrap().warnings;
+    assert!(warnings[0].contains("if it separates thousands"), "{warnings:?}");
+    assert!(read("time;t\n2026-07-01;1\n2026-07-02;1.002\n2026-07-03;1.01").unwrap().warnings.is_empty());
 }
