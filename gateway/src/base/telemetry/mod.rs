@@ -49,8 +49,8 @@ const PLUGIN_SECONDS_BUCKETS: &[f64] = &[0.0001, 0.0002, 0.0005, 0.001, 0.002, 0
 /// How often histogram samples are aggregated. They accumulate in memory until then.
 const HISTOGRAM_DRAIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts logging to stderr and collecting metrics. Call it once per process, from within the runtime.
-pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
+/// Starts logging to stderr. Call it once per process.
+pub fn start_logging(log: &LogConfig) -> anyhow::Result<()> {
     let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not valid", log.filter))?;
     log_escaping::escape_panics();
     let layer = tracing_subscriber::fmt::layer();
@@ -64,8 +64,7 @@ pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
             tracing_subscriber::registry().with(filter).with(layer.json().with_writer(|| EscapedJson)).try_init()
         }
     };
-    init_result.map_err(|error| anyhow::anyhow!("cannot initialize logging: {error}"))?;
-    MetricsExporter::start().context("cannot initialize metrics")
+    init_result.map_err(|error| anyhow::anyhow!("cannot initialize logging: {error}"))
 }
 
 /// Renders the metrics of the process.
@@ -73,7 +72,10 @@ pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
 pub struct MetricsExporter(PrometheusHandle);
 
 impl MetricsExporter {
-    fn start() -> anyhow::Result<Self> {
+    /// Starts collecting metrics. Call it once per process, from within the runtime, and before any metric is used.
+    ///
+    /// It blocks for up to 200 ms, while the recorder calibrates its clock.
+    pub fn start() -> anyhow::Result<Self> {
         let buckets = [
             ("tidegate_commit_seconds", COMMIT_SECONDS_BUCKETS),
             ("tidegate_commit_commands", COMMIT_COMMANDS_BUCKETS),

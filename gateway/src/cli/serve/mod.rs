@@ -55,7 +55,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let site_path = site_file::path(args.site.as_deref());
     let CheckedConfig { config, tls, site } = configuration::load(&args, site_path.as_deref())?;
     let installation = restore_check::describe(&config, &args.data, args.config.as_deref(), site_path.as_deref());
-    let metrics = telemetry::start(&config.log)?;
+    telemetry::start_logging(&config.log)?;
     let startup = StartupGuard::begin();
     let _lock =
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let recover_at_start = config.store.recover_at_start;
     let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
-        match start_components(config, installation, &args.data, metrics, ports, summary, &base_url).await {
+        match start_components(config, installation, &args.data, ports, summary, &base_url).await {
             Ok(gateway) => gateway,
             Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
         };

@@ -27,7 +27,7 @@ use crate::base::locks::KeyedLocks;
 use crate::base::memory;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
-use crate::base::telemetry;
+use crate::base::telemetry::MetricsExporter;
 use crate::broker::Broker;
 use crate::broker::bridge::Bridges;
 use crate::core::App;
@@ -92,11 +92,12 @@ pub(super) async fn start_components(
     mut config: Config,
     installation: Installation,
     data_dir: &Path,
-    metrics: telemetry::MetricsExporter,
     ports: TlsPorts,
     listeners: String,
     base_url: &str,
 ) -> anyhow::Result<StartedGateway> {
+    // This needs a CPU, while the store mostly waits for the disk. No metric may be used until it has finished.
+    let metrics = tokio::task::spawn_blocking(MetricsExporter::start);
     let clock = Clock::for_data_dir(data_dir);
     let kafka_client = dsh::kafka::client::create(&config)?;
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
@@ -111,6 +112,7 @@ pub(super) async fn start_components(
     let current_values = CurrentValues::new(write_connection.measurement_watch());
     let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
     restore_check.keep_restored_data(&mut config);
+    let metrics = metrics.await?.context("cannot initialize metrics")?;
     let consumer_key = SigningKey::open(data_dir, KeyKind::Consumer)?;
     let login_key = SigningKey::open(data_dir, KeyKind::Login)?;
     let messaging_keys =
