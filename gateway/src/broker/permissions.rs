@@ -68,9 +68,9 @@ impl TopicPermissions {
         self.acl.iter().map(String::as_str).filter(is_overridden).collect()
     }
 
-    /// Whether the user may publish to all topics of a filter. Permissions with `{client}` are for clients only.
-    pub(super) fn cover_publishing(&self, user: &str, filter: &str) -> bool {
-        self.compile(user, None).may_publish(filter)
+    /// Fills in the placeholders for a user without a client. Permissions with `{client}` are for clients only.
+    pub(super) fn for_user(&self, user: &str) -> TopicAccess {
+        self.compile(user, None)
     }
 
     /// Fills in the placeholders for one client.
@@ -164,7 +164,7 @@ impl TopicAccess {
     pub(super) fn advice(&self, user: &str, needed: Grant, name: &str) -> String {
         let is_denied = self.rules.iter().find_map(|rule| rule.decide(needed, name)) == Some(false);
         if is_denied {
-            return "a deny entry excludes it; see: tidegate mqtt permissions".to_owned();
+            return "a deny filter or ACL line forbids it; see: tidegate mqtt permissions".to_owned();
         }
         let option = if needed == Grant::Write { "--publish" } else { "--subscribe" };
         format!("allow it with: tidegate mqtt allow {user} {option} FILTER")
@@ -202,7 +202,10 @@ mod tests {
         let access = permissions.for_client("ann", "pc");
         assert!(access.may_subscribe("door/#") && !access.may_subscribe("door/lock/+"));
         assert!(!permissions.for_client("ann", "a/b").may_publish("log/a/b"));
-        assert!(permissions.cover_publishing("ann", "door/bell/+") && !permissions.cover_publishing("ann", "door/+"));
+        assert!(
+            permissions.for_user("ann").may_publish("door/bell/+")
+                && !permissions.for_user("ann").may_publish("door/+")
+        );
         permissions.acl.push("topic readwrite door/lock".to_owned());
         let access = permissions.for_client("ann", "pc");
         for (topic, is_allowed) in [("door/bell", true), ("$aws/x", true), ("door/lock", false), ("log/pc", false)] {
@@ -213,7 +216,9 @@ mod tests {
     #[test]
     fn a_denied_topic_gets_no_advice_to_allow_it() {
         let access = acl(&["topic readwrite cmnd/#", "topic deny cmnd/heater/#"]).for_client("ann", "pc");
-        assert!(access.advice("ann", Grant::Write, "cmnd/heater/POWER").starts_with("a deny entry excludes it"));
+        assert!(
+            access.advice("ann", Grant::Write, "cmnd/heater/POWER").starts_with("a deny filter or ACL line forbids it")
+        );
         assert!(access.advice("ann", Grant::Write, "tele/x").ends_with("tidegate mqtt allow ann --publish FILTER"));
     }
 
@@ -255,7 +260,7 @@ mod tests {
             assert_eq!((access.may_publish(topic), access.may_receive(topic)), (may_publish, may_receive), "{topic}");
             assert!(access.may_subscribe(topic));
         }
-        assert!(!permissions.cover_publishing("ann", "by-ann/"));
+        assert!(!permissions.for_user("ann").may_publish("by-ann/"));
     }
 
     #[test]
@@ -276,10 +281,10 @@ mod tests {
         let publish = ["cmnd/+/POWER", "home/{user}/#", "fan/set", "one/+", "own/{client}/#"].map(String::from).into();
         let permissions = TopicPermissions { publish, subscribe: vec!["#".to_owned()], ..Default::default() };
         for filter in ["cmnd/+/POWER", "cmnd/fan/POWER", "home/ann", "home/ann/+/#"] {
-            assert!(permissions.cover_publishing("ann", filter), "{filter}");
+            assert!(permissions.for_user("ann").may_publish(filter), "{filter}");
         }
         for filter in ["cmnd/+/+", "cmnd/#", "home/+/x", "+/set", "one/#", "own//x", "fan", "fan/set/x"] {
-            assert!(!permissions.cover_publishing("ann", filter), "{filter}");
+            assert!(!permissions.for_user("ann").may_publish(filter), "{filter}");
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 
+use super::acl::Grant;
 use super::budgets::DiskBudget;
 use super::commit_task::CommitTask;
 use super::durable_subscribers::DurableSubscriber;
@@ -139,11 +140,14 @@ impl Broker {
         if is_reserved(filter) {
             return Err(format!("'{filter}' is reserved for one of the gateway's APIs; use an ordinary topic"));
         }
-        if principal.allows(Role::TidegateMqttAdmin) || self.state.lock().is_allowed_to_publish(tenant, user, filter) {
+        if principal.allows(Role::TidegateMqttAdmin) {
             return Ok(());
         }
-        let command = format!("tidegate mqtt allow {user} --publish FILTER");
-        Err(format!("the user may not publish to '{filter}'; allow it with: {command}"))
+        let access = self.state.lock().access_without_client(tenant, user);
+        if access.may_publish(filter) {
+            return Ok(());
+        }
+        Err(format!("the user may not publish to '{filter}'; {}", access.advice(user, Grant::Write, filter)))
     }
 
     pub(super) fn now_ms(&self) -> i64 {

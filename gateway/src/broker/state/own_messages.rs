@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::BrokerState;
 use crate::base::message::Tenant;
 use crate::broker::drops::DropReason;
+use crate::broker::permissions::TopicAccess;
 use crate::broker::subscriptions::SessionId;
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::transmission::{Outbound, Ticket};
@@ -64,9 +65,9 @@ impl BrokerState {
         }
     }
 
-    /// Whether the user's permissions allow all topics of a filter.
-    pub(in crate::broker) fn is_allowed_to_publish(&self, tenant: &Tenant, user: &str, filter: &str) -> bool {
+    /// What the user may do without an MQTT client.
+    pub(in crate::broker) fn access_without_client(&self, tenant: &Tenant, user: &str) -> TopicAccess {
         let permissions = self.tenants.get(tenant).and_then(|tenant| tenant.permissions.get(user));
-        permissions.is_some_and(|permissions| permissions.cover_publishing(user, filter))
+        permissions.map(|permissions| permissions.for_user(user)).unwrap_or_default()
     }
 }
