@@ -67,7 +67,7 @@ async fn keep_first_accepts_different_readings_with_one_time() {
     fs::write(gateway.path("old.csv"), format!("time,hall/plug/t,hall.t\n{time_ms},1,\n{time_ms},2,")).unwrap();
     let (is_ok, report, warnings) = gateway.run(&["import", "csv", "old.csv", "--keep-first"], "");
     assert!(is_ok && report.contains("1 new, 0 already present"), "{report}{warnings}");
-    assert!(warnings.contains("not DEVICE/VALUE: hall.t") && warnings.contains("in the file: 1"), "{warnings}");
+    assert!(warnings.contains("not DEVICE/VALUE: hall.t") && warnings.contains("in their column: 1"), "{warnings}");
     let table = history(&gateway, "value=hall/plug/t").await.expect(200).json();
     assert_eq!(table["rows"][0]["hall/plug/t"], 1);
 }
@@ -82,7 +82,7 @@ async fn a_faulty_file_stores_nothing() {
         (format!("time,t\n{time_ms},1"), "DEVICE/VALUE"),
         (format!("time,hall/plug/t,hall/plug/typo\n{time_ms},1,2"), "no such value"),
         (format!("{valid}\n{time_ms},2"), "hall/plug/t is both 1 and 2"),
-        ("time,hall/plug/t\n2026-07-01 12:00,1".to_owned(), "the site has no time zone"),
+        (format!("{valid}\n2026-07-01 12:00,1"), "the site has no time zone"),
         (format!("{valid}\nsoon,2"), "line 3"),
         (format!("{valid}\n{},2", time_ms + 9 * DAY_MS), "in the future"),
         (format!("{valid}\n{},2", days_ago(800)), "kept for 730 days"),

@@ -135,7 +135,7 @@ async fn import(client: &GatewayClient, path: &Path, options: CsvImportOptions) 
     let left_out_count = cell_count - samples.len();
     let repeated_count = remove_repetitions(&mut samples, &series, options.keep_first)?;
     if repeated_count > 0 {
-        eprint(&format!("warning: skipping readings whose value and time are already in the file: {repeated_count}"));
+        eprint(&format!("warning: skipping readings that repeat a time in their column: {repeated_count}"));
     }
     let (first, last) = samples.first().zip(samples.last()).context("the file has no numbers to import")?;
     check_period(client, first.time_ms, last.time_ms).await?;
@@ -177,8 +177,8 @@ async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTa
     Ok(table)
 }
 
-/// Keeps the first reading for each series and time, and returns the number of the others. If they differ from it, the
-/// times have probably been misread.
+/// Removes readings that repeat a series and time, and returns their count. Unless `keeps_first` is set, it fails if they
+/// differ, because the times have then probably been misread.
 fn remove_repetitions(samples: &mut Vec<Sample>, series: &[ValueRef], keeps_first: bool) -> anyhow::Result<usize> {
     // The sort is stable, so the first reading in the file stays first.
     samples.sort_by_key(|sample| (sample.time_ms, sample.series));

@@ -40,7 +40,7 @@ pub(crate) struct CsvTable<S> {
     pub(crate) warnings: Vec<String>,
     /// The names of the columns that are neither the time nor selected.
     pub(crate) ignored_columns: Vec<String>,
-    /// Whether the first time depends on the caller's time zone.
+    /// Whether any time depends on the caller's time zone.
     pub(crate) has_local_times: bool,
 }
 
@@ -95,8 +95,8 @@ fn read_table<S: Clone + Ord + Display>(
     let ignored_columns = find_ignored_columns(reader, time_index, selection);
     let is_utc = says_utc(&reader.cells[time_index]);
     let zone = if is_utc { &TimeZone::UTC } else { zone };
-    let mut has_local_times = None;
-    let mut samples = Vec::new();
+    let mut has_local_times = false;
+    let mut samples: Vec<Sample> = Vec::new();
     let mut row_values = Vec::new();
     let mut time_ms = 0;
     while reader.advance()? {
@@ -105,17 +105,18 @@ fn read_table<S: Clone + Ord + Display>(
         }
         let mut earliest_ms = time_ms;
         for (series, column) in columns.iter_mut().enumerate() {
-            if let Some(value) = column.read(reader)? {
-                row_values.push((series, value));
-                // Hourly readings have the same local time twice when the clocks go back.
-                earliest_ms = earliest_ms.max(column.last_ms + 1);
+            let Some(value) = column.read(reader)? else { continue };
+            // When the clocks go back, hourly rows repeat a local time. With equal values, a row may be a duplicate.
+            if let Some(last) = column.last_sample.map(|index| &samples[index]).filter(|last| last.value != value) {
+                earliest_ms = earliest_ms.max(last.time_ms + 1);
             }
+            row_values.push((series, value));
         }
         let time_text = reader.cells.get(time_index).map_or("", |cell| cell);
         time_ms = parse_time(time_text, zone, earliest_ms)?;
-        has_local_times.get_or_insert_with(|| !is_utc && is_local_time(time_text));
+        has_local_times = has_local_times || (!is_utc && is_local_time(time_text));
         for (series, value) in row_values.drain(..) {
-            columns[series].last_ms = time_ms;
+            columns[series].last_sample = Some(samples.len());
             samples.push(Sample { time_ms, series, value });
         }
         if samples.len() > max_samples {
@@ -131,7 +132,7 @@ fn read_table<S: Clone + Ord + Display>(
     }
     let warnings = columns.iter().filter_map(ValueColumn::warning).collect();
     let series = columns.into_iter().map(|column| column.series).collect();
-    Ok(CsvTable { series, samples, warnings, ignored_columns, has_local_times: has_local_times == Some(true) })
+    Ok(CsvTable { series, samples, warnings, ignored_columns, has_local_times })
 }
 
 /// Recognizes headers such as `Time (UTC)` and `time_utc`, but not `Time (UTC+1)`.
@@ -180,10 +181,10 @@ struct ValueColumn<S> {
     /// Whether a cell is a number, or ends or starts like one.
     looks_numeric: bool,
     first_text_line: Option<usize>,
-    /// The time of the last value that was read.
-    last_ms: i64,
+    /// The index of the column's last sample.
+    last_sample: Option<usize>,
     has_integers: bool,
-    /// Whether a number shows that `decimal_mark` cannot separate thousands.
+    /// Whether a number, such as `1.5`, rules out that the mark is a thousands separator.
     has_clear_decimals: bool,
 }
 
@@ -195,7 +196,7 @@ impl<S: Display> ValueColumn<S> {
             decimal_mark: None,
             looks_numeric: false,
             first_text_line: None,
-            last_ms: 0,
+            last_sample: None,
             has_integers: false,
             has_clear_decimals: false,
         }

@@ -6,6 +6,7 @@ mod tests;
 use jiff::tz::TimeZone;
 
 use crate::core::csv_readings::{self, ColumnSelection, CsvTable};
+use crate::core::devices::address::split_value_address;
 use crate::rules::spec::{Rule, ValueRef};
 
 /// The device that stands for `*` in a column that names none.
@@ -30,8 +31,8 @@ pub(super) fn parse(
 
 /// The value that a column's name means: an alias, `DEVICE/VALUE`, or a name that only one of the values has.
 fn series_named(name: &str, rule: &Rule) -> Option<ValueRef> {
-    if let Some((device, value)) = name.rsplit_once('/') {
-        let named = ValueRef::new(device, value);
+    if let Some((device, value)) = split_value_address(name) {
+        let named = ValueRef::new(device, &value);
         let is_read = rule.reads().any(|(_, read)| *read == named || (read.is_wildcard() && read.value == named.value));
         return is_read.then(|| without_wildcard(&named));
     }
