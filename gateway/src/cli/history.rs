@@ -102,7 +102,7 @@ pub(crate) async fn run(args: HistoryArgs) -> anyhow::Result<()> {
     };
     show_progress("");
     if args.skip_damaged && result.is_ok() {
-        eprint("damaged history, if there is any, was left out; `tidegate status` lists its devices and times");
+        eprint("note: --skip-damaged omits damaged history; `tidegate status` shows whether there is any");
     }
     result
 }

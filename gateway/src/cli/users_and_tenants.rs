@@ -418,9 +418,7 @@ pub(super) struct OfflineStore {
 impl OfflineStore {
     pub(super) async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
         let config = Config::load(config, environment())?;
-        let lock =
-            lock_database(data_dir, "the gateway is running, use --url, or stop it if you have lost the password")
-                .await?;
+        let lock = lock_database(data_dir, "the gateway is running, use --url, or stop the gateway first").await?;
         let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));

@@ -96,7 +96,7 @@ pub(super) async fn start_components(
     listeners: String,
     base_url: &str,
 ) -> anyhow::Result<StartedGateway> {
-    // This needs a CPU, while the store mostly waits for the disk. No metric may be used until it has finished.
+    // The recorder calibrates its clock while the store opens. Do not use a metric before `metrics` is awaited.
     let metrics = tokio::task::spawn_blocking(MetricsExporter::start);
     let clock = Clock::for_data_dir(data_dir);
     let kafka_client = dsh::kafka::client::create(&config)?;
