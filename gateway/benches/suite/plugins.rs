@@ -82,7 +82,9 @@ impl PluginBench {
     fn set_up(cache: &Path, engine: PluginEngine) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let limits = PluginLimits { engine, ..PluginLimits::default() };
-        let plugins = Plugins::start(&limits, &Compiler::InProcess, cache, None)?;
+        // Compiling in this process would leave freed memory, whose later release would hide what the scripts add.
+        let compiler = Compiler::Child(crate::binary().to_owned());
+        let plugins = Plugins::start(&limits, &compiler, cache, None)?;
         let tenant = Tenant::from(TENANT);
         let messages = (0..MESSAGES_PER_CALL).map(|number| Arc::new(message(&tenant, number))).collect();
         Ok(Self { runtime, plugins, messages })
