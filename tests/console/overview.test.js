@@ -26,11 +26,11 @@ test("the overview shows refused logins until the device logs in", async (t) => 
   const cells = await row.getByRole("cell").allTextContents();
   assert.deepEqual(cells.slice(0, 2), ["greenhouse", "127.0.0.1"]);
   assert.ok(cells[2].startsWith("<img src=x"), cells[2]);
-  assert.deepEqual([...cells.slice(3, 6), cells[7]], ["MQTT", "Wrong password", "1", "Locked out"]);
+  assert.deepEqual([...cells.slice(3, 6), cells[7]], ["MQTT", "Wrong password", "1", "Cannot log in"]);
   await checkPage(page, "overview-refused-logins");
 
   await gateway.mqtt(login);
-  await row.getByText("Logged in since").waitFor();
+  await row.getByText("Probably resolved").waitFor();
   await see("Healthy");
 });
 

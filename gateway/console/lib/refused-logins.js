@@ -25,8 +25,9 @@ function userOf({ tenant, user }) {
 
 /** @param {RefusedLogin} login */
 function stateOf({ isProblem, hasLoggedIn }) {
-  if (hasLoggedIn) return badge("Logged in since", "good");
-  return isProblem ? badge("Locked out", "bad") : badge("Refused");
+  // Clients can share an address, so the later login may have come from another one.
+  if (hasLoggedIn) return badge("Probably resolved", "good");
+  return isProblem ? badge("Cannot log in", "bad") : badge("Refused");
 }
 
 /** @param {RefusedLogin} login */
