@@ -76,7 +76,7 @@ impl ImportReport {
         let totals_heading = if self.is_dry_run { "Dry run, nothing was changed:" } else { "Imported:" };
         let sections: [(&str, &[String]); 5] = [
             ("Changes:", &self.changes),
-            ("To listen where Mosquitto did, the gateway needs these settings:", listener_settings),
+            ("To listen where Mosquitto did, add these settings, unless the gateway has them:", listener_settings),
             ("Notes:", &self.findings.notes),
             ("Not imported:", &self.findings.problems),
             (totals_heading, &self.totals),
