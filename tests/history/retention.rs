@@ -79,6 +79,7 @@ async fn the_default_is_two_years_and_an_operator_changes_it_without_a_restart()
     assert_eq!([&shown["measurementsDays"], &shown["guaranteedDays"]], [730, 60]);
     assert_eq!(shown["oldestTime"], time_text(days_ago(728) + 12 * HOUR_MS));
     assert_eq!(shown["bytesPerDay"], Value::Null, "a new gateway has only imported history");
+    assert!((100_000..2_000_000).contains(&shown["databaseUsedBytes"].as_u64().unwrap()), "{shown}");
     let mut database = gateway.database().await;
     let six_quiet_hours = "INSERT INTO meta(k, v) SELECT 'growth_' || value, 0 FROM json_each('[0,1,2,3,4,5]')";
     sqlx::query(six_quiet_hours).execute(&mut database).await.unwrap();

@@ -4,7 +4,7 @@ import { get, path, request, send } from "../lib/api.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { fill, h } from "../lib/dom.js";
 import { field, form, input } from "../lib/form.js";
-import { count, dateTime } from "../lib/format.js";
+import { bytes, count, dateTime } from "../lib/format.js";
 import { DESTINATIONS, RULES, canChange } from "../lib/resources.js";
 import { retentionFacts } from "../lib/retention.js";
 import { table } from "../lib/table.js";
@@ -25,7 +25,7 @@ async function downloadBackup() {
 /** @param {Page} page */
 async function historyCard({ signal, reload }) {
   const retention = await get(RETENTION, {}, signal);
-  const { measurementsDays, setBy, configuredDays } = retention;
+  const { measurementsDays, setBy, configuredDays, databaseUsedBytes } = retention;
   /** @param {Record<string, string>} values */
   async function submit({ days }) {
     const json = { measurementsDays: days === "" ? null : Number(days) };
@@ -42,7 +42,10 @@ async function historyCard({ signal, reload }) {
   const fallback = configuredDays ? `the configuration's ${count(configuredDays, "day")}` : "the default";
   const days = input("days", setBy === "operator" ? measurementsDays : "", { type: "number", min: 1, max: 36_500 });
   return card({ title: "History" },
-    facts(retentionFacts(retention)),
+    facts([
+      ...retentionFacts(retention),
+      ["Database size", databaseUsedBytes !== null && bytes(databaseUsedBytes)],
+    ]),
     form({ submitText: "Save", submit },
       field("Days to keep", days, `For all devices, even if space runs low. Leave it empty for ${fallback}.`)));
 }

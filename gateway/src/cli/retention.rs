@@ -10,6 +10,8 @@ use super::output::{print, text};
 use crate::admin::retention::handlers::{ExpiringHistory, RETENTION_PATH};
 use crate::admin::status::format_bytes;
 
+const NO_FORECAST: &str = "known after about six hours of new readings";
+
 /// `tidegate retention`
 #[derive(Args, Debug)]
 pub(crate) struct RetentionArgs {
@@ -67,7 +69,7 @@ async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -
     Ok(())
 }
 
-fn describe(retention: &Value) -> [String; 4] {
+fn describe(retention: &Value) -> [String; 5] {
     let days = |field: &str| {
         retention[field].as_u64().map(|days| if days == 1 { "1 day".to_owned() } else { format!("{days} days") })
     };
@@ -77,12 +79,15 @@ fn describe(retention: &Value) -> [String; 4] {
         (_, Some(configured)) => format!("set by an operator, instead of the configuration's {configured}"),
         (_, None) => "set by an operator".to_owned(),
     };
-    let estimate = |value: Option<String>| value.map_or("not known yet".to_owned(), |value| format!("about {value}"));
+    let database_size = retention["databaseUsedBytes"].as_u64().map(format_bytes);
+    let daily_size = retention["bytesPerDay"].as_u64().map(|bytes| format!("about {}", format_bytes(bytes)));
+    let forecast = retention["spaceForDays"].as_u64().map(describe_forecast);
     [
         format!("kept for:         {} ({origin})", days("measurementsDays").unwrap_or_default()),
         format!("oldest reading:   {}", retention["oldestTime"].as_str().unwrap_or("none")),
-        format!("size per day:     {}", estimate(retention["bytesPerDay"].as_u64().map(format_bytes))),
-        format!("free space lasts: {}", retention["spaceForDays"].as_u64().map_or(estimate(None), describe_forecast)),
+        format!("database size:    {}", database_size.as_deref().unwrap_or("unknown")),
+        format!("size per day:     {}", daily_size.as_deref().unwrap_or(NO_FORECAST)),
+        format!("free space lasts: {}", forecast.as_deref().unwrap_or(NO_FORECAST)),
     ]
 }
 

@@ -27,8 +27,16 @@ use crate::http::routes::{HttpRoute, route};
 
 pub(crate) const RETENTION_PATH: &str = "/tidegate/v1/retention";
 const ROLE: Role = Role::TidegateOperator;
-const READ_ONLY_FIELDS: &[&str] =
-    &["guaranteedDays", "setBy", "configuredDays", "oldestTime", "bytesPerDay", "spaceForDays", "deletes"];
+const READ_ONLY_FIELDS: &[&str] = &[
+    "guaranteedDays",
+    "setBy",
+    "configuredDays",
+    "oldestTime",
+    "databaseUsedBytes",
+    "bytesPerDay",
+    "spaceForDays",
+    "deletes",
+];
 
 /// How long the history of all tenants is kept.
 #[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
@@ -53,7 +61,9 @@ pub(in crate::admin) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminStat
 async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let usage = StoreUsage::read(&app).await;
-    Ok(ok(&render(&app, usage.map(|usage| usage.history).unwrap_or_default())))
+    let mut body = render(&app, usage.map(|usage| usage.history).unwrap_or_default());
+    body["databaseUsedBytes"] = json!(usage.map(|usage| usage.used));
+    Ok(ok(&body))
 }
 
 /// Sets or removes the operator's time. With `dryRun=true`, it only reports what that would delete.
