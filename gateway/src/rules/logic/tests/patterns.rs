@@ -108,7 +108,7 @@ fn clearing_cancels_delayed_actions_but_not_the_off_of_a_pulse() {
 #[test]
 fn a_value_beyond_its_age_is_unknown_and_named() {
     let mut site = Site::from_guide(&["difference"]);
-    site.put(0, "chained", &fields("values.d = 'inside/difference'; when = 'd > 5'; then = [{ event = 'warm' }]"));
+    site.put(0, "chained", &fields("values.d = 'greenhouse/difference'; when = 'd > 5'; then = [{ event = 'warm' }]"));
     site.read("inside/temperature", &[(0, 21.3)]);
     assert_eq!(site.status(0, "difference")["instances"][0]["missing"], json!(["outside/temperature"]));
     site.read("outside/temperature", &[(1, 17), (30, 16), (31, 15)]);
