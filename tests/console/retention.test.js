@@ -1,11 +1,19 @@
 // Shows and changes how long history is kept.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 
 import { PASSWORD, actionsOn, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
 
 const MEASUREMENTS = "/measurement/measurements";
+
+/** Stands in for the uptime that a forecast needs. Node.js 20 has no SQLite module. */
+function recordSixQuietHours(gateway) {
+  const sql = "INSERT INTO meta(k, v) SELECT 'growth_' || value, 0 FROM json_each('[0,1,2,3,4,5]')";
+  const script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])";
+  execFileSync("python3", ["-c", script, `${gateway.directory}/data/tidegate.db`, sql]);
+}
 
 test("an operator sees what the history takes, and shortens it only after a confirmation", async (t) => {
   const gateway = await startGateway(t);
@@ -19,11 +27,15 @@ test("an operator sees what the history takes, and shortens it only after a conf
   const page = await openConsole(t, gateway, { address: "#/system" });
   const { see, click, label, confirm } = actionsOn(page);
   await see("2 years; at least 60 days if space runs low");
+  await see("Known after about six hours");
+  recordSixQuietHours(gateway);
+  await page.reload();
   await see("More than 20 years");
   await checkPage(page, "retention-disk");
 
   await visit(page, "#/settings");
   await see("Time zone and location");
+  await see("Database size");
   await label("Days to keep").fill("100");
   await click("Save");
   await see("about 2 readings");
