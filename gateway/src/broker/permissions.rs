@@ -157,12 +157,17 @@ impl TopicAccess {
     }
 
     fn allows(&self, needed: Grant, name: &str) -> bool {
-        self.is_admin || self.rules.iter().find_map(|rule| rule.decide(needed, name)).unwrap_or(false)
+        self.is_admin || self.decide(needed, name).unwrap_or(false)
+    }
+
+    /// Whether the first rule that applies allows the access. `None` if no rule applies.
+    fn decide(&self, needed: Grant, name: &str) -> Option<bool> {
+        self.rules.iter().find_map(|rule| rule.decide(needed, name))
     }
 
     /// Tells the user what to do about a refusal. Allowing a topic is the wrong advice if it is denied on purpose.
     pub(super) fn advice(&self, user: &str, needed: Grant, name: &str) -> String {
-        let is_denied = self.rules.iter().find_map(|rule| rule.decide(needed, name)) == Some(false);
+        let is_denied = self.decide(needed, name) == Some(false);
         if is_denied {
             return "a deny filter or ACL line forbids it; see: tidegate mqtt permissions".to_owned();
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::address::split_value_address;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::{spec, timestamps};
@@ -106,7 +107,8 @@ fn is_range(text: &str) -> bool {
 
 fn check_values(field: &str, values: &[String]) -> Result<(), InvalidInput> {
     for (index, text) in values.iter().enumerate() {
-        let has_parts = text.rsplit_once('/').is_some_and(|(device, value)| !device.is_empty() && !value.is_empty());
+        let has_parts =
+            split_value_address(text).is_some_and(|(device, value)| !device.is_empty() && !value.is_empty());
         if !has_parts || text.len() > MAX_VALUE_BYTES {
             let reason =
                 format!("must be DEVICE/VALUE, such as \"inside/temperature\", of up to {MAX_VALUE_BYTES} bytes");
