@@ -266,7 +266,7 @@ pub(crate) async fn request_credentials(
             let statements = users.update(&existing).await?;
             (existing, statements)
         }
-        Err(AccountError::NotFound(_)) => {
+        Err(AccountError::NoSuchUser) => {
             let account = Account::new(tenant, name.clone(), hash, roles)?;
             let statements = users.add(&account).await?;
             (account, statements)

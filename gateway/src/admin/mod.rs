@@ -120,7 +120,7 @@ impl Deref for AdminState {
     }
 }
 
-impl HandlerState for Arc<AdminState> {
+impl HandlerState for AdminState {
     type Error = ApiError;
 
     fn shared(&self) -> &SharedState {

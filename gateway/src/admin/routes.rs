@@ -35,7 +35,7 @@ pub(super) struct RouteFamily {
 }
 
 impl RouteFamily {
-    fn new<S: HandlerState>(
+    fn new<S: HandlerState + Clone>(
         stateful: impl Iterator<Item = HttpRoute<S>>,
         stateless: impl Iterator<Item = HttpRoute<S>>,
         state: fn(&Arc<AdminState>) -> S,

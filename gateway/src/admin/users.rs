@@ -389,17 +389,3 @@ fn describe_role(caller: &Caller, role: Role) -> Value {
     rendered["description"] = role.description().into();
     rendered
 }
-
-impl From<AccountError> for ApiError {
-    fn from(error: AccountError) -> Self {
-        let message = error.to_string();
-        match error {
-            AccountError::Store(error) => error.into(),
-            AccountError::NameTaken(_) => Self::new(StatusCode::CONFLICT, "general/conflict", message),
-            AccountError::NotFound(what) => Self::not_found(what, message),
-            AccountError::Invalid(_) | AccountError::LastAdministrator | AccountError::TooMany { .. } => {
-                Self::unprocessable(message)
-            }
-        }
-    }
-}

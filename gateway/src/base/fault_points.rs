@@ -1,5 +1,9 @@
 //! Fault injection for tests, controlled by environment variables. Release builds contain none of it.
 
+/// Whether this build injects faults. Each function tests it first, so that the compiler removes the rest from other
+/// builds.
+const ENABLED: bool = cfg!(debug_assertions);
+
 /// Marks a fault point. `TIDEGATE_FAULT=kill-at:<name>` kills the process here with SIGKILL; `kill-at:<name>:<n>` does
 /// so on the n-th pass. Similarly, `panic-at` panics the task, `stop-at` raises SIGTERM, and `slow-at` adds a delay on
 /// every pass.
@@ -8,35 +12,26 @@
 /// in that directory. It writes to the file to show that it has arrived.
 #[inline]
 pub(crate) fn point(name: &str) {
-    #[cfg(debug_assertions)]
-    {
+    if ENABLED {
         while injected::arrive_at_hold(name) {
             std::thread::sleep(injected::HOLD_POLL_INTERVAL);
         }
         injected::fail_at(name);
     }
-    #[cfg(not(debug_assertions))]
-    let _ = name;
 }
 
 /// Like [`point`], but a hold suspends only the calling future.
-#[cfg_attr(not(debug_assertions), allow(clippy::unused_async, reason = "only debug builds wait"))]
 pub(crate) async fn async_point(name: &str) {
-    #[cfg(debug_assertions)]
-    {
+    if ENABLED {
         while injected::arrive_at_hold(name) {
             tokio::time::sleep(injected::HOLD_POLL_INTERVAL).await;
         }
         injected::fail_at(name);
     }
-    #[cfg(not(debug_assertions))]
-    let _ = name;
 }
 
-#[cfg(debug_assertions)]
 pub(crate) use injected::{answer_before_commit, clock_offset_ms, commits_fail, stopped_clock};
 
-#[cfg(debug_assertions)]
 mod injected {
     use std::fs::OpenOptions;
     use std::io::Write as _;
@@ -65,7 +60,7 @@ mod injected {
 
     /// Whether the file `fail-commits` exists in the directory `TIDEGATE_FAULT_SWITCHES`.
     pub(crate) fn commits_fail() -> bool {
-        SWITCHES.as_ref().is_some_and(|directory| directory.join("fail-commits").exists())
+        super::ENABLED && SWITCHES.as_ref().is_some_and(|directory| directory.join("fail-commits").exists())
     }
 
     pub(super) fn fail_at(name: &str) {
@@ -103,7 +98,8 @@ mod injected {
         has_messages: fn(&I) -> bool,
         reply: impl Fn(I) -> I,
     ) -> Vec<I> {
-        if std::env::var("TIDEGATE_FAULT").is_ok_and(|fault| fault == "answer-before-commit")
+        if super::ENABLED
+            && std::env::var("TIDEGATE_FAULT").is_ok_and(|fault| fault == "answer-before-commit")
             && batch.iter().any(has_messages)
         {
             let batch = batch.into_iter().map(reply).collect();
@@ -120,6 +116,9 @@ mod injected {
         static FILE: LazyLock<Option<PathBuf>> =
             LazyLock::new(|| std::env::var_os("TIDEGATE_FAULT_STOPPED_CLOCK").map(PathBuf::from));
         static STARTED_MS: OnceLock<i64> = OnceLock::new();
+        if !super::ENABLED {
+            return None;
+        }
         let wall_ms: i64 = std::fs::read_to_string(FILE.as_ref()?).ok()?.parse().ok()?;
         Some((wall_ms, wall_ms - STARTED_MS.get_or_init(|| wall_ms)))
     }
@@ -129,6 +128,9 @@ mod injected {
     pub(crate) fn clock_offset_ms() -> i64 {
         const REREAD_INTERVAL: Duration = Duration::from_millis(50);
         static CACHED: Mutex<Option<(Instant, i64)>> = Mutex::new(None);
+        if !super::ENABLED {
+            return 0;
+        }
         let Some(file) = std::env::var_os("TIDEGATE_FAULT_CLOCK") else { return 0 };
         let mut cached = CACHED.lock();
         if let Some((read_at, ms)) = *cached

@@ -10,6 +10,11 @@ use std::path::PathBuf;
 
 use parking_lot::Mutex;
 
+/// The root of the checkout that this crate was built from.
+pub(crate) fn repository_root() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+}
+
 /// Checks the text between the lines `<!-- generated: NAME -->` and `<!-- end: NAME -->` of a Markdown page.
 pub(crate) fn check_section(path: &str, name: &str, text: &str) {
     let start = format!("<!-- generated: {name} -->");
@@ -27,7 +32,7 @@ pub(crate) fn check_file(path: &str, regenerate: impl FnOnce(&str) -> String) {
     static FILES: Mutex<()> = Mutex::new(());
     let _guard = FILES.lock();
     let update_root = std::env::var_os("UPDATE_DOCS").map(PathBuf::from);
-    let file = update_root.clone().unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into()).join(path);
+    let file = update_root.clone().unwrap_or_else(repository_root).join(path);
     let current = fs::read_to_string(&file).unwrap_or_else(|error| panic!("cannot read {path}: {error}"));
     let expected = regenerate(&current);
     if current == expected {

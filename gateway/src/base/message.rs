@@ -55,7 +55,6 @@ pub struct Message {
     pub body: Bytes,
 }
 
-#[cfg(test)]
 impl Message {
     /// A new measurement of device 1001, which suits most tests.
     pub(crate) fn example(body: Bytes) -> Self {

@@ -14,7 +14,6 @@ pub(crate) mod data_dir;
 pub(crate) mod duration;
 pub(crate) mod fast_hash;
 pub(crate) mod fault_points;
-#[cfg(test)]
 pub(crate) mod generated_docs;
 pub(crate) mod http_proxy;
 pub mod json;

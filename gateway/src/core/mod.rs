@@ -126,7 +126,7 @@ impl Deref for App {
     }
 }
 
-impl HandlerState for Arc<App> {
+impl HandlerState for App {
     type Error = ApiError;
 
     fn shared(&self) -> &SharedState {

@@ -53,7 +53,7 @@ impl Deref for DshState {
     }
 }
 
-impl HandlerState for Arc<DshState> {
+impl HandlerState for DshState {
     type Error = Error;
 
     fn shared(&self) -> &SharedState {

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use hyper::StatusCode;
 
+use crate::access::accounts::AccountError;
 use crate::access::{AuthError, ConsumerTokenError};
 use crate::base::allowed_destinations::Destination;
 use crate::base::json::{InvalidInput, TreeError};
@@ -39,6 +40,12 @@ pub enum ProblemKind {
     Forbidden,
     /// The plugin does not exist.
     PluginNotFound,
+    /// The user does not exist.
+    UserNotFound,
+    /// The tenant does not exist.
+    TenantNotFound,
+    /// A user or tenant with this name exists.
+    NameTaken,
     /// The path does not support the method.
     MethodNotAllowed,
     /// The path supports only WebSocket.
@@ -81,11 +88,11 @@ impl ProblemKind {
             Self::BadRequest | Self::Unreadable => StatusCode::BAD_REQUEST,
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
             Self::Forbidden => StatusCode::FORBIDDEN,
-            Self::PluginNotFound => StatusCode::NOT_FOUND,
+            Self::PluginNotFound | Self::UserNotFound | Self::TenantNotFound => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::UpgradeRequired => StatusCode::UPGRADE_REQUIRED,
             Self::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Self::ConsumerBusy => StatusCode::CONFLICT,
+            Self::ConsumerBusy | Self::NameTaken => StatusCode::CONFLICT,
             Self::NotAcceptable => StatusCode::NOT_ACCEPTABLE,
             Self::TooManyRequests => StatusCode::TOO_MANY_REQUESTS,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -106,6 +113,9 @@ impl ProblemKind {
             Self::Unauthorized => "security/Unauthorized",
             Self::Forbidden => "security/Forbidden",
             Self::PluginNotFound => "plugin/Not Found",
+            Self::UserNotFound => "user/Not Found",
+            Self::TenantNotFound => "tenant/Not Found",
+            Self::NameTaken => "general/conflict",
             Self::MethodNotAllowed => "general/methodNotAllowed",
             Self::UpgradeRequired => "general/upgradeRequired",
             Self::Timeout => "general/requestTimeout",
@@ -205,6 +215,21 @@ impl From<AuthError> for Problem {
             AuthError::NotAllowed(_) | AuthError::OtherTenant => ProblemKind::Forbidden,
             AuthError::InvalidPasswordLength => ProblemKind::Invalid,
             AuthError::Busy => ProblemKind::Busy,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<AccountError> for Problem {
+    fn from(error: AccountError) -> Self {
+        let kind = match error {
+            AccountError::Store(error) => return error.into(),
+            AccountError::NameTaken(_) => ProblemKind::NameTaken,
+            AccountError::NoSuchTenant => ProblemKind::TenantNotFound,
+            AccountError::NoSuchUser => ProblemKind::UserNotFound,
+            AccountError::Invalid(_) | AccountError::LastAdministrator | AccountError::TooMany { .. } => {
+                ProblemKind::Invalid
+            }
         };
         Self::new(kind, error.to_string())
     }

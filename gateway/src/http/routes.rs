@@ -30,7 +30,7 @@ pub(crate) fn route<S>(
 
 /// Builds the router of a protocol family. The `stateful` routes take locks or change in-memory state, so they always
 /// run to completion.
-pub(crate) fn router<S: HandlerState>(
+pub(crate) fn router<S: HandlerState + Clone>(
     stateful: impl Iterator<Item = HttpRoute<S>>,
     stateless: impl Iterator<Item = HttpRoute<S>>,
     state: S,

@@ -72,7 +72,7 @@ pub struct SharedState {
 }
 
 /// The state of a family's handlers: the shared part, and the family's error type.
-pub trait HandlerState: Clone + Send + Sync + 'static {
+pub trait HandlerState: Send + Sync + 'static {
     /// An error in the family's format.
     type Error: From<Problem> + IntoResponse;
 
@@ -82,5 +82,17 @@ pub trait HandlerState: Clone + Send + Sync + 'static {
     /// Adds the middleware that applies to all routes of the family.
     fn add_middleware(router: axum::Router) -> axum::Router {
         router
+    }
+}
+
+impl<S: HandlerState> HandlerState for Arc<S> {
+    type Error = S::Error;
+
+    fn shared(&self) -> &SharedState {
+        S::shared(self)
+    }
+
+    fn add_middleware(router: axum::Router) -> axum::Router {
+        S::add_middleware(router)
     }
 }

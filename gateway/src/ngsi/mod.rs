@@ -94,7 +94,7 @@ impl Deref for NgsiApp {
     }
 }
 
-impl HandlerState for Arc<NgsiApp> {
+impl HandlerState for NgsiApp {
     type Error = Error;
 
     fn shared(&self) -> &SharedState {

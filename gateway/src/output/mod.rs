@@ -15,6 +15,8 @@ mod consumer;
 pub(crate) mod dead_letters;
 mod delivery_attempts;
 pub(crate) mod endpoint;
+pub(crate) mod failure;
+pub(crate) mod field_checks;
 pub(crate) mod formats;
 pub(crate) mod http_client;
 mod http_status;
@@ -30,9 +32,9 @@ pub(crate) mod shared_fields;
 mod status;
 pub(crate) mod target_options;
 pub(crate) mod target_secrets;
+#[cfg(test)]
+mod target_tests;
 pub(crate) mod transport;
 
 pub use self::consumer::{PushConsumer, PushSettings};
-// Inputs, bridges and NGSI-LD subscriptions use parts of the MQTT client too.
-pub(crate) use self::kinds::mqtt;
 pub use self::manager::{CreatePushError, PushManager};

@@ -10,9 +10,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 use super::mqtt::strings::is_disallowed;
 use super::transport::OutgoingMessage;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use crate::output::kinds::http::uri::URL_ESCAPES;
 
-/// All but the unreserved characters of RFC 3986.
-pub(super) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Replaces a missing or empty value, which would give an empty topic level or path segment.
 const MISSING_VALUE: &str = "none";
 /// The fields of a message that only a body can contain.

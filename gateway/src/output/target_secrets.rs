@@ -118,18 +118,3 @@ fn split_at_password(uri: &str) -> Option<(&str, &str, &str)> {
     let start = scheme.len() + "://".len() + user.len() + ":".len();
     Some((&uri[..start], password, &uri[start + password.len()..]))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn secrets_of_all_fields_are_removed() {
-        let target = serde_json::json!({
-            "uri": "http://h/write?db=site&p=in%20query", "proxy": {"user": "u", "password": "of proxy"},
-            "headers": {"authorization": format!("Basic {}", STANDARD.encode("ann:in header")), "x-key": "Key token"},
-        });
-        let filter = sent_secrets(&target, &crate::output::kinds::schemas()[0]);
-        assert_eq!(filter.redact("site, in query, of proxy, in header, token"), "site, ***, ***, ***, ***");
-    }
-}

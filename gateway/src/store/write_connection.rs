@@ -193,7 +193,6 @@ impl WriteConnection {
             return Err(StoreError::Full);
         }
         fault_points::point("before-commit");
-        #[cfg(debug_assertions)]
         if fault_points::commits_fail() {
             return Err(StoreError::Unwritable("failure injected by TIDEGATE_FAULT_SWITCHES".into()));
         }

@@ -23,9 +23,12 @@ pub enum AccountError {
     /// The name is already in use. Holds the message.
     #[error("{0}")]
     NameTaken(String),
-    /// The `tenant` or `user` does not exist.
-    #[error("There is no such {0}.")]
-    NotFound(&'static str),
+    /// The user does not exist.
+    #[error("There is no such user.")]
+    NoSuchUser,
+    /// The tenant does not exist.
+    #[error("There is no such tenant.")]
+    NoSuchTenant,
     /// At least one user must remain who can manage the tenant's users.
     #[error("This is the tenant's last user with ROLE_USER_MANAGEMENT_ADMIN; at least one user must keep that role.")]
     LastAdministrator,

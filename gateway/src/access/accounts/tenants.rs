@@ -114,9 +114,9 @@ impl TenantTable<'_> {
             )
             .into());
         }
-        let removal_time = self.removal_time(name).await?.ok_or(AccountError::NotFound("tenant"))?;
+        let removal_time = self.removal_time(name).await?.ok_or(AccountError::NoSuchTenant)?;
         if removal_time.is_some() && !purge {
-            return Err(AccountError::NotFound("tenant"));
+            return Err(AccountError::NoSuchTenant);
         }
         let tenant = || Value::Text(name.to_string());
         Ok(vec![
@@ -162,7 +162,7 @@ impl TenantTable<'_> {
                 .await?;
         match created_ms {
             Some(created_ms) => Ok(TenantRow { name: name.clone(), created_ms }),
-            None => Err(AccountError::NotFound("tenant")),
+            None => Err(AccountError::NoSuchTenant),
         }
     }
 

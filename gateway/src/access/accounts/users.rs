@@ -187,7 +187,7 @@ impl UserTable<'_> {
     /// # Errors
     /// [`AccountError::NotFound`].
     pub async fn get(&self, name: &str) -> Result<Account, AccountError> {
-        self.find(name).await?.ok_or_else(|| AccountError::NotFound("user"))
+        self.find(name).await?.ok_or(AccountError::NoSuchUser)
     }
 
     /// Lists up to `count` users whose names start with `prefix`, in name order, skipping the first `offset`.

@@ -35,9 +35,9 @@ pub(super) async fn import(
                 let permissions = current_permissions.remove(user.name.as_str()).unwrap_or_default();
                 compare(&user, &existing, &permissions)
             }
-            Err(AccountError::NotFound(_)) if new_users.len() >= capacity => ImportOutcome::Refused
+            Err(AccountError::NoSuchUser) if new_users.len() >= capacity => ImportOutcome::Refused
                 .with_note(format!("a tenant can have {} users; raise limits.users_per_tenant", table.limit)),
-            Err(AccountError::NotFound(_)) => match new_account(caller, &user) {
+            Err(AccountError::NoSuchUser) => match new_account(caller, &user) {
                 Ok(account) => {
                     new_users.push((account, user.permissions));
                     ImportOutcome::Created.into()

@@ -34,7 +34,7 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Vec<SiteItem>) -> Res
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
         let new_user = match user_table(app, tenant).get(&name).await {
             Ok(_) => None,
-            Err(AccountError::NotFound(_)) => plan_user(planner, &path, &name, &permissions)?,
+            Err(AccountError::NoSuchUser) => plan_user(planner, &path, &name, &permissions)?,
             Err(error) => return Err(error.into()),
         };
         if let Some(account) = &new_user {

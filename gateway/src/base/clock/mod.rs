@@ -279,7 +279,6 @@ impl TimeSource {
     }
 
     fn monotonic_ms(&self) -> i64 {
-        #[cfg(debug_assertions)]
         if let Some((_, monotonic_ms)) = crate::base::fault_points::stopped_clock() {
             return monotonic_ms;
         }
@@ -296,9 +295,7 @@ fn system_ms() -> i64 {
         Err(before) => (-1, before.duration()),
     };
     let ms = i64::try_from(distance.as_millis()).map_or(i64::MAX, |ms| sign * ms);
-    #[cfg(debug_assertions)]
     let ms = crate::base::fault_points::stopped_clock().map_or(ms, |(wall_ms, _)| wall_ms);
-    #[cfg(debug_assertions)]
     let ms = ms.saturating_add(crate::base::fault_points::clock_offset_ms());
     ms
 }

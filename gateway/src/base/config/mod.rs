@@ -6,6 +6,8 @@ mod changed_settings;
 mod defaults;
 mod kafka;
 mod load;
+#[cfg(test)]
+mod packaged_tests;
 mod profile;
 #[cfg(test)]
 mod reference_page;

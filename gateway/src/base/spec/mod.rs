@@ -21,7 +21,6 @@
 //! With `"x-suggest" = true` on a struct, the message for an unknown field also names a similar one.
 
 mod check;
-#[cfg(test)]
 pub(crate) mod markdown;
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,8 @@ use crate::core::error::ApiError;
 use crate::core::fields::{missing_fields_error, scalar_text};
 use crate::store::{Statement, Value};
 
+const EXTERNAL_IDS_PATH: &str = "/identity/externalIds/";
+
 /// An external name of a managed object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ExternalId {
@@ -79,6 +81,14 @@ pub(crate) fn limit_error(limit: usize) -> ApiError {
 }
 
 impl ExternalId {
+    /// Appends the percent-encoded URL path of this id.
+    pub(crate) fn push_path(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(EXTERNAL_IDS_PATH.as_bytes());
+        push_segment(&self.kind, out);
+        out.push(b'/');
+        push_segment(&self.value, out);
+    }
+
     /// Validates a type and a value.
     pub(crate) fn new(kind: &str, value: &str) -> Result<Self, InvalidInput> {
         Ok(Self {
@@ -159,6 +169,18 @@ pub async fn list_for_object(store: impl SqliteExecutor<'_>, object_id: u64) -> 
         Ok(ExternalId { kind: row.try_get::<String, _>(0)?.into(), value: row.try_get::<String, _>(1)?.into() })
     };
     rows.iter().map(from_row).collect()
+}
+
+/// Appends a path segment, percent-encoding everything but unreserved characters (RFC 3986, section 2.3).
+fn push_segment(text: &str, out: &mut Vec<u8>) {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
+            out.push(byte);
+        } else {
+            out.extend([b'%', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 0xf)]]);
+        }
+    }
 }
 
 #[cfg(test)]

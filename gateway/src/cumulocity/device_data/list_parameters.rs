@@ -16,48 +16,43 @@ const DESCENDANT_PARAMETERS: [(&str, &[LinkKind]); 4] = [
     ("withSourceChildren", &LinkKind::ALL),
 ];
 
-impl TimeRange {
-    /// Parses the parameters named `from` and `to`. Each is a date with an optional time.
-    pub(crate) fn parse(query: &QueryParameters<'_>, from: &str, to: &str) -> Result<Self, ApiError> {
-        let time = |name: &str| {
-            let parse =
-                |text| timestamps::parse_parameter(text).map_err(|error| ApiError::invalid_date(name, text, error));
-            parameter(query, name).map(parse).transpose()
-        };
-        Ok(Self { from_ms: time(from)?, to_ms: time(to)? })
-    }
+/// Parses the parameters named `from` and `to`. Each is a date with an optional time.
+pub(crate) fn parse_time_range(query: &QueryParameters<'_>, from: &str, to: &str) -> Result<TimeRange, ApiError> {
+    let time = |name: &str| {
+        let parse = |text| timestamps::parse_parameter(text).map_err(|error| ApiError::invalid_date(name, text, error));
+        parameter(query, name).map(parse).transpose()
+    };
+    Ok(TimeRange { from_ms: time(from)?, to_ms: time(to)? })
 }
 
-impl ObjectFilter {
-    /// Parses the parameters common to all APIs: device, time range and order. `source` is the name of the device
-    /// parameter.
-    pub(crate) fn parse(query: &QueryParameters<'_>, source: &str) -> Result<Self, ApiError> {
-        Ok(Self {
-            source: id_parameter(query, source),
-            time: TimeRange::parse(query, "dateFrom", "dateTo")?,
-            revert: flag(query, "revert"),
-            ..Self::default()
-        })
-    }
+/// Parses the parameters common to all APIs: device, time range and order. `source` is the name of the device
+/// parameter.
+pub(crate) fn parse_filter(query: &QueryParameters<'_>, source: &str) -> Result<ObjectFilter, ApiError> {
+    Ok(ObjectFilter {
+        source: id_parameter(query, source),
+        time: parse_time_range(query, "dateFrom", "dateTo")?,
+        revert: flag(query, "revert"),
+        ..ObjectFilter::default()
+    })
+}
 
-    /// Also parses the parameters specific to events and alarms: creation and update ranges, and descendants of the
-    /// device.
-    pub(crate) fn parse_with_children(query: &QueryParameters<'_>) -> Result<Self, ApiError> {
-        let mut filter = Self {
-            created: TimeRange::parse(query, "createdFrom", "createdTo")?,
-            updated: TimeRange::parse(query, "lastUpdatedFrom", "lastUpdatedTo")?,
-            ..Self::parse(query, "source")?
-        };
-        // `revert` only applies to queries with a time range. Otherwise the newest come first.
-        filter.revert &= filter.has_range();
-        for (name, kinds) in DESCENDANT_PARAMETERS.iter().filter(|(name, _)| flag(query, name)) {
-            if filter.source.is_none() {
-                return Err(InvalidInput::new(name, "requires the parameter source").into());
-            }
-            filter.child_kinds.extend_from_slice(kinds);
+/// Also parses the parameters specific to events and alarms: creation and update ranges, and descendants of the
+/// device.
+pub(crate) fn parse_filter_with_children(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    let mut filter = ObjectFilter {
+        created: parse_time_range(query, "createdFrom", "createdTo")?,
+        updated: parse_time_range(query, "lastUpdatedFrom", "lastUpdatedTo")?,
+        ..parse_filter(query, "source")?
+    };
+    // `revert` only applies to queries with a time range. Otherwise the newest come first.
+    filter.revert &= filter.has_range();
+    for (name, kinds) in DESCENDANT_PARAMETERS.iter().filter(|(name, _)| flag(query, name)) {
+        if filter.source.is_none() {
+            return Err(InvalidInput::new(name, "requires the parameter source").into());
         }
-        Ok(filter)
+        filter.child_kinds.extend_from_slice(kinds);
     }
+    Ok(filter)
 }
 
 /// Returns the value of a parameter. Like Cumulocity, treats an empty value as absent, because clients send one when a

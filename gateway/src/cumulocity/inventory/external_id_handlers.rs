@@ -36,7 +36,7 @@ pub(crate) async fn create(
     let location = String::from_utf8(location).ok();
     Ok(WriteResponse { status: StatusCode::CREATED, location, media_name: "externalid" }.respond(&headers, || {
         let mut body = Vec::new();
-        id.render(object_id, &caller.base_url, &mut body);
+        external_id_json::render(&id, object_id, &caller.base_url, &mut body);
         body
     }))
 }
@@ -101,7 +101,7 @@ pub(crate) async fn get(
     wait_until_indexed(&app, tenant, [(&id, object_id)]).await;
     ownership::require(&app, &caller, Role::IdentityRead, [object_id]).await?;
     let mut body = Vec::new();
-    id.render(object_id, &caller.base_url, &mut body);
+    external_id_json::render(&id, object_id, &caller.base_url, &mut body);
     Ok(read_response(&headers, "externalid", body))
 }
 

@@ -5,8 +5,6 @@ use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::core::devices::external_id::{ExternalId, parse_list};
 use crate::core::fields::{MANAGED_OBJECT_PATH, missing_fields_error, push_decimal, push_self};
 
-const EXTERNAL_IDS_PATH: &str = "/identity/externalIds/";
-
 /// Parses the body of a search, `{"externalIds":[…]}`.
 ///
 /// # Errors
@@ -18,30 +16,20 @@ pub(crate) fn parse_search(body: &[u8], limits: &JsonLimits) -> Result<Vec<Exter
     if ids.is_empty() { Err(InvalidInput::new(FIELD, "must not be empty")) } else { Ok(ids) }
 }
 
-impl ExternalId {
-    /// Appends the percent-encoded URL path of this id.
-    pub(crate) fn push_path(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(EXTERNAL_IDS_PATH.as_bytes());
-        push_segment(&self.kind, out);
-        out.push(b'/');
-        push_segment(&self.value, out);
-    }
-
-    /// Appends the JSON of this external id, which is bound to `object_id`. `base_url` has no trailing slash.
-    pub(crate) fn render(&self, object_id: u64, base_url: &str, out: &mut Vec<u8>) {
-        out.extend_from_slice(b"{\"externalId\":");
-        json::write_string(&self.value, out);
-        out.extend_from_slice(b",\"type\":");
-        json::write_string(&self.kind, out);
-        out.extend_from_slice(b",\"managedObject\":{\"id\":\"");
-        push_decimal(object_id, out);
-        out.extend_from_slice(b"\",");
-        push_self(base_url, MANAGED_OBJECT_PATH, object_id, "", out);
-        out.extend_from_slice(b"},\"self\":\"");
-        json::write_escaped(base_url, out);
-        self.push_path(out);
-        out.extend_from_slice(b"\"}");
-    }
+/// Appends the JSON of an external id, which is bound to `object_id`. `base_url` has no trailing slash.
+pub(crate) fn render(id: &ExternalId, object_id: u64, base_url: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"{\"externalId\":");
+    json::write_string(&id.value, out);
+    out.extend_from_slice(b",\"type\":");
+    json::write_string(&id.kind, out);
+    out.extend_from_slice(b",\"managedObject\":{\"id\":\"");
+    push_decimal(object_id, out);
+    out.extend_from_slice(b"\",");
+    push_self(base_url, MANAGED_OBJECT_PATH, object_id, "", out);
+    out.extend_from_slice(b"},\"self\":\"");
+    json::write_escaped(base_url, out);
+    id.push_path(out);
+    out.extend_from_slice(b"\"}");
 }
 
 /// Appends the JSON collection of an object's external ids.
@@ -60,21 +48,9 @@ pub(crate) fn push_array<'i>(ids: impl Iterator<Item = (&'i ExternalId, u64)>, b
         if index > 0 {
             out.push(b',');
         }
-        id.render(object_id, base_url, out);
+        render(id, object_id, base_url, out);
     }
     out.push(b']');
-}
-
-/// Appends a path segment, percent-encoding everything but unreserved characters (RFC 3986, section 2.3).
-fn push_segment(text: &str, out: &mut Vec<u8>) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            out.push(byte);
-        } else {
-            out.extend([b'%', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 0xf)]]);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -88,7 +64,7 @@ mod tests {
         let body = r#"{"type":"c8y_Serial","externalId":"a/b:c d+é%\"","managedObject":{"id":"9"},"self":"x"}"#;
         let id = parse(body.as_bytes(), &JsonLimits::default()).unwrap();
         let mut out = Vec::new();
-        id.render(7, "http://g", &mut out);
+        render(&id, 7, "http://g", &mut out);
         let rendered: serde_json::Value = serde_json::from_slice(&out).unwrap();
         let expected = serde_json::json!({
             "externalId": "a/b:c d+é%\"", "type": "c8y_Serial",

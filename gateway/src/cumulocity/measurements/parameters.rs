@@ -6,6 +6,7 @@ use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
+use crate::cumulocity::device_data::list_parameters::parse_time_range;
 use crate::store::chunk::Position;
 
 /// The query parameters that a bulk delete accepts.
@@ -19,7 +20,7 @@ pub(crate) const PARAMETERS: &[&str] =
 /// # Errors
 /// Names the parameter with an invalid value.
 pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
-    let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
+    let time = parse_time_range(query, "dateFrom", "dateTo")?;
     Ok(ObjectFilter {
         source: parse_source_parameter(query),
         kinds: parameter(query, "type").map(Box::from).into_iter().collect(),

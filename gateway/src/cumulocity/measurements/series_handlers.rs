@@ -18,6 +18,7 @@ use crate::core::history::selection::Selection;
 use crate::core::paging::MAX_PAGE_BYTES;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::core::{AppState, ownership};
+use crate::cumulocity::device_data::list_parameters::parse_time_range;
 use crate::http::caller::Caller;
 use crate::http::request::query;
 use crate::store::Snapshot;
@@ -52,7 +53,7 @@ fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
             return Err(parameter_error(StatusCode::BAD_REQUEST, "measurement/Bad Request", name, "is missing"));
         }
     }
-    let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
+    let time = parse_time_range(query, "dateFrom", "dateTo")?;
     Ok(ObjectFilter { source: parameters::parse_source_parameter(query), time, ..ObjectFilter::default() })
 }
 

@@ -25,5 +25,20 @@ mod sweep;
 mod tests;
 mod window;
 
-#[cfg(test)]
-pub(crate) use self::tests::seal_for_test;
+use sqlx::SqlitePool;
+
+use self::pacing::SpaceGauge;
+use self::pass::{Cutoff, Pass, PassRecords};
+use super::lock::History;
+use crate::base::config::StoreConfig;
+
+/// Seals all rows before a time, for the tests of other crates.
+pub(crate) async fn seal_for_test(history: &History, before_ms: i64) {
+    let readers = SqlitePool::connect("sqlite::memory:").await.expect("an empty database opens");
+    let space = SpaceGauge { readers, config: StoreConfig::default() };
+    let mut records = PassRecords::new();
+    Pass::new(history, &space, None, &mut drop)
+        .run(Cutoff::Before(before_ms), &mut records)
+        .await
+        .expect("sealing works");
+}

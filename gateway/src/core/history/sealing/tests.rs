@@ -29,13 +29,6 @@ const NOW_MS: i64 = 2000 * DAY_MS + 12 * HOUR_MS;
 const ROWS: &str = "SELECT count(*) FROM measurement";
 const CHUNK_LENGTHS: &str = "SELECT count FROM measurement_chunk ORDER BY source, last_time, last_id";
 
-/// Seals all rows before a time, for the tests of other modules.
-pub(crate) async fn seal_for_test(history: &History, before_ms: i64) {
-    let space =
-        SpaceGauge { readers: SqlitePool::connect("sqlite::memory:").await.unwrap(), config: StoreConfig::default() };
-    Pass::new(history, &space, None, &mut drop).run(Cutoff::Before(before_ms), &mut PassRecords::new()).await.unwrap();
-}
-
 struct Fixture {
     history: History,
     space: SpaceGauge,

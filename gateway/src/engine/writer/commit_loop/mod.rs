@@ -126,8 +126,7 @@ impl CommitLoop {
     }
 
     pub(super) async fn commit(&mut self, batch: Vec<CommitItem>) {
-        #[cfg(debug_assertions)]
-        let batch = crate::base::fault_points::answer_before_commit(
+        let mut batch = crate::base::fault_points::answer_before_commit(
             batch,
             |item| matches!(item, CommitItem::Change(change, _) if !change.messages.is_empty()),
             |item| match item {
@@ -139,7 +138,6 @@ impl CommitLoop {
             },
         )
         .await;
-        let mut batch = batch;
         for item in batch.extract_if(.., |item| item.follows_failure()) {
             item.fail(WriteError::Failed);
         }

@@ -3,9 +3,14 @@
 use hyper::Uri;
 use rustls::pki_types::ServerName;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
+
 use crate::base::json::InvalidInput;
 use crate::output::endpoint::PushEndpoint;
 use crate::output::shared_fields::{MAX_URI_BYTES, check_bytes};
+
+/// All but the unreserved characters of RFC 3986.
+pub(crate) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 pub(crate) fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
     let reject = |reason: &str| Err(InvalidInput::new("uri", reason));
