@@ -29,6 +29,7 @@ pub mod admin;
 pub mod base;
 pub mod broker;
 pub mod cli;
+pub mod client;
 pub mod core;
 pub mod cumulocity;
 pub mod dsh;

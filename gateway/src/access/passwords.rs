@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::AuthError;
 use super::stored_hash::{HashAlgorithm, StoredHash, argon2id};
-use crate::base::memory;
+use crate::base::process::memory;
 use crate::base::random::random;
 
 /// Minimum length of a new password, in characters.

@@ -1,51 +1,14 @@
 //! Administration: the `/tidegate/v1` API, users, health, metrics, the top-level router and background maintenance
 //! jobs.
 
-mod backup;
-pub(crate) mod bridges;
-mod compaction;
+pub(crate) mod api;
 mod console;
-mod dead_letters;
-pub(crate) mod destinations;
-mod device_registration;
-pub(crate) mod devices;
-mod endpoint_health;
-pub(crate) mod full_store_eviction;
-pub(crate) mod full_topic_alarms;
-mod health;
-mod held_messages;
-pub(crate) mod history_query;
-pub(crate) mod import;
-pub(crate) mod inputs;
-pub(crate) mod live;
-mod login;
-mod messaging_management;
-mod metrics;
-mod mqtt_broker;
-mod mqtt_publish;
+pub(crate) mod cumulocity_api;
+pub(crate) mod jobs;
+pub(crate) mod monitoring;
 mod openapi;
-pub(crate) mod output_queues;
-pub(crate) mod overview;
-pub(crate) mod pagination;
-pub mod plugins;
-mod push_consumers;
-mod queue_policy;
-mod read_only;
-mod request_body;
-pub(crate) mod restore_check;
-pub(crate) mod retention;
 pub mod routes;
-pub(crate) mod rules;
 pub(crate) mod site;
-pub(crate) mod status;
-mod store_forecast;
-pub(crate) mod store_growth;
-pub(crate) mod stream_limits;
-pub mod tenant_cleanup;
-pub(crate) mod tenants;
-mod topics;
-mod users;
-mod webhooks;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -95,11 +58,11 @@ pub struct AdminState {
     /// Requests compactions from the sealing job.
     pub(crate) compactions: Compactions,
     /// The open live streams.
-    pub(crate) live_streams: Arc<stream_limits::OpenStreams>,
+    pub(crate) live_streams: Arc<api::support::stream_limits::OpenStreams>,
     /// The running history queries.
-    pub(crate) history_queries: Arc<stream_limits::OpenStreams>,
+    pub(crate) history_queries: Arc<api::support::stream_limits::OpenStreams>,
     /// The traffic of the last hour, and cached totals.
-    pub(crate) overview: overview::OverviewState,
+    pub(crate) overview: api::overview::OverviewState,
     /// Renders `/metrics`.
     pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.
@@ -107,7 +70,7 @@ pub struct AdminState {
     /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
     /// The settings that are missing after a restore, for the status report.
-    pub(crate) restore_check: restore_check::RestoreCheck,
+    pub(crate) restore_check: monitoring::restore_check::RestoreCheck,
 }
 
 pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;

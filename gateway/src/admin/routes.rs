@@ -7,17 +7,20 @@ use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
-use super::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
-use super::inputs::{discovery, drivers, handlers as inputs, serial_ports};
-use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
-use super::retention::handlers as retention;
-use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, firings, handlers as rules, trials};
-use super::site::handlers as site;
-use super::{
-    AdminState, backup, bridges, compaction, console, dead_letters, destinations, device_registration as devices,
-    health, held_messages, history_query, import, live, login, messaging_management as messaging, metrics, mqtt_broker,
-    openapi, overview, push_consumers as push, status, tenants, topics, users, webhooks,
+use super::api::devices::{DEVICES_PATH, commands, handlers as device_handlers, pins};
+use super::api::inputs::{discovery, drivers, handlers as inputs, serial_ports};
+use super::api::mqtt::{bridges, broker};
+use super::api::outputs::{dead_letters, handlers as push};
+use super::api::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
+use super::api::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, firings, handlers as rules, trials};
+use super::api::storage::{backup, compaction, retention};
+use super::api::{
+    destinations, held_messages, history_query, import, live, login, overview, tenants, topics, webhooks,
 };
+use super::cumulocity_api::{device_registration as devices, messaging_management as messaging, users};
+use super::monitoring::{health, metrics, status};
+use super::site::handlers as site;
+use super::{AdminState, console, openapi};
 use crate::core::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
 use crate::http::shared_state::HandlerState;
@@ -200,18 +203,16 @@ fn broker_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
             get(bridges::get).put(bridges::put).delete(bridges::delete),
         ),
         route(import::IMPORT_PATH, "POST", post(import::create)),
-        route("/tidegate/v1/mqtt/clients", "GET", get(mqtt_broker::list_clients)),
-        route("/tidegate/v1/mqtt/clients/{clientId}", "DELETE", delete(mqtt_broker::disconnect)),
-        route("/tidegate/v1/mqtt/sessions", "GET", get(mqtt_broker::list_sessions)),
-        route("/tidegate/v1/mqtt/sessions/{clientId}", "DELETE", delete(mqtt_broker::delete_session)),
-        route("/tidegate/v1/mqtt/retained", "GET", get(mqtt_broker::list_retained)),
-        route("/tidegate/v1/mqtt/permissions", "GET", get(mqtt_broker::list_permissions)),
+        route("/tidegate/v1/mqtt/clients", "GET", get(broker::list_clients)),
+        route("/tidegate/v1/mqtt/clients/{clientId}", "DELETE", delete(broker::disconnect)),
+        route("/tidegate/v1/mqtt/sessions", "GET", get(broker::list_sessions)),
+        route("/tidegate/v1/mqtt/sessions/{clientId}", "DELETE", delete(broker::delete_session)),
+        route("/tidegate/v1/mqtt/retained", "GET", get(broker::list_retained)),
+        route("/tidegate/v1/mqtt/permissions", "GET", get(broker::list_permissions)),
         route(
             "/tidegate/v1/mqtt/permissions/{user}",
             "GET, PUT, DELETE",
-            get(mqtt_broker::get_permissions)
-                .put(mqtt_broker::update_permissions)
-                .delete(mqtt_broker::delete_permissions),
+            get(broker::get_permissions).put(broker::update_permissions).delete(broker::delete_permissions),
         ),
     ]
     .into_iter()

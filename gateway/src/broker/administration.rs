@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::drops::DropSummary;
-use super::limit_statistics::LimitSummary;
+use super::limits::drops::DropSummary;
+use super::limits::statistics::LimitSummary;
 use super::permissions::{TopicAccess, TopicPermissions};
-use super::retained::{KnownPublisher, RetainedMessage};
 use super::service::Broker;
 use super::session_state::SessionState;
 use super::stored::statements;
-use super::subscriptions::SessionId;
+use super::topics::retained::{KnownPublisher, RetainedMessage};
+use super::topics::subscriptions::SessionId;
 use crate::base::message::Tenant;
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};

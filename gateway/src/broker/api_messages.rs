@@ -7,9 +7,9 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use super::retained::RetainedImport;
 use super::service::Broker;
 use super::session_state::ClientSignals;
+use super::topics::retained::RetainedImport;
 use crate::access::Principal;
 use crate::base::message::Tenant;
 use crate::engine::writer::WriteError;

@@ -6,14 +6,14 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::task::AtomicWaker;
 
-use super::ack_waits::AckPace;
-use super::drops::{DropReason, DropStatistics};
+use super::commit::ack_waits::AckPace;
+use super::commit::resendable_rows::ResendableRows;
+use super::limits::drops::{DropReason, DropStatistics};
 use super::permissions::TopicAccess;
 use super::queue::{SendWindow, SessionQueue};
-use super::replays::ReplayDetector;
-use super::resendable_rows::ResendableRows;
-use super::retained::{RetainedMessage, RetainedMessages};
-use super::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind};
+use super::topics::replays::ReplayDetector;
+use super::topics::retained::{RetainedMessage, RetainedMessages};
+use super::topics::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind};
 use crate::access::{ClientConnection, SessionLogin};
 use crate::base::message::Tenant;
 use crate::engine::writer::WriteError;

@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
-use crate::cli::output::{cell, eprint, print, table, text};
+use super::terminal::{cell, eprint, print, table, text};
 use crate::http::request::encode_path_segment;
 
 pub(super) const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";

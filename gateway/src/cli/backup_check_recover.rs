@@ -9,9 +9,10 @@ use clap::Args;
 use hyper::Method;
 use tempfile::NamedTempFile;
 
+use super::terminal::{eprint, print, print_text};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
-use crate::base::data_dir::{self, lock};
-use crate::cli::output::{eprint, print, print_text};
+use crate::base::process::data_dir;
+use crate::base::process::data_dir::lock;
 use crate::store;
 use crate::store::{FILE_NAME, Installation, RecoverError};
 

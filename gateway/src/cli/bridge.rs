@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use super::field_assignments::FieldAssignments;
-use super::output::{cell, escape_line, print, print_result, table};
 use super::secrets::read_secret;
-use crate::admin::bridges::BRIDGES_PATH;
+use super::terminal::{cell, escape_line, print, print_result, table};
+use crate::admin::api::mqtt::bridges::BRIDGES_PATH;
 use crate::http::request::encode_path_segment;
 
 /// `tidegate bridge`

@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
-use super::output::{cell, print_result, table};
-use crate::admin::devices::CHARTS_PATH;
+use super::terminal::{cell, print_result, table};
+use crate::admin::api::devices::CHARTS_PATH;
 use crate::http::request::encode_path_segment;
 
 /// `tidegate chart`

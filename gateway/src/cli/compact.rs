@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use hyper::Method;
 
 use super::client::MAX_RESPONSE_BYTES;
-use super::output::{eprint, print};
+use super::terminal::{eprint, print};
 use super::users_and_tenants::{OfflineStore, ResolvedTarget, TargetArgs};
 use crate::base::clock::Clock;
 use crate::core::history::lock::History;

@@ -9,7 +9,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 
 use super::client::{ClientArgs, GatewayClient};
-use crate::cli::output::{cell, print, print_text, table};
+use super::terminal::{cell, print, print_text, table};
 use crate::http::request::encode_path_segment;
 use crate::ngsi::tenants::TENANT_HEADER;
 
@@ -98,7 +98,7 @@ fn read_document(file: &Path) -> anyhow::Result<String> {
     } else {
         bytes = std::fs::read(file)?;
     }
-    Ok(crate::base::text_encoding::decode(bytes)?)
+    Ok(crate::base::text::text_encoding::decode(bytes)?)
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {

@@ -4,9 +4,9 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::client::ClientArgs;
-use super::output::{cell, print, table};
-use crate::admin::destinations::DESTINATIONS_PATH;
-use crate::base::allowed_destinations::Destination;
+use super::terminal::{cell, print, table};
+use crate::admin::api::destinations::DESTINATIONS_PATH;
+use crate::base::net::allowed_destinations::Destination;
 use crate::http::request::encode_path_segment;
 
 /// `tidegate destination`

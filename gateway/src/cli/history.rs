@@ -13,9 +13,9 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 
 use super::client::ClientArgs;
-use super::output::{eprint, print, show_progress};
 use super::serve::ShutdownSignals;
-use crate::admin::history_query::{FAILURE_PREFIX, HISTORY_PATH};
+use super::terminal::{eprint, print, show_progress};
+use crate::admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH};
 
 /// One row can take long, if its step covers months of unsealed measurements.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

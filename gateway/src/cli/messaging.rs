@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::api_client_commands::{API_CLIENTS_PATH, STREAMS_PATH, client_path, stream_path};
 use super::client::{self, ClientArgs, GatewayClient};
-use crate::cli::output::{StdoutClosed, eprint, print, text};
+use super::terminal::{StdoutClosed, eprint, print, text};
 
 const PASSWORD_VARIABLE: &str = "TIDEGATE_TO_PASSWORD";
 const IMMUTABLE_STREAM_FIELDS: [&str; 3] = ["canRetain", "partitions", "partitioner"];

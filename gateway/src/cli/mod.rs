@@ -18,9 +18,7 @@ mod listen;
 mod manual;
 mod messaging;
 mod mqtt_commands;
-mod output;
 mod output_commands;
-mod payload_display;
 mod plugin;
 mod print_status;
 mod retention;
@@ -29,6 +27,7 @@ mod secrets;
 mod serve;
 mod site;
 mod subscription_commands;
+pub(crate) mod terminal;
 mod topic_commands;
 mod users_and_tenants;
 
@@ -62,10 +61,10 @@ use self::serve::ServeArgs;
 use self::site::apply::ApplyArgs;
 use self::site::export::ExportArgs;
 use self::subscription_commands::SubscriptionsArgs;
+use self::terminal::{StdoutClosed, eprint};
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
 use self::users_and_tenants::{TenantArgs, UserArgs};
-use crate::cli::output::{StdoutClosed, eprint};
-use crate::plugin::compiler;
+use crate::plugin::loading::compiler;
 
 /// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
 const SIGPIPE_EXIT_CODE: u8 = 141;
@@ -189,7 +188,7 @@ pub fn main() -> ExitCode {
         Some(Command::Destination(args)) => run(destination_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),
-        Some(Command::Schema) => output::print_text(&format!("{:#}", crate::admin::site::schema::schema())),
+        Some(Command::Schema) => terminal::print_text(&format!("{:#}", crate::admin::site::schema::schema())),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

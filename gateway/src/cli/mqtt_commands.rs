@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
+use super::terminal::{cell, eprint, print, print_result, table, text};
 use crate::broker::TopicPermissions;
-use crate::cli::output::{cell, eprint, print, print_result, table, text};
 use crate::http::request::encode_path_segment;
 
 const PATH: &str = "/tidegate/v1/mqtt";

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use serde_json::Value;
 
 use super::client::ClientArgs;
-use crate::cli::output::{cell, print, table};
+use super::terminal::{cell, print, table};
 
 /// `tidegate status`
 #[derive(Args, Debug)]

@@ -6,9 +6,9 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
-use super::output::{print, text};
-use crate::admin::retention::handlers::{ExpiringHistory, RETENTION_PATH};
-use crate::admin::status::format_bytes;
+use super::terminal::{print, text};
+use crate::admin::api::storage::retention::{ExpiringHistory, RETENTION_PATH};
+use crate::admin::monitoring::status::format_bytes;
 
 const NO_FORECAST: &str = "known after about six hours of new readings";
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::client::ClientArgs;
 use super::output_commands::held::HeldCommand;
 use super::plugin::rollout;
-use crate::cli::output::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
+use super::terminal::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
 use crate::http::request::encode_path_segment;
 
 /// `tidegate subscriptions`

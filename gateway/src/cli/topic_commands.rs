@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
-use crate::base::timestamps::format_duration;
-use crate::cli::output::{cell, print, print_result, table, text};
+use super::terminal::{cell, print, print_result, table, text};
+use crate::base::time::timestamps::format_duration;
 use crate::http::request::encode_path_segment;
 
 const TOPICS_PATH: &str = "/tidegate/v1/topics";

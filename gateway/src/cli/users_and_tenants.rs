@@ -11,16 +11,17 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
+use super::terminal::{eprint, print};
 use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use crate::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
-use crate::admin::tenants::DEFAULT_ADMIN_NAME;
+use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
 use crate::base::clock::Clock;
 use crate::base::config::Config;
-use crate::base::current_process::environment;
-use crate::base::data_dir::{self, lock};
 use crate::base::json;
 use crate::base::message::Tenant;
-use crate::cli::output::{eprint, print};
+use crate::base::process::current_process::environment;
+use crate::base::process::data_dir;
+use crate::base::process::data_dir::lock;
 use crate::http::request::encode_path_segment;
 use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
 
@@ -421,7 +422,7 @@ impl OfflineStore {
         let lock = lock_database(data_dir, "the gateway is running, use --url, or stop the gateway first").await?;
         let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
-            crate::cli::output::eprint(&format!("tidegate: {loss}"));
+            super::terminal::eprint(&format!("tidegate: {loss}"));
         }
         Ok(Self { store, config, _lock: lock })
     }

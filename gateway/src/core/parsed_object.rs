@@ -9,7 +9,7 @@ use super::events::event;
 use super::measurements::measurement;
 use crate::base::config::Config;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::http::request::json_limits;
 
 /// Satisfies the parsers until the device is known.

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::base::clock::Clock;
 use crate::base::config::allowed_range;
-use crate::base::timestamps::{DAY_MS, HOUR_MS};
+use crate::base::time::timestamps::{DAY_MS, HOUR_MS};
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value};
 

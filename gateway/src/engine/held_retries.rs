@@ -13,10 +13,10 @@ use super::backlog::{HeldRelease, Topic, TopicRegistry};
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
 use super::writer::{WriteError, Writer};
-use crate::base::backoff::{ExponentialBackoff, equal_jitter};
 use crate::base::message::Tenant;
+use crate::base::net::backoff::{ExponentialBackoff, equal_jitter};
+use crate::base::process::supervisor::supervised;
 use crate::base::random::random_fraction;
-use crate::base::supervisor::supervised;
 use crate::base::telemetry::{CORRUPT_REASON, messages_dropped};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);

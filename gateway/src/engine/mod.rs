@@ -7,11 +7,9 @@
 pub mod backlog;
 pub mod canary;
 pub mod consumer;
-pub mod consumer_websocket;
 pub mod delivery;
 pub mod held_retries;
 mod id_map;
-mod metered_socket;
 pub mod object_ids;
 pub mod pipeline;
 pub mod plugin_registry;

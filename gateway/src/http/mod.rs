@@ -4,11 +4,13 @@
 pub mod accept;
 pub mod body_budget;
 pub mod caller;
+pub mod consumer_websocket;
 pub(crate) mod cors;
 pub(crate) mod dead_and_slow_peers;
 pub(crate) mod json_response;
 pub(crate) mod keep_alive;
 pub mod listener;
+pub(crate) mod metered_socket;
 mod method_override;
 mod path_normalization;
 pub mod problem;

@@ -6,8 +6,8 @@ use hyper::StatusCode;
 
 use crate::access::accounts::AccountError;
 use crate::access::{AuthError, ConsumerTokenError};
-use crate::base::allowed_destinations::Destination;
 use crate::base::json::{InvalidInput, TreeError};
+use crate::base::net::allowed_destinations::Destination;
 use crate::engine::consumer::JoinError;
 use crate::engine::plugin_registry::RegistryError;
 use crate::engine::subscription_plugin_loader::PluginLoadError;

@@ -21,7 +21,7 @@ use super::problem::{Problem, ProblemKind};
 use super::shared_state::{HandlerState, SharedState};
 use crate::base::config::Config;
 use crate::base::json;
-use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::base::text::text_encoding::BYTE_ORDER_MARK;
 
 /// The maximum size of a request body.
 #[derive(Clone, Copy)]

@@ -28,7 +28,7 @@ use self::error::Error;
 use self::subscriptions::index::NgsiSubscriptionIndex;
 use self::tenants::{HeaderTenants, NgsiTenantData};
 use crate::base::json::TreeBudget;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::http::shared_state::{HandlerState, SharedState};
 
 /// The shared state of the NGSI-LD handlers.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::transport::{PushFailure, PushFailureKind, Suspicion};
+use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
 
 /// A failure that takes this long may be the timeout of a proxy or of the server.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::transport::PushFailure;
-use crate::base::backoff::{ExponentialBackoff, equal_jitter};
+use crate::base::net::backoff::{ExponentialBackoff, equal_jitter};
+use crate::client::failure::PushFailure;
 
 /// Upper bound of the backoff after the first failure.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
@@ -27,7 +27,7 @@ impl PushFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::transport::PushFailureKind;
+    use crate::client::failure::PushFailureKind;
 
     const MAX_BACKOFF: Duration = Duration::from_secs(60);
 

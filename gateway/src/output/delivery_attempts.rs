@@ -22,16 +22,17 @@ use tokio_util::sync::CancellationToken;
 use super::attempt_size::AttemptSize;
 use super::blame::{BlameTracker, FAILURES_BEFORE_PROBE, Verdict};
 use super::dead_letters::{DeadLetters, SetAsideError};
-use super::endpoint::PushEndpoint;
 use super::status::PushStatus;
 use super::transport::{
-    BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier,
-    PushTransport, RefusalPolicy, Suspicion, Transport,
+    BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, RefusalPolicy,
+    Transport,
 };
 use crate::base::clock::Clock;
 use crate::base::notification_frame::ParsedNotification;
 use crate::base::random::random_fraction;
 use crate::base::telemetry::{LogThrottle, push_requests};
+use crate::client::endpoint::PushEndpoint;
+use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
 use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};
 use crate::engine::writer::Writer;
 

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::endpoint::PushEndpoint;
 use crate::base::json::{self, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
+use crate::client::endpoint::PushEndpoint;
 
 const TABLE_SLOTS: usize = 1 << 15;
 /// How often the descendants of one message may pass an output. A decoder may end the cycle after a round or two.

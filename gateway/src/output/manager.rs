@@ -13,19 +13,17 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::connector::PushConnector;
 use super::consumer::{ActiveSettings, PushConsumer, PushSettings, SkipCounter};
 use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{PushExit, PushSender};
-use super::endpoint::PushEndpoint;
 use super::formats::cumulocity::UplinkFactory;
 use super::formats::influx::points::InfluxPoints;
-use super::http_client::{EndpointClient, HttpPushClient, RequestOptions};
 use super::kinds::http::transport::HttpTransport;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::stream::transport::StreamSink;
 use super::loop_detection::{LoopDetector, OutputLoopGuard};
-use super::mqtt::{self, BrokerPool};
+use super::kinds::mqtt::BrokerPool;
+use crate::client::mqtt::broker_uri::MqttAddress;
 use super::pacer::Pacer;
 use super::services::{OutputServices, TransportContext};
 use super::status::PushStatus;
@@ -35,7 +33,10 @@ use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
+use crate::client::connector::PushConnector;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::http::{EndpointClient, HttpPushClient, RequestOptions};
 use crate::engine::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 use crate::engine::writer::{AttachError, WriteError, Writer};
@@ -406,7 +407,7 @@ impl PushManager {
     }
 
     /// Creates a transport to a topic on an MQTT broker.
-    pub(crate) fn mqtt_transport(&self, address: mqtt::broker_uri::MqttAddress) -> Arc<dyn PushTransport> {
+    pub(crate) fn mqtt_transport(&self, address: MqttAddress) -> Arc<dyn PushTransport> {
         self.0.services.brokers.transport(address, Vec::new())
     }
 

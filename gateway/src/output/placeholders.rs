@@ -5,12 +5,12 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode_byte, utf8_percent_encode};
+use percent_encoding::{percent_decode_str, percent_encode_byte, utf8_percent_encode};
 
-use super::mqtt::strings::is_disallowed;
+use crate::client::mqtt::strings::is_disallowed;
 use super::transport::OutgoingMessage;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
-use crate::output::kinds::http::uri::URL_ESCAPES;
+use crate::client::http::uri::URL_ESCAPES;
 
 /// Replaces a missing or empty value, which would give an empty topic level or path segment.
 const MISSING_VALUE: &str = "none";

@@ -7,15 +7,16 @@ use bytes::Bytes;
 use super::formats::RenderContext;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::OutputLoopGuard;
-use super::mqtt::payload::encode_payload;
+use super::kinds::mqtt::payload::encode_payload;
 use super::placeholders::DeviceLookup;
 use super::target_options::PushTarget;
 use super::transport::{
-    ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, TEST_API, text_headers,
+    ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, TEST_API, text_headers,
 };
 use crate::base::message::Action;
 use crate::base::notification_frame::ParsedNotification;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
+use crate::client::failure::PushFailure;
 use crate::engine::backlog::TopicKey;
 use crate::plugin::SourceDirectory;
 

@@ -4,14 +4,14 @@ use std::sync::{Arc, OnceLock};
 
 use hyper::header::HeaderValue;
 
-use super::connector::PushConnector;
 use super::formats::cumulocity::UplinkFactory;
-use super::http_client::HttpPushClient;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
 use super::kinds::stream::transport::StreamSink;
-use super::secret_filter::SecretFilter;
 use crate::base::message::Tenant;
+use crate::client::connector::PushConnector;
+use crate::client::http::HttpPushClient;
+use crate::client::secret_filter::SecretFilter;
 
 /// The clients and connection pools that all outputs share.
 pub(super) struct OutputServices {

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
-use super::endpoint::PushEndpoint;
 use super::formats::{self, Format};
 use super::kinds::{Destination, OutputKind};
 use super::placeholders::Template;
-use super::secret_filter::SecretFilter;
-use super::shared_fields::parse_headers;
-use super::target_secrets;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use crate::client::endpoint::PushEndpoint;
+use crate::client::field_checks::parse_headers;
+use crate::client::secret_filter::SecretFilter;
+use crate::client::target_secrets;
 
 /// Where a push consumer sends its messages, and in which form.
 #[derive(Clone)]
@@ -151,7 +151,7 @@ fn to_value(object: &str) -> Result<Value, InvalidInput> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::output::shared_fields::{MAX_HEADER_BYTES, MAX_HEADERS, MAX_URI_BYTES};
+    use crate::client::field_checks::{MAX_HEADER_BYTES, MAX_HEADERS, MAX_URI_BYTES};
 
     fn parse(object: &str) -> Result<PushTarget, String> {
         PushTarget::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())

@@ -5,12 +5,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::connector::PushConnector;
 use super::kinds;
 use super::target_options::PushTarget;
-use super::target_secrets::sent_secrets;
 use crate::base::config;
 use crate::base::json::JsonLimits;
+use crate::client::connector::PushConnector;
+use crate::client::target_secrets::sent_secrets;
 
 #[test]
 fn forbidden_endpoints_name_the_setting() {

@@ -13,10 +13,10 @@ use hyper::header::HeaderValue;
 use tokio_util::sync::CancellationToken;
 
 use super::dead_letters::DeadLetters;
-use super::endpoint::PushEndpoint;
-use super::failure::PushFailure;
 use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::failure::PushFailure;
 use crate::store::Statement;
 
 /// The header that holds a [`NotificationPath`].

@@ -5,11 +5,11 @@ use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::instance_cache::StatefulPermit;
-use super::outcome::{BatchResults, PluginFault, Verdict};
-use super::settable::{CommandSupport, Settable};
-use super::source_key::SourceKey;
-use super::usage_and_failures::TenantUsage;
+use super::calls::outcome::{BatchResults, PluginFault, Verdict};
+use super::faults::usage_and_failures::TenantUsage;
+use super::model::settable::{CommandSupport, Settable};
+use super::model::source_key::SourceKey;
+use super::sandbox::instance_cache::StatefulPermit;
 use super::{Plugin, PluginUsage};
 use crate::base::message::{SourceId, Tenant};
 

@@ -9,21 +9,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use super::built_in_loader::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement, recorded_digest};
-use super::compiler::Compiler;
+use super::calls::metadata::MetadataCall;
+use super::calls::stateful::{ChainedInput, StatefulCall, StatefulInput};
+use super::calls::verdict_cache::VerdictCache;
 use super::configured_plugin::InstanceKey;
-use super::guest::{FilterCall, InstanceProperties, TransformCall};
-use super::loader::{PluginLoader, SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, WasmBytes};
-use super::metadata_call::MetadataCall;
+use super::loading::built_ins::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement, recorded_digest};
+use super::loading::compiler::Compiler;
+use super::loading::loader::{PluginLoader, SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, WasmBytes};
+use super::sandbox::guest::{FilterCall, InstanceProperties, TransformCall};
+use super::sandbox::wasm_engine;
 use super::settings_error::prefix_field_name;
-use super::stateful_call::{ChainedInput, StatefulCall, StatefulInput};
-use super::verdict_cache::VerdictCache;
-use super::worker_pool::WorkerPool;
+use super::workers::pool::WorkerPool;
 use super::{
     BatchResults, BuiltInPlugin, CachedVerdicts, Plugin, PluginError, PluginFault, PluginId, PluginInstance,
-    PluginLimits, PluginUsage, Quarantine, TrialResult, TrialRunner, World, digest, wasm_engine,
+    PluginLimits, PluginUsage, Quarantine, SourceDirectory, StatefulOutcome, TrialResult, TrialRunner, World, digest,
 };
-use super::{SourceDirectory, StatefulOutcome};
 use crate::base::message::{Message, Tenant};
 
 /// The limit on the text of a script.

@@ -12,89 +12,51 @@
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
 
-mod admission;
-mod announcement;
-mod batch_split;
-mod bindings;
-mod built_in_loader;
-mod caller;
-mod code_cache;
-mod command_declarations;
-pub mod compile_target;
-pub mod compiler;
+pub(crate) mod calls;
 mod configured_plugin;
-mod cpu_time;
-mod decoder_call;
-mod device_value;
-mod discovery_host;
-mod driver_call;
-mod encoder_call;
-mod exact_numbers;
-pub(crate) mod exchange;
 mod expressions;
-mod failure_tracker;
-mod fair_lock;
-mod guest;
-mod host_functions;
-mod instance_cache;
-mod json_pointer;
-mod limits;
-mod linked_plugin;
-mod live_driver;
-mod loader;
+pub(crate) mod faults;
+pub(crate) mod host;
+pub(crate) mod loading;
 mod manager;
-mod memory_limiter;
-mod metadata_call;
-mod notices;
-mod outcome;
-pub mod precompiled;
-mod quarantine;
-mod reported_values;
-mod rule_call;
-mod script_position;
-mod settable;
+pub(crate) mod model;
+pub(crate) mod sandbox;
+pub(crate) mod scripts;
 mod settings_error;
-mod source_key;
-mod stateful_call;
 #[cfg(test)]
 mod tests;
-mod trials;
-mod usage_and_failures;
-mod verdict_cache;
-mod wasm_engine;
-mod worker_pool;
-mod worker_thread;
+pub(crate) mod workers;
 
-pub use self::announcement::{
-    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, StateRequest,
-    TopicBinding, UnusableEntity,
+pub use self::calls::driver::{CommandResult, DriverEvent, DriverMessage, DriverStep, QueryAnswer, WaitingCommand};
+pub use self::calls::encoder::{EncodeRequest, EncodedCommand};
+pub use self::calls::live_driver::LiveDriver;
+pub use self::calls::outcome::{
+    BatchResults, DecodedObject, Interest, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
 };
-pub use self::built_in_loader::{BuiltInPlugin, built_ins, is_reserved_name};
-pub use self::code_cache::digest;
+pub use self::calls::rule::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
+pub use self::calls::stateful::{StatefulEvent, StatefulInput};
+pub use self::calls::trials::{TrialResult, TrialRunner};
+pub use self::calls::verdict_cache::CachedVerdicts;
 pub use self::configured_plugin::PluginInstance;
-pub use self::device_value::DeviceValue;
-pub use self::driver_call::{CommandResult, DriverEvent, DriverMessage, DriverStep, QueryAnswer, WaitingCommand};
-pub use self::encoder_call::{EncodeRequest, EncodedCommand};
-pub use self::exchange::{ExchangeEntry, ExchangeLine};
 pub use self::expressions::{Expression, ExpressionBatch};
-pub use self::host_functions::{LogLine, SourceDirectory};
-pub use self::limits::PluginLimits;
-pub use self::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
-pub use self::live_driver::LiveDriver;
+pub use self::faults::quarantine::{Quarantine, QuarantineChange, QuarantineEntry};
+pub use self::faults::usage_and_failures::{LastFault, PluginUsage};
+pub use self::host::functions::{LogLine, SourceDirectory};
+pub use self::host::notices::{DecoderNotices, Notice};
+pub use self::loading::built_ins::{BuiltInPlugin, built_ins, is_reserved_name};
+pub use self::loading::code_cache::digest;
+pub use self::loading::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
 pub(crate) use self::manager::MAX_SCRIPT_BYTES;
 use self::manager::configure_error;
 pub use self::manager::{PluginSource, Plugins};
-pub use self::notices::{DecoderNotices, Notice};
-pub use self::outcome::{
-    BatchResults, DecodedObject, Interest, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
+pub use self::model::announcement::{
+    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, StateRequest,
+    TopicBinding, UnusableEntity,
 };
-pub use self::quarantine::{Quarantine, QuarantineChange, QuarantineEntry};
-pub use self::rule_call::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
-pub use self::script_position::ScriptPosition;
-pub use self::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};
-pub use self::source_key::SourceKey;
-pub use self::stateful_call::{StatefulEvent, StatefulInput};
-pub use self::trials::{TrialResult, TrialRunner};
-pub use self::usage_and_failures::{LastFault, PluginUsage};
-pub use self::verdict_cache::CachedVerdicts;
-pub(crate) use self::worker_pool::MAX_DECODING_TIME;
+pub use self::model::device_value::DeviceValue;
+pub use self::model::exchange::{ExchangeEntry, ExchangeLine};
+pub use self::model::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};
+pub use self::model::source_key::SourceKey;
+pub use self::sandbox::limits::PluginLimits;
+pub use self::scripts::position::ScriptPosition;
+pub(crate) use self::workers::pool::MAX_DECODING_TIME;

@@ -18,7 +18,8 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use super::disk_space::available_bytes;
 use super::installation::MARK_AS_BACKUP;
 use super::integrity::check_schema_version;
-use super::{LongReads, PAGE_BYTES, StoreError, connect_options, unclean_stop};
+use super::wal::unclean_stop;
+use super::{LongReads, PAGE_BYTES, StoreError, connect_options};
 
 /// The subdirectory of the data directory in which a backup is built. Only one backup runs at a time.
 pub(super) const TEMP_DIR_NAME: &str = "backup.tmp";

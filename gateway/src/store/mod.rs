@@ -4,64 +4,49 @@
 //! nothing. This module deals with SQL, files and disk space, but not with the meaning of the rows.
 
 mod backup;
-mod bulk_insert;
-mod checkpoint;
 pub mod chunk;
-mod chunk_check;
-pub mod chunk_table;
-mod damaged_chunks;
 mod disk_space;
 mod installation;
 mod integrity;
-mod long_reads;
-mod measurement_index;
-mod measurement_series;
-mod measurement_watch;
+pub(crate) mod measurements;
 pub(crate) mod migrations;
-mod read_faults;
-mod read_timer;
+pub(crate) mod reads;
 mod recover;
-mod snapshot;
 mod table_sizes;
-mod transaction;
-mod unclean_stop;
 mod upgrade_backup;
-mod value_feed;
-mod wal_format;
-mod wal_inspection;
-mod write_connection;
+pub(crate) mod wal;
+pub(crate) mod writes;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use backup::{BackupError, back_up_running, back_up_stopped};
+pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, kept_copy_bytes};
+pub use installation::Installation;
+pub use integrity::{CheckReport, check};
+use migrations::MIGRATIONS;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+pub use recover::{RecoverError, RecoveryReport, recover};
 use sqlx::sqlite::{
     SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
 };
 use sqlx::{ConnectOptions as _, SqlitePool};
-
-pub use backup::{BackupError, back_up_running, back_up_stopped};
-pub use damaged_chunks::{DamagedChunk, is_reported_as_damaged, report_damaged_chunk};
-pub(crate) use damaged_chunks::{damaged_chunks, refresh_damaged_chunks};
-pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, kept_copy_bytes};
-pub use installation::Installation;
-pub use integrity::{CheckReport, check};
-pub use long_reads::LongReads;
-pub use measurement_watch::MeasurementWatch;
-pub use read_faults::{ReadFault, read_fault, wait_for_damage};
-pub use recover::{RecoverError, RecoveryReport, recover};
-pub use snapshot::Snapshot;
 pub(crate) use table_sizes::{estimate_table_bytes, estimate_table_bytes_without_rowid};
-pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
-pub use unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
-pub use value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
-pub use write_connection::WriteConnection;
 
-use migrations::MIGRATIONS;
-use wal_inspection::WalInspection;
-
-use crate::base::{config, fault_points};
+pub use self::chunk::damaged_chunks::{DamagedChunk, is_reported_as_damaged, report_damaged_chunk};
+pub(crate) use self::chunk::damaged_chunks::{damaged_chunks, refresh_damaged_chunks};
+pub use self::measurements::value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
+pub use self::measurements::watch::MeasurementWatch;
+pub use self::reads::long_reads::LongReads;
+pub use self::reads::read_faults::{ReadFault, read_fault, wait_for_damage};
+pub use self::reads::snapshot::Snapshot;
+use self::wal::inspection::WalInspection;
+pub use self::wal::unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
+pub use self::writes::transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
+pub use self::writes::write_connection::WriteConnection;
+use crate::base::config;
+use crate::base::process::fault_points;
 
 /// Name of the database file in the data directory.
 pub const FILE_NAME: &str = "tidegate.db";
@@ -166,7 +151,7 @@ impl StoreError {
             (5 | 6, _) => Self::Locked,
             (9, _) => Self::Interrupted,
             (11 | 26, _) => {
-                read_faults::record_damage(&text);
+                reads::read_faults::record_damage(&text);
                 Self::Damaged(text)
             }
             (13, _) => Self::Full,
@@ -175,7 +160,7 @@ impl StoreError {
             // SQLITE_IOERR_READ, SQLITE_IOERR_CORRUPTFS (a read that failed with EIO) and SQLITE_CANTOPEN leave the
             // disk unchanged.
             (_, 266 | 8458) | (14, _) => {
-                read_faults::record_read_error(&text);
+                reads::read_faults::record_read_error(&text);
                 Self::Database(cause)
             }
             // So does SQLITE_IOERR_NOMEM. After any other I/O error, the state of the disk is unknown.
@@ -246,7 +231,7 @@ impl Store {
             .await?;
         migrate(&mut connection, dir, config).await?;
         backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
-        let data_loss = unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
+        let data_loss = wal::unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
         let read_options = connect_options(&file)
             .read_only(true)
             .pragma("cache_size", cache_size_pragma(config.cache_bytes / 2))
@@ -255,7 +240,7 @@ impl Store {
             LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), config.cache_bytes / 8);
         let readers = pool_options(MAX_SHORT_READERS).connect_lazy_with(read_options);
         let writer = WriteConnection::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
-        read_faults::reset();
+        reads::read_faults::reset();
         Ok(Self { writer, readers, long_reads, data_loss })
     }
 
@@ -357,7 +342,7 @@ mod tests {
         let config = config::StoreConfig::default();
         Store::open(dir.path(), &config).await.unwrap().close().await.unwrap();
         let store = Store::open(dir.path(), &config).await.unwrap();
-        let frames = disk_space::file_len(&wal_path_in(dir.path())) / wal_format::FRAME_BYTES;
+        let frames = disk_space::file_len(&wal_path_in(dir.path())) / wal::format::FRAME_BYTES;
         assert_eq!(frames, 2, "the marker of a running gateway, and its padding");
         let mode: i64 = sqlx::query_scalar("PRAGMA auto_vacuum").fetch_one(&store.readers).await.unwrap();
         assert_eq!(mode, 2, "SQLite's number for INCREMENTAL");

@@ -153,7 +153,7 @@ impl TenantTable<'_> {
     /// Looks up a tenant that has not been removed.
     ///
     /// # Errors
-    /// [`AccountError::NotFound`].
+    /// [`AccountError::NoSuchTenant`].
     pub async fn get(&self, name: &Tenant) -> Result<TenantRow, AccountError> {
         let created_ms: Option<i64> =
             sqlx::query_scalar("SELECT created FROM tenant WHERE name = ? AND removed IS NULL")

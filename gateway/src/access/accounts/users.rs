@@ -185,7 +185,7 @@ impl UserTable<'_> {
     /// Looks up a user.
     ///
     /// # Errors
-    /// [`AccountError::NotFound`].
+    /// [`AccountError::NoSuchUser`].
     pub async fn get(&self, name: &str) -> Result<Account, AccountError> {
         self.find(name).await?.ok_or(AccountError::NoSuchUser)
     }

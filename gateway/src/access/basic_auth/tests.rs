@@ -1,6 +1,5 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
-use base64::engine::general_purpose::STANDARD as PADDED;
-use base64::engine::general_purpose::STANDARD_NO_PAD as UNPADDED;
+use base64::engine::general_purpose::{STANDARD as PADDED, STANDARD_NO_PAD as UNPADDED};
 
 use super::*;
 use crate::access::PasswordVersion;

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::admin::output_queues::spec::OutputQueueSpec;
+use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use crate::base::generated_docs::check_file;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::spec;

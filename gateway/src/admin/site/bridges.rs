@@ -7,7 +7,7 @@ use super::field_errors::{Fields, into_fields};
 use super::plan::Planner;
 use super::secrets::SecretPath;
 use crate::admin::AdminState;
-use crate::admin::bridges::{remove, store};
+use crate::admin::api::mqtt::bridges::{remove, store};
 use crate::base::message::Tenant;
 use crate::broker::bridge::BridgeDefinition;
 

@@ -4,8 +4,8 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::Fields;
 use super::plan::Planner;
 use crate::admin::AdminState;
-use crate::admin::destinations::{MAX_DESTINATIONS, allowed, check_without_lookup, store};
-use crate::base::allowed_destinations::Destination;
+use crate::admin::api::destinations::{MAX_DESTINATIONS, allowed, check_without_lookup, store};
+use crate::base::net::allowed_destinations::Destination;
 
 const KIND: ItemKind = ItemKind::Destination;
 

@@ -25,6 +25,7 @@ mod outputs;
 mod plan;
 mod plugin_refs;
 mod plugins;
+pub(crate) mod queue_policy;
 #[cfg(test)]
 mod reference_page;
 mod retention;

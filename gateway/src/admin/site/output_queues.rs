@@ -5,16 +5,16 @@ use serde_json::{Value, json};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
+use super::queue_policy::{policy_of, site_defaults};
 use super::subscriptions::{
     PluginLists, add_plugin_lists, check_built_in_plugins, check_plugins, check_update, resolve_plugins,
     take_plugin_lists,
 };
 use super::topics::postpone_lower_limits;
 use crate::admin::AdminState;
-use crate::admin::output_queues::changes::OwnQueue;
-use crate::admin::output_queues::limits::queue_settings;
-use crate::admin::output_queues::spec::OutputQueueSpec;
-use crate::admin::queue_policy::{policy_of, site_defaults};
+use crate::admin::api::outputs::queues::changes::OwnQueue;
+use crate::admin::api::outputs::queues::limits::queue_settings;
+use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::engine::backlog::{TopicKey, TopicSettings};

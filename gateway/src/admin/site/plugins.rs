@@ -12,7 +12,7 @@ use super::plan::{ChangeAction, Planner, SiteChange};
 use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
 use crate::access::Role;
 use crate::admin::AdminState;
-use crate::admin::plugins::handlers::{delete_versions, parse_world};
+use crate::admin::api::plugins::handlers::{delete_versions, parse_world};
 use crate::core::error::ApiError;
 use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, plugin_source};
 use crate::http::caller::Caller;

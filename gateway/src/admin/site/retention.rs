@@ -6,7 +6,7 @@ use super::document::{ItemKind, SETTINGS_NAME, SiteItem};
 use super::field_errors::{Fields, into_fields, to_text};
 use super::plan::Planner;
 use crate::admin::AdminState;
-use crate::admin::retention::handlers::{RetentionSpec, apply, preview};
+use crate::admin::api::storage::retention::{RetentionSpec, apply, preview};
 use crate::base::spec;
 use crate::core::error::ApiError;
 

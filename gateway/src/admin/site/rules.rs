@@ -15,7 +15,7 @@ use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
 use super::settings;
 use crate::admin::AdminState;
-use crate::admin::rules::validation::{Candidate, RuleValidator, parse_rule};
+use crate::admin::api::rules::validation::{Candidate, RuleValidator, parse_rule};
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::plugin::World;

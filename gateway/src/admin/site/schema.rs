@@ -7,9 +7,9 @@
 use serde_json::{Map, Value, json};
 
 use super::document::ItemKind;
+use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
+use crate::admin::api::storage::retention::RetentionSpec;
 use crate::admin::openapi;
-use crate::admin::output_queues::spec::OutputQueueSpec;
-use crate::admin::retention::handlers::RetentionSpec;
 use crate::base::spec;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;

@@ -10,7 +10,7 @@ use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::Planner;
 use crate::access::Role;
 use crate::admin::AdminState;
-use crate::admin::tenants::tenant_table;
+use crate::admin::api::tenants::tenant_table;
 use crate::core::error::ApiError;
 use crate::dsh::streams::StreamSettings;
 use crate::dsh::streams::handlers::{check_name, check_update, remove_if_exists, store};

@@ -26,7 +26,7 @@ use self::wall_clock::{
     CHECKPOINT_INTERVAL_MS, ClockEvidence, JUMP_THRESHOLD_MS, LastRun, SystemClockReading, WallClock,
 };
 use self::wrong_dates::WrongDates;
-use super::timestamps;
+use super::time::timestamps;
 
 /// The file in the data directory that records when the gateway last ran.
 const FILE_NAME: &str = "clock.json";
@@ -279,7 +279,7 @@ impl TimeSource {
     }
 
     fn monotonic_ms(&self) -> i64 {
-        if let Some((_, monotonic_ms)) = crate::base::fault_points::stopped_clock() {
+        if let Some((_, monotonic_ms)) = super::process::fault_points::stopped_clock() {
             return monotonic_ms;
         }
         match self {
@@ -295,8 +295,8 @@ fn system_ms() -> i64 {
         Err(before) => (-1, before.duration()),
     };
     let ms = i64::try_from(distance.as_millis()).map_or(i64::MAX, |ms| sign * ms);
-    let ms = crate::base::fault_points::stopped_clock().map_or(ms, |(wall_ms, _)| wall_ms);
-    let ms = ms.saturating_add(crate::base::fault_points::clock_offset_ms());
+    let ms = super::process::fault_points::stopped_clock().map_or(ms, |(wall_ms, _)| wall_ms);
+    let ms = ms.saturating_add(super::process::fault_points::clock_offset_ms());
     ms
 }
 

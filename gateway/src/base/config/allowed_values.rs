@@ -9,7 +9,7 @@ use ::config::{Value, ValueKind};
 use tracing_subscriber::filter::Targets;
 
 use super::ListenAddr;
-use crate::base::outgoing_connections::Networks;
+use crate::base::net::outgoing_connections::Networks;
 
 /// The values that a key accepts.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Ma
 
 use super::Config;
 use super::allowed_values::{ConfigSource, KEYS, ValueRule, nearest_key, rule_for};
-use crate::base::text_encoding::read_small_text;
+use crate::base::text::text_encoding::read_small_text;
 
 const PREFIX: &str = "TIDEGATE_";
 const SEPARATOR: &str = "__";
@@ -314,7 +314,7 @@ mod tests {
 
     use super::*;
     use crate::base::config::{LogFormat, Profile};
-    use crate::base::text_encoding::MAX_FILE_BYTES;
+    use crate::base::text::text_encoding::MAX_FILE_BYTES;
 
     fn from_file(text: &str) -> Result<Config, ConfigError> {
         from_both(text, &[])

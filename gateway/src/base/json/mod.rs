@@ -31,7 +31,7 @@ pub(crate) use self::syntax_errors::explain_syntax_error;
 pub use self::trees::{TreeBudget, TreeError};
 pub(crate) use self::trees::{count_plain_fields, parse, parse_pruned, parse_tree};
 pub use self::write::{write_escaped, write_field, write_one_line, write_string, write_string_field};
-use super::allowed_destinations::Destination;
+use super::net::allowed_destinations::Destination;
 
 /// What is wrong with a client's input, and where. Safe to show to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

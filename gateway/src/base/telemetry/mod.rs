@@ -20,11 +20,6 @@ mod refused_publications;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
-
 pub(crate) use counters::{
     CORRUPT_REASON, ConnectionGuard, MESSAGES_DROPPED, REQUESTS_REFUSED, UnsentBytesGuard, acknowledgements_ignored,
     canaries_rolled_back, commands_finished, commits_failed, connections_limited, counters, invalid_records,
@@ -32,9 +27,13 @@ pub(crate) use counters::{
     requests_refused, responses_lost, rule_faults, rule_firings, tls_handshakes_failed,
 };
 pub(crate) use log_throttle::LogThrottle;
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 pub(crate) use refused_publications::{
     EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries,
 };
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::catalog::{MetricKind, all_metrics};
 pub(crate) use self::log_escaping::escape as escape_controls;
@@ -90,7 +89,7 @@ impl MetricsExporter {
         counters::register();
         process::register();
         let drain_handle = handle.clone();
-        tokio::spawn(super::supervisor::supervised("metrics", async move {
+        tokio::spawn(super::process::supervisor::supervised("metrics", async move {
             loop {
                 tokio::time::sleep(HISTOGRAM_DRAIN_INTERVAL).await;
                 drain_handle.run_upkeep();

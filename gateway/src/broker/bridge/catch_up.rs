@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use super::link::BridgeLink;
 use super::local_session::LocalSession;
+use crate::client::failure::PushFailure;
+use crate::client::mqtt::{RemoteFilter, RetainForwardRule};
 use crate::mqtt::message::{MAX_SESSION_PACKET_ID, MessageDelivery};
-use crate::output::mqtt::client::{RemoteFilter, RetainForwardRule};
-use crate::output::transport::PushFailure;
 
 /// What the other broker may lack. It outlasts connections.
 pub(super) struct MissingRetained {

@@ -13,10 +13,10 @@ use super::catch_up::CatchUp;
 use super::incoming::IncomingMessages;
 use super::link::{BridgeLink, local_failure};
 use super::outgoing::OutgoingMessages;
+use crate::client::failure::PushFailure;
+use crate::client::mqtt::{AckKind, RemotePacket};
 use crate::mqtt::codec::Reason;
 use crate::mqtt::session::{SendQuota, Session as _, SessionEvent};
-use crate::output::mqtt::client::{AckKind, RemotePacket};
-use crate::output::transport::PushFailure;
 
 /// While the socket stalls, messages stay in the session, where its limits apply and commands can be withdrawn.
 const MAX_UNWRITTEN_BYTES: usize = 4 << 10;

@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::routes::{RouteFields, Routes};
 use crate::base::json::InvalidInput;
 use crate::base::spec;
-use crate::output::endpoint::PushEndpoint;
-use crate::output::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
-use crate::output::mqtt::login_options::LoginFields;
-use crate::output::target_secrets;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
+use crate::client::mqtt::login_options::LoginFields;
+use crate::client::target_secrets;
 
 const MAX_NAME_BYTES: usize = 64;
 const MAX_BRIDGES_PER_TENANT: usize = 32;

@@ -9,9 +9,9 @@ use super::link::BridgeLink;
 use super::local_session::RetainedOrigin;
 use super::properties;
 use super::routes::rename;
+use crate::client::mqtt::{AckKind, RemoteAck, RemoteMessage};
 use crate::mqtt::codec::{IncomingPublication, MessageProperties, Reason};
 use crate::mqtt::session::Session as _;
-use crate::output::mqtt::client::{AckKind, RemoteAck, RemoteMessage};
 
 /// While the gateway accepts nothing, the bridge reads on up to this size, to find the acknowledgements of its own
 /// messages.

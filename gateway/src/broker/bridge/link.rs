@@ -6,9 +6,9 @@ use super::local_session::LocalSession;
 use super::routes::Routes;
 use super::status::BridgeStatus;
 use crate::broker::client::BrokerSession;
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::client::mqtt::MqttClient;
 use crate::mqtt::codec::Reason;
-use crate::output::mqtt::client::MqttClient;
-use crate::output::transport::{PushFailure, PushFailureKind};
 
 /// The connections to the two brokers.
 pub(super) struct BridgeLink<'a> {

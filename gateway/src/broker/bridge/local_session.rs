@@ -7,11 +7,11 @@ use super::definition::BridgeDefinition;
 use super::status::BridgeStatus;
 use crate::base::message::Tenant;
 use crate::broker::client::BrokerSession;
-use crate::broker::refusing_session::RefusingSession;
+use crate::broker::permissions::refusing_session::RefusingSession;
 use crate::broker::service::Broker;
 use crate::broker::session_state::{RetainedScan, SessionState};
 use crate::broker::state::session_removed;
-use crate::broker::subscriptions::{BRIDGE_USER_PREFIX, FilterKind, SessionId};
+use crate::broker::topics::subscriptions::{BRIDGE_USER_PREFIX, FilterKind, SessionId};
 use crate::mqtt::codec::{Reason, RetainHandling, SubscriptionOptions};
 
 pub(super) enum RetainedOrigin {

@@ -11,11 +11,11 @@ use super::link::{BridgeLink, local_failure};
 use super::properties;
 use super::routes::rename;
 use super::suspects::Suspects;
+use crate::client::failure::{PushFailure, transfer_allowance};
+use crate::client::mqtt::{AckKind, BrokerRefusal, RefusalAdvice, RemoteAck, RemoteMessage};
 use crate::mqtt::codec::{AckType, PacketAck};
 use crate::mqtt::message::MessageDelivery;
 use crate::mqtt::session::Session as _;
-use crate::output::mqtt::client::{AckKind, BrokerRefusal, RefusalAdvice, RemoteAck, RemoteMessage};
-use crate::output::transport::{PushFailure, transfer_allowance};
 
 /// Long, because an acknowledgement can be behind many incoming messages. Pings detect a dead connection sooner.
 const ACK_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,9 +4,9 @@
 
 use bytes::BytesMut;
 
+use crate::client::mqtt::PublishProperties;
+use crate::client::mqtt::strings::is_disallowed;
 use crate::mqtt::codec::MessageProperties;
-use crate::output::mqtt::client::PublishProperties;
-use crate::output::mqtt::strings::is_disallowed;
 
 pub(super) fn to_remote(encoded: &[u8], expiry_seconds: Option<u32>) -> Option<Box<PublishProperties>> {
     if encoded.is_empty() && expiry_seconds.is_none() {

@@ -17,11 +17,11 @@ use super::status::{BridgeState, BridgeStatus, BridgeSummary};
 use super::task::{BridgeServices, BridgeTask};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::broker::service::Broker;
+use crate::client::mqtt::random_client_id;
 use crate::engine::writer::WriteError;
 use crate::http::shared_state::SharedState;
-use crate::output::mqtt::client::random_client_id;
 use crate::store::{Statement, StoreError, Value};
 
 const MAX_BRIDGES: usize = 64;

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::base::json::InvalidInput;
-use crate::broker::reserved_topics::{SHARE_PREFIX, is_reserved};
+use crate::broker::permissions::reserved_topics::{SHARE_PREFIX, is_reserved};
 use crate::mqtt::topics::{check_filter, filters_overlap};
 
 pub(super) const MAX_FILTERS: usize = 256;

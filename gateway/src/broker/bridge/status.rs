@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::definition::BridgeDefinition;
 use crate::base::message::Tenant;
 use crate::base::text::shorten;
-use crate::broker::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
+use crate::broker::permissions::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -18,11 +18,11 @@ use super::outgoing::OutgoingMessages;
 use super::status::{BridgeState, BridgeStatus};
 use super::suspects::Suspects;
 use crate::base::config::PushConfig;
+use crate::client::connector::PushConnector;
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, Reconnection};
 use crate::mqtt::codec::Reason;
 use crate::mqtt::session::Session as _;
-use crate::output::connector::PushConnector;
-use crate::output::mqtt::client::{BrokerRefusal, ClientOptions, MqttClient, Reconnection};
-use crate::output::transport::{PushFailure, PushFailureKind};
 
 /// What the gateway provides to all bridges.
 pub(super) struct BridgeServices {

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::pending_writes::{LOST_FOR_INPUT, Publication, QueuedWrite, RoutedMessage, record_loss};
+use super::released_rows::{RowSummary, StoredMessage};
 use super::{Commit, CommitOutcome, PlannedWrite};
-use crate::broker::pending_writes::{LOST_FOR_INPUT, Publication, QueuedWrite, RoutedMessage, record_loss};
 use crate::broker::queue::RowOutcome;
-use crate::broker::released_rows::{RowSummary, StoredMessage};
 use crate::broker::state::BrokerState;
-use crate::broker::subscriptions::SessionId;
+use crate::broker::topics::subscriptions::SessionId;
 use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
 
 /// When the dirty state is written again after a failure.

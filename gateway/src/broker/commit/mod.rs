@@ -4,8 +4,14 @@
 //! The broker does not use the stream log, which deletes only its oldest records: one offline session would keep the
 //! messages of all others on disk.
 
+pub(crate) mod ack_waits;
 mod completion;
+pub(crate) mod pending_writes;
 mod planning;
+pub(crate) mod receipt;
+pub(crate) mod released_rows;
+pub(crate) mod resendable_rows;
+pub(crate) mod task;
 mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,14 +19,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use self::pending_writes::{DirtyState, QueuedWrite, RoutedMessage};
+use self::released_rows::{RowSize, RowSummary};
+use super::limits::reserved_space::ReservedSpace;
 use super::open_offers::OfferBarrier;
-use super::pending_writes::{DirtyState, QueuedWrite, RoutedMessage};
-use super::released_rows::{RowSize, RowSummary};
-use super::reserved_space::ReservedSpace;
-use super::retained::RetainedMessage;
 use super::state::BrokerState;
 use super::stored::statements;
-use super::subscriptions::SessionId;
+use super::topics::retained::RetainedMessage;
+use super::topics::subscriptions::SessionId;
 use crate::base::message::Tenant;
 use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
 use crate::store::Statement;

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::pending_writes::{QueuedWrite, RoutedMessage};
 use super::{Commit, PlannedWrite};
-use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
 use crate::broker::state::BrokerState;
 use crate::broker::stored::statements;
-use crate::broker::subscriptions::SessionId;
+use crate::broker::topics::subscriptions::SessionId;
 
 /// The ids that are left free below those of a commit's held messages. Live messages use them during the commit,
 /// because they enter the queues first. If they run out, further messages are held.

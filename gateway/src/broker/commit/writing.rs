@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::pending_writes::QueuedWrite;
 use super::{Commit, CommitOutcome, PlannedWrite};
-use crate::base::fault_points;
+use crate::base::process::fault_points;
 use crate::broker::durable_subscribers::{DurableSubscriber, Handover};
-use crate::broker::pending_writes::QueuedWrite;
 use crate::broker::stored::statements;
 use crate::engine::writer::{Change, CommitReply, WriteError, Writer};
 use crate::store::{Statement, WriteEffect};

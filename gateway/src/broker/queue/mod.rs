@@ -12,7 +12,7 @@ use self::tail::{QueueTail, position_if_consecutive};
 pub(super) use self::usage::{ENTRY_MEMORY_BYTES, message_memory_bytes};
 use self::waiting::{QueuedMessage, SPANS_PER_LIMIT, WaitingEntry};
 pub(super) use self::waiting::{Span, SpanRow, WaitingMessages};
-use super::released_rows::{RowSummary, StoredMessage};
+use super::commit::released_rows::{RowSummary, StoredMessage};
 use crate::base::fast_hash::FastHashMap;
 use crate::mqtt::codec::{AckType, PacketAck, Reason};
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::waiting::QueuedMessage;
-use crate::broker::released_rows::StoredMessage;
+use crate::broker::commit::released_rows::StoredMessage;
 
 /// The memory that a pending message uses for each persistent receiver.
 pub(in crate::broker) const PENDING_ENTRY_BYTES: usize = size_of::<TailEntry>();

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::clock::Clock;
-use crate::broker::released_rows::SharedReleasedRows;
-use crate::broker::subscriptions::SessionId;
+use crate::broker::commit::released_rows::SharedReleasedRows;
+use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::transmission::Outbound;
 
 const MAX_IN_FLIGHT: usize = 5;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::waiting::{QueuedMessage, WaitingEntry};
 use super::{InFlightMessage, SessionQueue};
-use crate::broker::released_rows::StoredMessage;
+use crate::broker::commit::released_rows::StoredMessage;
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::ARC_BYTES;
 

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::broker::released_rows::{RowSummary, SharedReleasedRows, StoredMessage};
-use crate::broker::subscriptions::SessionId;
+use crate::broker::commit::released_rows::{RowSummary, SharedReleasedRows, StoredMessage};
+use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, QUEUE_ENTRY_BYTES};
 use crate::mqtt::transmission::Ticket;
 

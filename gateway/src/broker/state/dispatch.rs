@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 use super::BrokerState;
-use crate::broker::pending_writes::{Publication, QueuedWrite, RoutedMessage};
-use crate::broker::receipt::Receipt;
+use crate::broker::commit::pending_writes::{Publication, QueuedWrite, RoutedMessage};
+use crate::broker::commit::receipt::Receipt;
 use crate::broker::session_state::ClientSignals;
 use crate::broker::wakeups::Wakeups;
 

@@ -4,13 +4,13 @@ use super::limits::MemoryRequest;
 use super::{BrokerState, session_removed};
 use crate::access::Principal;
 use crate::base::message::Tenant;
-use crate::broker::acl::Grant;
-use crate::broker::drops::DropReason;
-use crate::broker::limit_statistics::SharedLimit;
-use crate::broker::pending_writes::QueuedWrite;
+use crate::broker::commit::pending_writes::QueuedWrite;
+use crate::broker::limits::drops::DropReason;
+use crate::broker::limits::statistics::SharedLimit;
 use crate::broker::permissions::TopicAccess;
+use crate::broker::permissions::acl::Grant;
 use crate::broker::session_state::{RetainedScan, SessionConnection, SessionState, Will};
-use crate::broker::subscriptions::{FilterKind, SessionId, subscription_bytes};
+use crate::broker::topics::subscriptions::{FilterKind, SessionId, subscription_bytes};
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
 use crate::mqtt::session::{MqttLogin, SessionStart, login_revoked};
 

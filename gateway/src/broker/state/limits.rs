@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::BrokerState;
 use crate::base::message::Tenant;
-use crate::broker::drops::DropReason;
-use crate::broker::limit_statistics::SharedLimit;
-use crate::broker::ranking::{SessionUsage, UsageRanking};
-use crate::broker::retained::RetainedGrowth;
+use crate::broker::limits::drops::DropReason;
+use crate::broker::limits::ranking::{SessionUsage, UsageRanking};
+use crate::broker::limits::statistics::SharedLimit;
 use crate::broker::session_state::SessionState;
-use crate::broker::subscriptions::SessionId;
+use crate::broker::topics::retained::RetainedGrowth;
+use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::codec::{Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 

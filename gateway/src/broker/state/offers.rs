@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 
 use super::BrokerState;
 use crate::base::message::Tenant;
+use crate::broker::commit::pending_writes::{LOST_FOR_INPUT, RoutedMessage, record_loss};
+use crate::broker::commit::receipt::Receipt;
 use crate::broker::durable_subscribers::Handover;
 use crate::broker::open_offers::OfferBarrier;
-use crate::broker::pending_writes::{LOST_FOR_INPUT, RoutedMessage, record_loss};
-use crate::broker::receipt::Receipt;
 use crate::broker::session_state::ClientSignals;
 use crate::engine::writer::WriteError;
 use crate::mqtt::message::ApplicationMessage;

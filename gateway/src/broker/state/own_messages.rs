@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::BrokerState;
 use crate::base::message::Tenant;
-use crate::broker::drops::DropReason;
+use crate::broker::limits::drops::DropReason;
 use crate::broker::permissions::TopicAccess;
-use crate::broker::subscriptions::SessionId;
+use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::transmission::{Outbound, Ticket};
 

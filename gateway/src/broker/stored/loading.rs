@@ -9,13 +9,13 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::encoding::{InFlightList, ReceiverList, RetainedOriginRecord, decode_options};
 use super::reading::{RowHeader, decode};
-use crate::broker::limit_statistics::SharedLimit;
+use crate::broker::commit::released_rows::RowSummary;
+use crate::broker::limits::statistics::SharedLimit;
 use crate::broker::queue::InFlightRecord;
-use crate::broker::released_rows::RowSummary;
-use crate::broker::retained::RetainedOrigin;
 use crate::broker::session_state::SessionState;
 use crate::broker::state::BrokerState;
-use crate::broker::subscriptions::{SessionId, subscription_bytes};
+use crate::broker::topics::retained::RetainedOrigin;
+use crate::broker::topics::subscriptions::{SessionId, subscription_bytes};
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::StoreError;
 

@@ -11,9 +11,9 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::encoding::{EncodedReceivers, ReceiverList, ReceiverRecord, ReceiverSession, row_disk_bytes};
 use crate::base::fast_hash::FastHashMap;
+use crate::broker::commit::released_rows::{RowSize, RowSummary};
 use crate::broker::queue::{Span, SpanRow};
-use crate::broker::released_rows::{RowSize, RowSummary};
-use crate::broker::subscriptions::SessionId;
+use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::StoreError;
 

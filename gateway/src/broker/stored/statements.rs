@@ -8,12 +8,12 @@ use super::encoding::{
     InFlightList, ReceiverList, ReceiverRecord, RetainedOriginRecord, encode_options, row_disk_bytes,
 };
 use crate::base::message::Tenant;
-use crate::broker::pending_writes::RoutedMessage;
+use crate::broker::commit::pending_writes::RoutedMessage;
+use crate::broker::commit::released_rows::{RowSize, RowSummary};
 use crate::broker::permissions::TopicPermissions;
-use crate::broker::released_rows::{RowSize, RowSummary};
-use crate::broker::retained::RetainedMessage;
 use crate::broker::session_state::SessionState;
-use crate::broker::subscriptions::{Receiver, SessionId};
+use crate::broker::topics::retained::RetainedMessage;
+use crate::broker::topics::subscriptions::{Receiver, SessionId};
 use crate::mqtt::codec::SubscriptionOptions;
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::{Statement, Value};

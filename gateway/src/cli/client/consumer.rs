@@ -21,7 +21,7 @@ use super::mqtt::{MqttClient, MqttEvent};
 use super::retry::ConnectError;
 use super::{GatewayClient, REQUEST_TIMEOUT, Socket};
 use crate::base::notification_frame::BASE64_HEADER;
-use crate::cli::output::escape_line;
+use crate::cli::terminal::escape_line;
 
 /// Time allowed for the closing handshake before the socket is dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -32,11 +32,11 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use self::retry::ConnectError;
+use super::terminal::escape_line;
 use crate::access::DEFAULT_TENANT;
-use crate::base::connection_errors::{Misconfiguration, is_caused_by, root_cause};
-use crate::base::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
+use crate::base::net::connection_errors::{Misconfiguration, is_caused_by, root_cause};
+use crate::base::net::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
 use crate::base::tls;
-use crate::cli::output::escape_line;
 use crate::core::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;

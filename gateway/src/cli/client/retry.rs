@@ -6,8 +6,8 @@ use hyper::StatusCode;
 use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 
-use crate::base::backoff::{ExponentialBackoff, equal_jitter};
-use crate::base::connection_errors::root_cause;
+use crate::base::net::backoff::{ExponentialBackoff, equal_jitter};
+use crate::base::net::connection_errors::root_cause;
 use crate::base::random::random_fraction;
 
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(30);

@@ -24,7 +24,7 @@ use self::tally::{DemoTopic, GatewayStats, MessageKind, Tally, TopicCounts};
 use self::traffic::{DemoTraffic, MQTT_DEVICE_SERIAL, SEND_INTERVAL, rest_path, subscription, type_name};
 use super::client::consumer::{stop_token, unless_stopped};
 use super::client::{Error, GatewayClient};
-use crate::cli::output::print_text;
+use super::terminal::print_text;
 
 /// Number of simulated devices.
 const DEVICE_COUNT: u32 = 30;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::tally::{DemoTopic, LastSeenIds, MessageKey, MessageKind, Tally};
 use crate::base::clock::Clock;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::cli::client::consumer::{Consumer, ConsumerSpec, ParsedFrame, unless_stopped};
 use crate::cli::client::mqtt::MqttClient;
 use crate::cli::client::retry::ConnectError;

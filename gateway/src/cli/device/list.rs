@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::SERIAL_TYPE;
 use super::values::{fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::{Error, GatewayClient};
-use crate::cli::output::{cell, eprint, print, table, text};
+use crate::cli::terminal::{cell, eprint, print, table, text};
 
 /// Limit for concurrent lookups of external ids.
 const MAX_CONCURRENT_REQUESTS: usize = 8;

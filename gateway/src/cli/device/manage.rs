@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::values::{device_path, fetch_device, named_values, value_with_unit, warn_of_missing_values};
 use crate::base::text::join_with_or;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{cell, print, table, text};
+use crate::cli::terminal::{cell, print, table, text};
 
 /// The arguments of a command for one device.
 #[derive(Args, Debug)]

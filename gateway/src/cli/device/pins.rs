@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::manage::TargetArgs;
 use super::values::fetch_device;
-use crate::admin::devices::PINS_PATH;
+use crate::admin::api::devices::PINS_PATH;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{cell, print_result, table};
+use crate::cli::terminal::{cell, print_result, table};
 
 /// `tidegate device pins`
 #[derive(Args, Debug)]

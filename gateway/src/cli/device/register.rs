@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{find_by_serial, parse_serial, required_field};
 use crate::access::accounts::device_user_name;
 use crate::cli::client::{Error, GatewayClient};
-use crate::cli::output::{eprint, print};
+use crate::cli::terminal::{eprint, print};
 use crate::http::request::encode_path_segment;
 
 const REQUESTS_PATH: &str = "/devicecontrol/newDeviceRequests";

@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::{find_by_serial, parse_serial};
-use crate::base::backoff::ExponentialBackoff;
+use crate::base::net::backoff::ExponentialBackoff;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::{ConnectError, RECONNECT_BACKOFF, next_delay};
 use crate::cli::client::{GatewayClient, REQUEST_TIMEOUT};
-use crate::cli::output::{eprint, print};
+use crate::cli::terminal::{eprint, print};
 
 /// The SmartREST topics for rows, responses and errors.
 const UPSTREAM_TOPIC: &str = "s/us";

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::admin::devices::DEVICES_PATH;
+use crate::admin::api::devices::DEVICES_PATH;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{cell, eprint, text};
+use crate::cli::terminal::{cell, eprint, text};
 use crate::http::request::encode_path_segment;
 
 /// Each request continues the gateway's search for rarely sent values.

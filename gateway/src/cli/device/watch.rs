@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::values::{named_values, value_with_unit};
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{eprint, print, text};
+use crate::cli::terminal::{eprint, print, text};
 
 /// `tidegate device watch`
 #[derive(Args, Debug)]

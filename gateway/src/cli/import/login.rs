@@ -6,10 +6,10 @@ use std::process::Command;
 use anyhow::ensure;
 
 use crate::access::DEFAULT_TENANT;
-use crate::admin::tenants::DEFAULT_ADMIN_NAME;
+use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
 use crate::cli::client::{ClientArgs, GatewayClient};
-use crate::cli::output::eprint;
 use crate::cli::secrets::read_variable;
+use crate::cli::terminal::eprint;
 
 /// Defaults to the first administrator, and asks for a missing password if there is a terminal.
 pub(super) fn client(mut gateway: ClientArgs) -> anyhow::Result<GatewayClient> {

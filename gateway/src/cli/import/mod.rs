@@ -15,7 +15,7 @@ use self::mosquitto::ReadOptions;
 use self::report::ImportReport;
 use self::upload::Uploader;
 use super::client::ClientArgs;
-use super::output::print;
+use super::terminal::print;
 
 /// `tidegate import`
 #[derive(Args, Debug)]

@@ -2,7 +2,7 @@
 
 use super::mosquitto::Findings;
 use crate::access::{ANONYMOUS_USER, UNKNOWN_USER};
-use crate::admin::import::document::{ImportOutcome, ImportedUser, ItemResult};
+use crate::admin::api::import::document::{ImportOutcome, ImportedUser, ItemResult};
 
 /// A full store can refuse thousands of retained messages for the same reason.
 const MAX_LISTED_TOPICS: usize = 20;

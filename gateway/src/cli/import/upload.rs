@@ -6,8 +6,8 @@ use anyhow::{Context as _, ensure};
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 
-use crate::admin::import::IMPORT_PATH;
-use crate::admin::import::document::{ImportOutcome, ItemResult, MAX_ITEMS};
+use crate::admin::api::import::IMPORT_PATH;
+use crate::admin::api::import::document::{ImportOutcome, ItemResult, MAX_ITEMS};
 use crate::cli::client::{self, GatewayClient};
 
 /// A larger item gets a request of its own.

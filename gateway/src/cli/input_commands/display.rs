@@ -3,11 +3,11 @@
 use anyhow::Context as _;
 use serde_json::Value;
 
-use crate::admin::inputs::discovery::ENTITY_STATES;
-use crate::admin::inputs::input_json::InputJson;
+use crate::admin::api::inputs::discovery::ENTITY_STATES;
+use crate::admin::api::inputs::input_json::InputJson;
 use crate::base::json::{JsonFields, JsonLimits};
-use crate::cli::output::{cell, plugin_name, table, text};
-use crate::cli::payload_display::{escape_lines, payload_line};
+use crate::cli::terminal::payload_display::{escape_lines, payload_line};
+use crate::cli::terminal::{cell, plugin_name, table, text};
 use crate::input::{InputSpec, sources};
 
 pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {

@@ -7,9 +7,9 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::admin::inputs::serial_ports::SERIAL_PORTS_PATH;
+use crate::admin::api::inputs::serial_ports::SERIAL_PORTS_PATH;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{cell, eprint, print, print_result, table, text};
+use crate::cli::terminal::{cell, eprint, print, print_result, table, text};
 
 // The query of the built-in Modbus drivers. Not a doc comment, which clap would show as the description of the command.
 #[derive(Args, Debug, Serialize)]

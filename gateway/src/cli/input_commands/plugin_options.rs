@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 
 use super::options::{DecoderChoice, InputOptions};
 use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
-use crate::base::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
+use crate::base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{cell, eprint, text};
 use crate::cli::plugin::arguments::detect_language;
 use crate::cli::plugin::upload;
+use crate::cli::terminal::{cell, eprint, text};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 use crate::input::{InputSpec, sources};

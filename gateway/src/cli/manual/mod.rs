@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use clap::Command;
 
-use crate::cli::output::print_text;
+use super::terminal::print_text;
 
 const FOOTER: &str = concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION"));
 /// The roff sections appended to the main page.

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::admin::output_queues::spec::OutputQueueSpec;
-use crate::cli::output::{cell, table, text};
-use crate::cli::payload_display::{escape_lines, payload_line};
+use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
+use crate::cli::terminal::payload_display::{escape_lines, payload_line};
+use crate::cli::terminal::{cell, table, text};
 
 pub(super) fn output_table(outputs: &[Value]) -> Vec<String> {
     let row = |output: &Value| {

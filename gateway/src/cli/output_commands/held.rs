@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::display::message_lines;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{eprint, print, print_result};
+use crate::cli::terminal::{eprint, print, print_result};
 
 // `Owner` has the argument that names the output or the subscription.
 #[derive(Subcommand, Debug)]

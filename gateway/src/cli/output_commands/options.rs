@@ -7,12 +7,12 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
 
-use crate::admin::output_queues::spec::OutputQueueSpec;
+use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use crate::base::json::{self, InvalidInput};
-use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
-use crate::cli::output::text;
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
+use crate::cli::terminal::text;
 use crate::output::formats;
 
 const LOGIN_HEADING: &str = "Login and connection";

@@ -8,10 +8,10 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
-use crate::admin::inputs::INPUTS_PATH;
+use crate::admin::api::inputs::INPUTS_PATH;
 use crate::base::json::{self, InvalidInput};
-use crate::base::text_encoding::BYTE_ORDER_MARK;
-use crate::cli::output::{cell, eprint};
+use crate::base::text::text_encoding::BYTE_ORDER_MARK;
+use crate::cli::terminal::{cell, eprint};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::http::request::encode_path_segment;
 

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 
-use crate::cli::output::print;
-use crate::plugin::compile_target::CompileTarget;
-use crate::plugin::precompiled::{compile_to_dir, embedded_components};
+use crate::cli::terminal::print;
+use crate::plugin::loading::compile_target::CompileTarget;
+use crate::plugin::loading::precompiled::{compile_to_dir, embedded_components};
 
 /// `tidegate plugin compile`
 #[derive(Args, Debug)]

@@ -10,7 +10,7 @@ use hyper::Method;
 
 use super::arguments::plugin_path;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{cell, text};
+use crate::cli::terminal::{cell, text};
 use crate::engine::plugin_registry::PluginLanguage;
 
 /// Saves a version in a new file, and returns its path. `choose_path` gets the usual name of the file.

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::explain_steps::ExplainedStep;
-use crate::cli::output::text;
+use crate::cli::terminal::text;
 
 #[derive(Deserialize)]
 struct InputExplanation {

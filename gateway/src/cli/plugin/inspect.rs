@@ -10,19 +10,18 @@ use serde_json::value::RawValue;
 use tempfile::TempDir;
 
 use super::download::download;
-use super::explain_input;
 use super::explain_steps::{ExplainedStep, ResultBody};
 use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
 use super::raw_samples::{self, PayloadArgs};
-use super::sample_input;
 use super::sample_input::InputSample;
-use crate::admin::plugins::sample_validation::ValidationFailure;
-use crate::admin::plugins::samples;
-use crate::admin::plugins::samples::{BatchFault, VerdictCounts};
+use super::{explain_input, sample_input};
+use crate::admin::api::plugins::sample_validation::ValidationFailure;
+use crate::admin::api::plugins::samples;
+use crate::admin::api::plugins::samples::{BatchFault, VerdictCounts};
 use crate::base::json::JsonLimits;
 use crate::cli::client::{self, ClientArgs, GatewayClient};
-use crate::cli::output::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
 use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
+use crate::cli::terminal::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
 use crate::http::request::encode_path_segment;
 use crate::plugin::World;
 

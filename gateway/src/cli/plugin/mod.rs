@@ -33,7 +33,7 @@ use self::new_project::NewArgs;
 use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
 use super::client::{ClientArgs, GatewayClient};
-use crate::cli::output::{cell, parse_subscription_id, print, table};
+use super::terminal::{cell, parse_subscription_id, print, table};
 use crate::cli::plugin::arguments::{
     LATEST, PLUGINS_PATH, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
 };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use crate::cli::output::print;
+use crate::cli::terminal::print;
 use crate::plugin::{World, is_reserved_name};
 
 /// A file's relative path and its contents. `{{…}}` placeholders are substituted in both.

@@ -14,8 +14,8 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::arguments::input_path;
 use super::sample_input::{self, InputSample, RawMessageList};
 use crate::cli::client::GatewayClient;
-use crate::cli::output::eprint;
-use crate::plugin::exchange::parse_hex;
+use crate::cli::terminal::eprint;
+use crate::plugin::model::exchange::parse_hex;
 
 pub(super) const NO_SAMPLES: &str = "the input has not received a message yet; pass one with --topic and --payload";
 

@@ -9,9 +9,9 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 
 use super::simulated_input::SimulatedInput;
-use crate::cli::output::eprint;
+use crate::cli::terminal::eprint;
 use crate::plugin::DriverEvent;
-use crate::plugin::exchange::{ExchangeEntry, ExchangeLine, format_bytes};
+use crate::plugin::model::exchange::{ExchangeEntry, ExchangeLine, format_bytes};
 
 /// Ends the replay of a driver that sets timers for ever.
 const MAX_TIMERS_PER_LINE: usize = 10_000;

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::base::json;
 use crate::base::json::{JsonFields, JsonLimits};
-use crate::base::text_encoding::decode;
+use crate::base::text::text_encoding::decode;
 use crate::core::api::Api;
 
 /// Size limit for one JSON text.
@@ -25,7 +25,7 @@ pub(super) struct InputSample {
     pub(super) line: usize,
     /// The 1-based position in that list.
     pub(super) element: Option<usize>,
-    /// The input for [`crate::admin::plugins::samples::parse_message_or_body`].
+    /// The input for [`crate::admin::api::plugins::samples::parse_message_or_body`].
     pub(super) text: String,
 }
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::admin::plugins::sample_runner::{Sample, SampleRunner};
-use crate::admin::plugins::samples::{TrialOutcome, VerdictCounts};
+use crate::admin::api::plugins::sample_runner::{Sample, SampleRunner};
+use crate::admin::api::plugins::samples::{TrialOutcome, VerdictCounts};
 use crate::base::raw_message::RawMessage;
-use crate::cli::output::print;
-use crate::plugin::exchange::{format_bytes, printable_text};
+use crate::cli::terminal::print;
+use crate::plugin::model::exchange::{format_bytes, printable_text};
 use crate::plugin::{
     CommandResult, DeviceValue, DriverEvent, DriverMessage, DriverStep, LiveDriver, LogLine, QueryAnswer,
     WaitingCommand, World,

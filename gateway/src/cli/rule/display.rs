@@ -4,11 +4,11 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::admin::rules::spec_fields;
+use crate::admin::api::rules::spec_fields;
 use crate::admin::site::toml_writer::format_site;
-use crate::base::time_zones;
-use crate::cli::output::{cell, eprint, table, text};
+use crate::base::time::time_zones;
 use crate::cli::site::apply::{items, warnings};
+use crate::cli::terminal::{cell, eprint, table, text};
 
 /// Shows times in the site's time zone, in which schedules are written.
 pub(super) struct LocalTimes(TimeZone);

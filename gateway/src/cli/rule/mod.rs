@@ -13,8 +13,8 @@ use self::display::{LocalTimes, print_warnings, rule_lines, rule_table};
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
 use super::client::{self, ClientArgs, GatewayClient};
-use super::output::{print, print_result};
-use crate::admin::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
+use super::terminal::{print, print_result};
+use crate::admin::api::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
 use crate::http::request::encode_path_segment;
 
 /// `tidegate rule`

@@ -9,13 +9,13 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::display::{LocalTimes, firing_table, print_warnings};
-use crate::admin::rules::TRIALS_PATH;
+use crate::admin::api::rules::TRIALS_PATH;
 use crate::base::text::suggestion;
-use crate::base::text_encoding::read_spreadsheet_text;
+use crate::base::text::text_encoding::read_spreadsheet_text;
 use crate::cli::client::GatewayClient;
-use crate::cli::output::{eprint, print, show_progress, text};
 use crate::cli::site::apply::{field_errors, items};
 use crate::cli::site::reader::SiteFile;
+use crate::cli::terminal::{eprint, print, show_progress, text};
 
 /// Keeps a wrong path from filling the memory. The gateway has its own limit.
 const MAX_CSV_BYTES: u64 = 256 << 20;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::base::config::ListenAddr;
-use crate::base::data_dir;
+use crate::base::process::data_dir;
 
 /// `tidegate serve`
 #[derive(clap::Args, Clone, Debug)]

@@ -12,7 +12,7 @@ use super::errors::StartErrors;
 use super::listeners::{ListenerTls, check_addresses};
 use super::site_file;
 use crate::base::config::{Config, NgsiAuth};
-use crate::base::current_process::environment;
+use crate::base::process::current_process::environment;
 use crate::base::tls;
 use crate::cli::site::reader::SiteFile;
 

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use crate::access::accounts::Account;
 use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 use crate::admin::AdminState;
-use crate::admin::tenants::DEFAULT_ADMIN_NAME;
+use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
 
 /// The administrator account created on the first start.
 pub(super) struct FirstAdmin {

@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::errors::StartErrors;
 use super::{network_banner, systemd};
-use crate::base::client_certificates::ClientCaVerifier;
 use crate::base::config::{self, ListenAddr};
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
+use crate::base::tls::client_certificates::ClientCaVerifier;
 use crate::base::tls::{self, ServerCertificate};
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::http::accept::ConnectionLimits;

@@ -27,10 +27,14 @@ use self::listeners::Listeners;
 use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 use crate::access::limits::ConnectionMemory;
-use crate::admin::plugins::canary;
-use crate::admin::{AdminState, full_topic_alarms, output_queues, overview, restore_check, routes, store_growth};
-use crate::base::data_dir::{describe_data_dir, lock};
-use crate::base::supervisor::supervised;
+use crate::admin::api::outputs::queues;
+use crate::admin::api::overview;
+use crate::admin::api::plugins::canary;
+use crate::admin::jobs::{full_topic_alarms, store_growth};
+use crate::admin::monitoring::restore_check;
+use crate::admin::{AdminState, routes};
+use crate::base::process::data_dir::{describe_data_dir, lock};
+use crate::base::process::supervisor::supervised;
 use crate::base::telemetry;
 use crate::core::alarms::unavailability;
 use crate::core::devices::availability::silence;
@@ -38,12 +42,11 @@ use crate::core::error::ApiError;
 use crate::core::subscriptions::startup::load_plugins;
 use crate::cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
 use crate::cumulocity::routes::fast_routes;
-use crate::dsh;
 use crate::http::accept::ConnectionLimits;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::router_bypass::HttpHandlers;
-use crate::mqtt;
 use crate::store::StoreError;
+use crate::{dsh, mqtt};
 
 /// How long startup waits for plugins to load. This is enough unless one has to be compiled.
 const PLUGIN_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -100,7 +103,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
     }
-    output_queues::changes::remove_leftovers(&app).await?;
+    queues::changes::remove_leftovers(&app).await?;
     // The site may name the administrator. The listeners do not serve yet, so it applies to every device's data.
     if let Some(site) = site {
         site_file::apply(&app, site).await?;

@@ -12,7 +12,7 @@ use super::reader::SiteFile;
 use crate::admin::site::FieldError;
 use crate::cli::client::{self, ClientArgs};
 use crate::cli::input_commands::warn_of_shared_filters;
-use crate::cli::output::{eprint, print, text};
+use crate::cli::terminal::{eprint, print, text};
 
 /// `tidegate apply`
 #[derive(Args, Debug)]

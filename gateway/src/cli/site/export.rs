@@ -14,7 +14,7 @@ use crate::admin::site::PLUGIN_CONTENT;
 use crate::admin::site::toml_writer::{format_site, secret_variables};
 use crate::base::telemetry::escape_controls;
 use crate::cli::client::ClientArgs;
-use crate::cli::output::{eprint, print, text};
+use crate::cli::terminal::{eprint, print, text};
 
 /// `tidegate export`
 #[derive(Args, Debug)]

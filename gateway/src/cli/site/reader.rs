@@ -15,9 +15,9 @@ use toml::de::{DeTable, DeValue};
 
 use crate::admin::site::toml_writer::format_key;
 use crate::admin::site::{FieldError, PLUGIN_CONTENT};
-use crate::base::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
-use crate::cli::output::eprint;
+use crate::base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
 use crate::cli::secrets::{read_text_with_lf, read_variable};
+use crate::cli::terminal::eprint;
 
 /// The default of `limits.bulk_bytes`.
 const MAX_SITE_BYTES: u64 = 16 << 20;

@@ -10,8 +10,9 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqliteExecutor};
 
 use crate::access::Role;
+use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::object;

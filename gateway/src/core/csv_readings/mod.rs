@@ -11,8 +11,8 @@ use std::fmt::Display;
 use jiff::tz::TimeZone;
 
 use self::rows::RowReader;
-use crate::base::text_encoding::BYTE_ORDER_MARK;
-use crate::base::time_input::{is_local_time, parse_time};
+use crate::base::text::text_encoding::BYTE_ORDER_MARK;
+use crate::base::time::time_input::{is_local_time, parse_time};
 use crate::plugin::DeviceValue;
 
 /// The header can follow a title or comments.

@@ -5,9 +5,10 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, MAX_NAME_CHARS};
-use crate::base::timestamps::TimeError;
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
+use crate::base::time::timestamps::TimeError;
 use crate::core::fields::{missing_fields_error, parse_id_value, push_decimal, push_self, push_text, scalar_text};
 
 /// Fields that the gateway sets. Values from clients are ignored.

@@ -346,9 +346,8 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::{Map, Value};
 
-    use crate::store::Store;
-
     use super::*;
+    use crate::store::Store;
 
     const MAX_BYTES: usize = 1 << 20;
 

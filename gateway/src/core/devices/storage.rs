@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::managed_object;
 use super::managed_object::ManagedObject;
 use crate::base::message::{Action, Message, Tenant};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::error::ApiError;

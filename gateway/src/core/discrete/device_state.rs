@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher as _;
 
 use crate::base::reading::{DiscreteValue, for_each_value};
-use crate::base::timestamps::DAY_MS;
+use crate::base::time::timestamps::DAY_MS;
 use crate::core::device_data::object::NewObject;
 
 pub(crate) const MAX_VALUES_PER_DEVICE: usize = 100;

@@ -19,8 +19,8 @@ use crate::core::device_data::filter::{ObjectFilter, TimeRange};
 use crate::core::device_data::list::ListError;
 use crate::core::measurements::storage::list;
 use crate::core::paging::PageRequest;
-use crate::store::chunk::{self, ChunkRow, Position};
-use crate::store::{FILE_NAME, Snapshot, Statement, Store, StoreError, chunk_table};
+use crate::store::chunk::{self, ChunkRow, Position, table};
+use crate::store::{FILE_NAME, Snapshot, Statement, Store, StoreError};
 
 struct Fixture {
     store: Store,
@@ -53,7 +53,7 @@ impl Fixture {
         let encoded = chunk::encode(source, rows);
         assert!(encoded.rejected.is_empty());
         for chunk in encoded.chunks {
-            self.execute(&chunk_table::insert(tenant, source, chunk));
+            self.execute(&table::insert(tenant, source, chunk));
         }
     }
 
@@ -106,7 +106,7 @@ fn fill_with_mixed_history(fixture: &Fixture) -> Vec<(u64, ChunkRow)> {
         if source == 3 {
             fixture.add_rows(tenant, source, &sealed);
             let positions: Vec<_> = sealed.iter().map(|row| row.position).collect();
-            for statement in chunk_table::supersede(tenant, source, &positions, true) {
+            for statement in table::supersede(tenant, source, &positions, true) {
                 fixture.execute(&statement);
             }
         }

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use rusqlite::{Connection, OptionalExtension as _};
 
-use crate::base::fault_points;
-use crate::store::chunk::{self, Chunk, ChunkError};
-use crate::store::{LongReads, Statement, StoreError, chunk_table, report_damaged_chunk};
+use crate::base::process::fault_points;
+use crate::store::chunk::{self, Chunk, ChunkError, table};
+use crate::store::{LongReads, Statement, StoreError, report_damaged_chunk};
 
 /// Returns, for each measurement of a chunk, whether to remove it.
 pub type RowSelector = Box<dyn FnOnce(&Chunk) -> Result<Vec<bool>, ChunkError> + Send>;
@@ -101,11 +101,11 @@ impl StoredChunk {
     }
 
     fn delete(&self, intact: Option<&Chunk>) -> Removal {
-        let mut statements = vec![chunk_table::delete(self.id)];
+        let mut statements = vec![table::delete(self.id)];
         if self.may_have_rows {
             statements.push(match intact.map(Chunk::ids) {
-                Some(Ok(ids)) => chunk_table::delete_rows(ids),
-                _ => chunk_table::delete_superseded(self.source),
+                Some(Ok(ids)) => table::delete_rows(ids),
+                _ => table::delete_superseded(self.source),
             });
         }
         Removal { statements, count: self.count }
@@ -128,11 +128,10 @@ impl StoredChunk {
         if !encoded.rejected.is_empty() {
             return Err(ChunkError::Malformed);
         }
-        let mut statements = vec![chunk_table::delete(self.id)];
-        statements
-            .extend(encoded.chunks.into_iter().map(|chunk| chunk_table::insert(&self.tenant, self.source, chunk)));
+        let mut statements = vec![table::delete(self.id)];
+        statements.extend(encoded.chunks.into_iter().map(|chunk| table::insert(&self.tenant, self.source, chunk)));
         if self.may_have_rows {
-            statements.push(chunk_table::delete_rows(&removed_ids));
+            statements.push(table::delete_rows(&removed_ids));
         }
         Ok(Removal { statements, count: removed_ids.len() as u64 })
     }

@@ -7,8 +7,8 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::base::text::shorten;
-use crate::base::time_input::parse_span;
-use crate::base::timestamps::{DAY_MS, HOUR_MS};
+use crate::base::time::time_input::parse_span;
+use crate::base::time::timestamps::{DAY_MS, HOUR_MS};
 
 const MAX_MONTHS: i64 = 1200;
 const MONTH_MS: i64 = 30 * DAY_MS;
@@ -134,8 +134,8 @@ fn parse_length(text: &str) -> Option<StepLength> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::time_zones;
-    use crate::base::timestamps::parse;
+    use crate::base::time::time_zones;
+    use crate::base::time::timestamps::parse;
 
     fn steps(length: &str, zone: &str) -> Steps {
         Steps::parse(length, &time_zones::find(zone).unwrap()).unwrap()

@@ -9,8 +9,9 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use bytes::Bytes;
 
 use crate::access::Role;
+use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::ingestible::Ingestible;

@@ -12,7 +12,7 @@ use super::operation::Operation;
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
 use crate::core::error::ApiError;

@@ -10,8 +10,9 @@ use crate::base::json::InvalidInput;
 use crate::engine::backlog::TopicKey;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtension};
-use crate::engine::subscription_plugin_loader::reject_processors;
-use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use crate::engine::subscription_plugin_loader::{
+    LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
+};
 use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.

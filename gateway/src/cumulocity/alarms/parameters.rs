@@ -6,8 +6,7 @@ use crate::core::device_data::filter::ObjectFilter;
 use crate::core::error::ApiError;
 use crate::core::fields::missing_fields_error;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
-use crate::cumulocity::device_data::list_parameters::parse_filter_with_children;
-use crate::cumulocity::device_data::list_parameters::{list_parameter, text_parameter};
+use crate::cumulocity::device_data::list_parameters::{list_parameter, parse_object_filter_with_children, text_parameter};
 
 /// The query parameters that filter alarms.
 pub(crate) const PARAMETERS: &[&str] = &[
@@ -49,7 +48,7 @@ pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, 
         statuses: upper_case_values("status"),
         severities: upper_case_values("severity"),
         resolved: parameter(query, "resolved").map(|_| flag_or(query, "resolved", true)),
-        ..parse_filter_with_children(query)?
+        ..parse_object_filter_with_children(query)?
     })
 }
 

@@ -1,7 +1,7 @@
 //! The query parameters that select objects to list or delete.
 
 use crate::base::json::InvalidInput;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::core::device_data::filter::{NO_OBJECT, ObjectFilter, TimeRange};
 use crate::core::devices::relation::LinkKind;
 use crate::core::error::ApiError;
@@ -27,7 +27,7 @@ pub(crate) fn parse_time_range(query: &QueryParameters<'_>, from: &str, to: &str
 
 /// Parses the parameters common to all APIs: device, time range and order. `source` is the name of the device
 /// parameter.
-pub(crate) fn parse_filter(query: &QueryParameters<'_>, source: &str) -> Result<ObjectFilter, ApiError> {
+pub(crate) fn parse_object_filter(query: &QueryParameters<'_>, source: &str) -> Result<ObjectFilter, ApiError> {
     Ok(ObjectFilter {
         source: id_parameter(query, source),
         time: parse_time_range(query, "dateFrom", "dateTo")?,
@@ -38,11 +38,11 @@ pub(crate) fn parse_filter(query: &QueryParameters<'_>, source: &str) -> Result<
 
 /// Also parses the parameters specific to events and alarms: creation and update ranges, and descendants of the
 /// device.
-pub(crate) fn parse_filter_with_children(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+pub(crate) fn parse_object_filter_with_children(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
     let mut filter = ObjectFilter {
         created: parse_time_range(query, "createdFrom", "createdTo")?,
         updated: parse_time_range(query, "lastUpdatedFrom", "lastUpdatedTo")?,
-        ..parse_filter(query, "source")?
+        ..parse_object_filter(query, "source")?
     };
     // `revert` only applies to queries with a time range. Otherwise the newest come first.
     filter.revert &= filter.has_range();

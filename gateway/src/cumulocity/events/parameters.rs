@@ -4,8 +4,7 @@ use crate::base::json::InvalidInput;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::error::ApiError;
 use crate::core::parameters::QueryParameters;
-use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
-use crate::cumulocity::device_data::list_parameters::parse_filter_with_children;
+use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse_object_filter_with_children};
 
 /// The query parameters that filter events.
 pub(crate) const PARAMETERS: &[&str] = &[
@@ -36,7 +35,7 @@ pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, 
         kinds: text("type").into_iter().collect(),
         fragment: text("fragmentType"),
         fragment_value: text("fragmentValue"),
-        ..parse_filter_with_children(query)?
+        ..parse_object_filter_with_children(query)?
     };
     if filter.fragment_value.is_some() && filter.fragment.is_none() {
         return Err(InvalidInput::new("fragmentValue", "requires the parameter fragmentType").into());

@@ -125,7 +125,7 @@ pub(crate) async fn owner(
         .ok_or_else(|| ApiError::not_found("inventory", "The managed object has no owner."))?;
     let users = UserTable { store: &app.store, tenant, limit: app.config.limits.users_per_tenant };
     users.get(&owner).await.map_err(|error| match error {
-        AccountError::NotFound(_) => ApiError::not_found("users", "The owner of the managed object is not a user."),
+        AccountError::NoSuchUser => ApiError::not_found("users", "The owner of the managed object is not a user."),
         error => error.into(),
     })?;
     let link = format!("{}{PATH}/{}/user", caller.base_url, object.id);

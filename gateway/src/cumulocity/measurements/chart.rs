@@ -6,9 +6,10 @@ use std::collections::HashMap;
 
 use super::interval::AggregationInterval;
 use super::statistics::{AggregationFunction, RunningStatistics};
+use crate::base::json;
 use crate::base::json::InvalidInput;
 use crate::base::reading::{NamedValue, ValueName, for_each_value};
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
 
 /// Maximum number of time buckets. The newest are kept.
 pub(super) const MAX_BUCKETS: usize = 5000;

@@ -1,9 +1,10 @@
 //! The time buckets of a chart. They are aligned to the calendar in UTC, regardless of the requested range.
 
+use jiff::Timestamp;
 use jiff::civil::Date;
-use jiff::{Timestamp, tz::Offset};
+use jiff::tz::Offset;
 
-use crate::base::timestamps::DAY_MS;
+use crate::base::time::timestamps::DAY_MS;
 
 const SECOND_MS: i64 = 1000;
 /// Buckets are counted from 2000-01-01, a Saturday. Weeks are counted from the following Sunday.
@@ -83,7 +84,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::timestamps;
+    use crate::base::time::timestamps;
 
     const UNITS: [&str; 8] = ["s", "m", "h", "d", "w", "M", "q", "y"];
 

@@ -1,12 +1,11 @@
 //! The query parameters that select measurements.
 
 use crate::base::json::InvalidInput;
-use crate::core::device_data::filter::{ObjectFilter, TimeRange};
+use crate::core::device_data::filter::ObjectFilter;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
-use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
-use crate::cumulocity::device_data::list_parameters::parse_time_range;
+use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse_time_range};
 use crate::store::chunk::Position;
 
 /// The query parameters that a bulk delete accepts.
@@ -56,6 +55,7 @@ mod tests {
     use std::borrow::Cow;
 
     use super::*;
+    use crate::core::device_data::filter::TimeRange;
 
     const TIME_MS: i64 = 1_630_672_141_664;
 

@@ -11,7 +11,7 @@ use super::parameters;
 use super::statistics::AggregationFunction;
 use crate::access::Role;
 use crate::base::json::InvalidInput;
-use crate::core::device_data::filter::{ObjectFilter, TimeRange};
+use crate::core::device_data::filter::{ObjectFilter};
 use crate::core::error::ApiError;
 use crate::core::history::merge;
 use crate::core::history::selection::Selection;

@@ -27,8 +27,9 @@ use crate::engine::consumer::ConsumerKind;
 use crate::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
 };
-use crate::mqtt::session::login_revoked;
-use crate::mqtt::session::{DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SubscribeError};
+use crate::mqtt::session::{
+    DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SubscribeError, login_revoked,
+};
 
 const MAX_TOPICS_PER_CLIENT: usize = 100;
 const MAX_CONSUMER_NAME_CHARS: usize = 255;

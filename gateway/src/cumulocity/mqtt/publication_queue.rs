@@ -26,7 +26,7 @@ use super::rest_client::{RefusalExample, RequestFailure, UNKNOWN_TOPIC};
 use super::smartrest::{RowPublisher, RowResults, has_only_measurements, write_row};
 use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
-use crate::base::text_encoding::decode;
+use crate::base::text::text_encoding::decode;
 use crate::broker::is_reserved;
 use crate::core::App;
 use crate::mqtt::codec::{IncomingPublication, Reason};

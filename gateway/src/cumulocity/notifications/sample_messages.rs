@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::core::App;
 use crate::core::alarms::alarm::Alarm;
 use crate::core::api::Api;

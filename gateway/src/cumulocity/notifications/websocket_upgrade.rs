@@ -14,13 +14,12 @@ use crate::base::random::random;
 use crate::base::telemetry::ConnectionGuard;
 use crate::core::AppState;
 use crate::core::error::ApiError;
-use crate::engine::consumer_websocket;
-use crate::engine::consumer_websocket::WebSocketOptions;
 use crate::engine::delivery::Delivery;
 use crate::http::caller::client_connection;
+use crate::http::consumer_websocket::WebSocketOptions;
 use crate::http::problem::Problem;
 use crate::http::request::query;
-use crate::http::websocket_upgrade;
+use crate::http::{consumer_websocket, websocket_upgrade};
 
 /// Maximum length of the `consumer` parameter.
 const MAX_MEMBER_NAME_CHARS: usize = 255;

@@ -5,8 +5,7 @@ use crate::core::device_data::filter::ObjectFilter;
 use crate::core::error::ApiError;
 use crate::core::operations::operation::STATUSES;
 use crate::core::parameters::QueryParameters;
-use crate::cumulocity::device_data::list_parameters::parse_filter;
-use crate::cumulocity::device_data::list_parameters::{list_parameter, non_empty_parameter};
+use crate::cumulocity::device_data::list_parameters::{list_parameter, non_empty_parameter, parse_object_filter};
 
 /// The query parameters that filter operations.
 pub(crate) const PARAMETERS: &[&str] =
@@ -26,5 +25,5 @@ pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, 
         return Err(InvalidInput::new("status", format!("must be one of {}", STATUSES.join(", "))).into());
     }
     let fragment = non_empty_parameter(query, "fragmentType").map(Box::from);
-    Ok(ObjectFilter { statuses, fragment, ..parse_filter(query, "deviceId")? })
+    Ok(ObjectFilter { statuses, fragment, ..parse_object_filter(query, "deviceId")? })
 }

@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::login_guard::LoginGuard;
+use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
+use crate::client::http::{EndpointClient, SplittableRequest};
 use crate::core::devices::external_id::ExternalId;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::engine::writer::WriteError;
-use crate::output::http_client::{EndpointClient, SplittableRequest};
-use crate::output::transport::{PushFailure, PushFailureKind, Suspicion};
 
 pub(super) const MANAGED_OBJECTS: &str = "/inventory/managedObjects";
 const JSON: &str = "application/json";

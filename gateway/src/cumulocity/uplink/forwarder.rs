@@ -14,9 +14,10 @@ use super::events;
 use super::item::{Item, Marker};
 use super::mappings::MappingStore;
 use super::operations::OperationRelay;
-use crate::base::fault_points;
+use crate::base::process::fault_points;
+use crate::client::failure::PushFailure;
 use crate::core::api::Api;
-use crate::output::transport::{BatchTransport, OutgoingMessage, PushFailure};
+use crate::output::transport::{BatchTransport, OutgoingMessage};
 
 /// The transport of one uplink.
 pub(super) struct Forwarder {

@@ -6,7 +6,7 @@ use super::agent::AGENT_FRAGMENT;
 use super::cloud_client::{CloudId, UplinkError, UplinkResult};
 use super::mappings::{FieldHashes, Revision, stable_hash};
 use crate::base::json::{self, JsonField, JsonFields, JsonLimits};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::core::api::Api;
 use crate::core::device_data::message::id_text;
 use crate::core::device_data::object::{raw_field, with_braces};

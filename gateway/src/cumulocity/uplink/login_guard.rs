@@ -7,9 +7,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::backoff::ExponentialBackoff;
-use crate::base::timestamps::format_duration;
-use crate::output::transport::PushFailure;
+use crate::base::net::backoff::ExponentialBackoff;
+use crate::base::time::timestamps::format_duration;
+use crate::client::failure::PushFailure;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
 /// With this delay, 100 logins take more than six weeks.
@@ -63,7 +63,7 @@ impl LoginGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::transport::PushFailureKind;
+    use crate::client::failure::PushFailureKind;
 
     #[test]
     fn six_weeks_with_a_wrong_password_do_not_lock_the_user() {

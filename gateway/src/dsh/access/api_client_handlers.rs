@@ -11,7 +11,7 @@ use super::api_clients::{ApiClient, ApiClientCredentials, ApiClientError};
 use super::permissions::Permissions;
 use crate::access::Role;
 use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::dsh::DshStateExtractor;
 use crate::dsh::error::Error;
 use crate::http::caller::Caller;

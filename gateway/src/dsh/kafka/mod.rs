@@ -44,7 +44,7 @@ use self::topics::{KafkaStream, TopicState};
 use super::log::sqlite::replication::{PartitionId, Replica, ReplicationOptions};
 use crate::base::clock::Clock;
 use crate::base::config::{Config, KafkaAcknowledgement};
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::output::kinds::kafka::transport::KafkaPushError;
 
 /// The prefix of all topics that belong to streams.

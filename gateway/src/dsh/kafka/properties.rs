@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 
 use crate::base::config::{KafkaConfig, SaslMechanism};
-use crate::base::text_encoding::read_small_text;
+use crate::base::text::text_encoding::read_small_text;
 
 /// Properties on which the delivery guarantees depend, with their aliases.
 const RESERVED: [&str; 19] = [
@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
     use crate::base::config::Config;
-    use crate::base::text_encoding::MAX_FILE_BYTES;
+    use crate::base::text::text_encoding::MAX_FILE_BYTES;
 
     fn from_file(contents: &[u8]) -> Result<Properties, String> {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -150,8 +150,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::mqtt::topics::MAX_NAME_BYTES;
-    use crate::mqtt::topics::check_filter;
+    use crate::mqtt::topics::{MAX_NAME_BYTES, check_filter};
 
     /// The full topic in stream `s`.
     fn full_topic(topic: &[&str]) -> String {

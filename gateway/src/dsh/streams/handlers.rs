@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Stream, StreamSettings};
 use crate::access::Role;
 use crate::base::json::InvalidInput;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
 use crate::dsh::{DshState, DshStateExtractor};

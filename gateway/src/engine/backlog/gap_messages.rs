@@ -15,7 +15,8 @@ use bytes::Bytes;
 
 use super::missed_messages::MissReason;
 use crate::base::message::{Action, Tenant};
-use crate::base::{notification_frame, timestamps};
+use crate::base::notification_frame;
+use crate::base::time::timestamps;
 use crate::engine::consumer::{MessageRef, Slot};
 use crate::store::{Statement, StoreError, Value, WriteConnection};
 

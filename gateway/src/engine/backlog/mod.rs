@@ -53,7 +53,10 @@ mod topic_registry;
 mod topic_settings;
 mod watchers;
 
+use std::sync::Arc;
+
 pub use body_cache::BodyCache;
+use bytes::Bytes;
 pub use consumer_connection::{AttachRequest, ConsumerConnection};
 pub use gap_messages::message_id;
 pub use held_messages::{HeldMetadata, HeldStatistics, HoldingSubscription};
@@ -69,10 +72,6 @@ pub(crate) use topic_key::owning_output;
 pub use topic_registry::TopicRegistry;
 pub use topic_settings::{OnFull, SettingsScope, TopicPolicy, TopicSettings};
 pub use watchers::{TopicWatcher, TopicWatchers, WatchedMessage, WatchedMessages};
-
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::consumer::Slot;
 

@@ -25,6 +25,11 @@ use std::sync::Arc;
 
 use batching::run_tenant_queue;
 use parking_lot::Mutex;
+pub(crate) use release_held::DISCARDED_REASON;
+use release_held::ReleaseRequest;
+pub use release_held::ReleaseSummary;
+use route_change::QueuedRouteChange;
+pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -34,15 +39,10 @@ use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{Message, Tenant};
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::base::telemetry::requests_refused;
 use crate::engine::plugin_state::StateLimits;
 use crate::plugin::{PluginFault, Plugins};
-pub(crate) use release_held::DISCARDED_REASON;
-use release_held::ReleaseRequest;
-pub use release_held::ReleaseSummary;
-use route_change::QueuedRouteChange;
-pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
 
 /// A batch stops collecting at this many messages. Also the limit for one plugin call.
 const MAX_BATCH_MESSAGES: usize = 256;

@@ -17,9 +17,9 @@ use tokio::sync::mpsc;
 
 use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage};
-use crate::base::fault_points;
 use crate::base::message::Tenant;
 use crate::base::notification_frame::encode_message;
+use crate::base::process::fault_points;
 use crate::base::telemetry::{CORRUPT_REASON, messages_dropped};
 use crate::engine::backlog::{HeldRelease, Topic, TopicKey};
 use crate::engine::consumer::{self, Slot};

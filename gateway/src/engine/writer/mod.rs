@@ -51,13 +51,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::WriterHealth;
+pub use health::WriterHealthError;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
-
-pub use health::WriterHealthError;
-
-use health::WriterHealth;
 
 pub use self::chain::{ChainLink, CommitChain};
 pub use self::change::{AttachError, BackgroundJobError, Change, LateRows, WriteError};
@@ -72,7 +70,7 @@ use super::backlog::{
 use super::consumer::GroupLimits;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::store::{SpaceRequest, Statement, StoreError, WriteConnection, WriteEffect};
 
 /// When the queue is full, senders wait.

@@ -529,7 +529,7 @@ async fn claim_all(fixture: &TestWriter, consumer: &ConsumerConnection) -> (Vec<
             let (header, body) = gap.split_once("\n\n").unwrap();
             let body: serde_json::Value = serde_json::from_str(body).unwrap();
             let (from, to) = (body["from"].as_str().unwrap(), body["to"].as_str().unwrap());
-            let seconds = |text| (crate::base::timestamps::parse(text).unwrap() - NOW) / 1_000;
+            let seconds = |text| (crate::base::time::timestamps::parse(text).unwrap() - NOW) / 1_000;
             let [missed, reason] = ["missed", "reason"].map(|name| body[name].to_string());
             format!("{} {missed} {reason} {}-{}", header.replace('\n', " "), seconds(from), seconds(to))
         }

@@ -20,6 +20,7 @@
 //! - Deadlines run on the monotonic clock. The wall clock only carries them over a restart, if it can be trusted.
 
 mod batch_queues;
+pub(crate) mod declarations;
 mod dispatcher;
 mod encoding;
 mod lifecycle;
@@ -28,7 +29,11 @@ mod model;
 mod operations;
 mod outbox;
 mod record;
+pub(crate) mod remote_outbox;
 mod results;
+pub(crate) mod rights;
+pub(crate) mod routes;
+pub(crate) mod served_devices;
 mod staging;
 mod startup;
 #[cfg(test)]

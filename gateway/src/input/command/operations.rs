@@ -9,9 +9,9 @@ use super::model::{
     Command, CommandAction, CommandIssuer, CommandOutcome, CommandRequest, CommandState, MAX_TIMEOUT_MS,
     PostedOperation,
 };
-use crate::base::duration;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
+use crate::base::time::duration;
 use crate::core::device_data::object::with_braces;
 use crate::core::error::ApiError;
 use crate::core::operations::executor::{COMMAND_FRAGMENT, CommandExecutor, Requester, SET_VALUE_FRAGMENT};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState};
 use crate::base::json;
 use crate::base::message::{Action, Message};
-use crate::base::timestamps::format_ms;
+use crate::base::time::timestamps::format_ms;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::object::stored_text;

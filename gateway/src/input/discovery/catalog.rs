@@ -9,7 +9,7 @@ use sqlx::SqlitePool;
 
 use super::entry::{CatalogEntry, EntryState};
 use crate::core::devices::object_shares::is_within_share;
-use crate::input::rows::InputRows;
+use crate::input::queue::rows::InputRows;
 use crate::plugin::{Announcement, Binding};
 use crate::store::{Statement, StoreError, Value};
 

@@ -22,7 +22,7 @@ use crate::core::devices::update::update_object;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
-use crate::input::devices::{DevicePlan, described_device};
+use crate::input::worker::devices::{DevicePlan, described_device};
 use crate::plugin::{AnnouncedDevice, SourceDirectory as _};
 
 type Fields = Map<String, Value>;

@@ -17,10 +17,10 @@ use crate::core::App;
 use crate::core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::error::ApiError;
-use crate::input::commit::BatchCommitter;
-use crate::input::descriptions::describe;
-use crate::input::devices::DevicePlan;
 use crate::input::queue::InputQueue;
+use crate::input::worker::commit::BatchCommitter;
+use crate::input::worker::descriptions::describe;
+use crate::input::worker::devices::DevicePlan;
 use crate::plugin::Announcement;
 use crate::store::Statement;
 

@@ -19,8 +19,8 @@ use crate::core::mixed_batch::{ParsedObject, store_objects};
 use crate::core::reported::Arrival;
 use crate::engine::stateful_calls::call_stateful;
 use crate::engine::writer::{Change, WriteError};
-use crate::input::commit::BatchCommitter;
-use crate::input::devices::parse_objects;
+use crate::input::worker::commit::BatchCommitter;
+use crate::input::worker::devices::parse_objects;
 use crate::mqtt::topics::TopicFilter;
 use crate::plugin::{Binding, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
 

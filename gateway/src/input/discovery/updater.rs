@@ -13,10 +13,10 @@ use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
 use super::shared::Discovery;
 use crate::broker::{Outbound, Transmission};
 use crate::core::error::ApiError;
-use crate::input::commit::BatchCommitter;
-use crate::input::descriptions::StoredDescriptions;
-use crate::input::devices::{CreatedDevices, DevicePlan};
 use crate::input::spec::ActiveInput;
+use crate::input::worker::commit::BatchCommitter;
+use crate::input::worker::descriptions::StoredDescriptions;
+use crate::input::worker::devices::{CreatedDevices, DevicePlan};
 
 /// How long a request for a device's state stays queued.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

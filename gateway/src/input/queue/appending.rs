@@ -5,13 +5,13 @@ use std::sync::Arc;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
+use super::fair_share::{Origin, describe_sender};
+use super::rows::quota_size;
+use super::state::{Storage, WaitingEntry};
 use super::{AppendError, InputQueue};
 use crate::base::raw_message::{RawMessage, RawProperty};
 use crate::broker::{DurableSubscriber, Handover, Publisher};
 use crate::engine::writer::WriteError;
-use crate::input::fair_share::{Origin, describe_sender};
-use crate::input::queue_state::{Storage, WaitingEntry};
-use crate::input::rows::quota_size;
 use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::Statement;

@@ -4,7 +4,17 @@
 //! and holds messages only for subscriptions.
 
 mod appending;
+pub(crate) mod budget;
+pub(crate) mod eviction;
+pub(crate) mod fair_share;
+pub(crate) mod fallback;
+pub(crate) mod handovers;
+pub(crate) mod held;
+pub(crate) mod ownership;
 mod reading;
+pub(crate) mod retries;
+pub(crate) mod rows;
+pub(crate) mod state;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,17 +25,17 @@ use prost::Message as _;
 use sqlx::SqlitePool;
 use tokio::sync::{Notify, mpsc};
 
-use super::budget::{InputBudget, InputUsage, excess_over};
+use self::budget::{InputBudget, InputUsage, excess_over};
+use self::fair_share::{Amount, MessageSummary, Origin, source_hash};
+use self::held::HeldIndex;
+use self::rows::{InputRows, quota_size};
+use self::state::{FallbackTimer, QueueState, Storage, WaitingEntry, summarize};
 use super::discovery::shared::Discovery;
 use super::driver::link::DriverLink;
-use super::fair_share::{Amount, MessageSummary, Origin, source_hash};
-use super::held::HeldIndex;
-use super::notices::InputNotices;
-use super::queue_state::{FallbackTimer, QueueState, Storage, WaitingEntry, summarize};
-use super::rows::{InputRows, quota_size};
-use super::samples::Sample;
 use super::spec::{ActiveInput, InputOnFault};
-use super::statistics::InputStatistics;
+use super::status::notices::InputNotices;
+use super::status::samples::Sample;
+use super::status::statistics::InputStatistics;
 use crate::base::clock::Clock;
 use crate::base::message::{SourceId, Tenant};
 use crate::base::raw_message::RawMessage;

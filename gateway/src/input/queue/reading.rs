@@ -6,13 +6,13 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::InputQueue;
+use super::fair_share::{describe_sender, source_hash};
+use super::held::{HeldEntry, failure_time};
+use super::rows::MAX_BATCH_BYTES;
+use super::state::Storage;
 use crate::base::raw_message::RawMessage;
-use crate::input::batch::{Batch, BatchKind, BatchMessage};
-use crate::input::fair_share::{describe_sender, source_hash};
-use crate::input::held::{HeldEntry, failure_time};
-use crate::input::queue_state::Storage;
-use crate::input::rows::MAX_BATCH_BYTES;
-use crate::input::samples::{MAX_SAMPLES, Sample};
+use crate::input::status::samples::{MAX_SAMPLES, Sample};
+use crate::input::worker::batch::{Batch, BatchKind, BatchMessage};
 use crate::store::StoreError;
 
 const DAMAGED_SAMPLE: &str = "a stored message is damaged, and is missing from the samples; check the gateway's disk";

@@ -29,14 +29,14 @@ use crate::access::Principal;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::spec;
+use crate::client::endpoint::PushEndpoint;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::engine::subscription_extension::PluginRef;
+use crate::input::command::remote_outbox::RemoteOutbox;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
-use crate::input::remote_outbox::RemoteOutbox;
-use crate::input::schema_fields::writable_text;
-use crate::output::endpoint::PushEndpoint;
+use crate::input::spec::schema_fields::writable_text;
 
 /// The registration of a kind.
 pub(crate) struct SourceKind {

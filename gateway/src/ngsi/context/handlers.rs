@@ -11,7 +11,7 @@ use super::registry::{ContextDocument, ContextKind, ContextSource, PATH, check_t
 use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::base::random::random;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, json_limits};
 use crate::ngsi::entities::query_parameters::QueryParameters;

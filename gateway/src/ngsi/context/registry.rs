@@ -469,7 +469,7 @@ fn tenant_documents<'a>(documents: &'a Documents, tenant: &Tenant) -> impl Itera
 
 /// Parses JSON in the text encodings that editors write.
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> anyhow::Result<T> {
-    let text = crate::base::text_encoding::decode(text.to_vec())?;
+    let text = crate::base::text::text_encoding::decode(text.to_vec())?;
     Ok(crate::base::json::parse(text.as_bytes())?)
 }
 

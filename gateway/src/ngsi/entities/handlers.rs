@@ -12,7 +12,7 @@ use super::query_parameters::QueryParameters;
 use super::representation::{Representation, requested_format};
 use super::{EntityChange, StoredEntity, commit_changes, listing};
 use crate::base::json::{InvalidInput, write_field};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{Attribute, AttributeInstance, AttributeKind, NULL, RawJson};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, is_null, parse_tree, string};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::{is_name, is_uri};
 use crate::ngsi::query::geo_query;

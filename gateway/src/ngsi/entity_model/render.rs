@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::parse::NONE;
 use super::{AttributeInstance, AttributeKind, Entity, NULL, RawJson, language};
 use crate::base::json::{InvalidInput, write_field, write_string_field};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::expand_name;
 

@@ -6,11 +6,12 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::history::FieldHistory;
+use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, string};
 use crate::base::message::{Action, Tenant};
 use crate::base::notification_frame::ParsedNotification;
 use crate::base::reading::{MeasurementFragment, NamedValue};
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::parse::{EntityFragment, NewAttribute, NewInstance};
 use crate::ngsi::entity_model::update::{OverwriteMode, create_entity};

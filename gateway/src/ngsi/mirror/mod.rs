@@ -23,12 +23,11 @@ use super::entities::{EntityChange, StoredEntity, prepare_changes, settle_thrott
 use super::error::Error;
 use super::visibility::MIRRORED_ID_PREFIX as ID;
 use crate::access::DEFAULT_TENANT;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::engine::backlog::TopicKey;
-use crate::output::endpoint::PushEndpoint;
-use crate::output::transport::{
-    DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier, PushTransport, Transport,
-};
+use crate::output::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, Transport};
 
 /// This topic receives the messages of all tenants.
 const TOPIC: &str = "ngsi-ld:mirror";

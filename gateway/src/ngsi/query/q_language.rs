@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use regex_lite::Regex;
 
 use crate::base::json::{InvalidInput, boolean, compare_numbers, string};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::json::{elements, field, fields, is_number};
 use crate::ngsi::entity_model::{Attribute, AttributeInstance, AttributeKind, Entity, RawJson, find_attribute};

@@ -7,9 +7,9 @@ use hyper::header::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
 use crate::base::json::InvalidInput;
-use crate::output::endpoint;
-use crate::output::kinds::http::uri::parse_uri;
-use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
+use crate::client::endpoint;
+use crate::client::http::uri::parse_uri;
+use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
 
 /// Headers that the gateway sets itself.
 const RESERVED_HEADERS: [&str; 8] =

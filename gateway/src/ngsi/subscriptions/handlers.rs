@@ -9,19 +9,19 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Map, Value, json};
 
 use super::notifier::SubscriptionNotifier;
-use super::secrets;
 use super::spec::{SubscriptionSpec, normalize_fields, translate_fields};
 use super::status::DeliveryStatus;
-use super::{CONSUMER, NgsiSubscription, SubscriptionSettings, unsupported};
+use super::{CONSUMER, NgsiSubscription, SubscriptionSettings, secrets, unsupported};
 use crate::access::AuthError;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::random::random;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::SubscriptionExtension;
-use crate::engine::subscription_plugin_loader::reject_processors;
-use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use crate::engine::subscription_plugin_loader::{
+    LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
+};
 use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;

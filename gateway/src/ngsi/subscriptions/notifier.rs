@@ -22,17 +22,16 @@ use crate::base::json::{
 };
 use crate::base::message::{Action, Message};
 use crate::base::notification_frame;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
+use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::engine::backlog::message_id;
 use crate::engine::routing_table::RoutingTable;
-use crate::ngsi::NgsiApp;
 use crate::ngsi::entity_model::geojson::to_feature;
 use crate::ngsi::entity_model::render::ObjectBuilder;
-use crate::ngsi::tenants;
-use crate::output::PushManager;
-use crate::output::mqtt::payload::encode_payload;
-use crate::output::transport;
-use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushNotifier};
+use crate::ngsi::{NgsiApp, tenants};
+use crate::output::kinds::mqtt::payload::encode_payload;
+use crate::output::transport::{OutgoingMessage, PushNotifier};
+use crate::output::{PushManager, transport};
 use crate::plugin::{PluginFault, PluginInstance, Plugins};
 use crate::store::Statement;
 

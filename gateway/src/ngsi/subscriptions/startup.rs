@@ -11,7 +11,7 @@ use super::handlers::{build_route, start_delivery};
 use super::spec::SubscriptionSpec;
 use super::{NgsiSubscription, SubscriptionSettings, throttling_and_intervals, unsupported};
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::ngsi::NgsiApp;

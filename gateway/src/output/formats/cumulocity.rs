@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::{Format, FormatConfig, HttpContext, http_uri};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
-use crate::output::http_client::EndpointClient;
+use crate::client::http::EndpointClient;
 use crate::output::kinds::http::batch::BatchEncoding;
 use crate::output::transport::BatchTransport;
 

@@ -19,15 +19,15 @@ use serde_json::{Value, json};
 
 use self::cumulocity::UplinkFactory;
 use self::influx::points::InfluxPoints;
-use super::http_client::EndpointClient;
 use super::kinds::http::batch::BatchEncoding;
-use super::kinds::http::uri::parse_uri;
 use super::placeholders::DeviceLookup;
 use super::transport::{BatchTransport, OutgoingMessage};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::spec;
 use crate::base::text::join_with_or;
+use crate::client::http::EndpointClient;
+use crate::client::http::uri::parse_uri;
 
 static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![

@@ -11,7 +11,7 @@ use super::{Format, FormatConfig, RenderContext};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Action;
 use crate::base::text::shorten;
-use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::output::placeholders::{BodySyntax, Template, TemplateKind, escape_markup};
 use crate::output::transport::{ACTION_HEADER, OutgoingMessage};
 

@@ -18,16 +18,17 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::endpoint::PushEndpoint;
 use super::formats::{self, Format};
 use super::placeholders::Template;
 use super::services::{OutputServices, TransportContext};
-use super::shared_fields::{MAX_URI_BYTES, SharedFields, check_bytes};
+use super::shared_fields::SharedFields;
 use super::transport::{OutgoingMessage, Transport};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::spec;
 use crate::base::text::join_with_or;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::field_checks::{MAX_URI_BYTES, check_bytes};
 
 static KINDS: LazyLock<Vec<OutputKind>> = LazyLock::new(|| {
     vec![

@@ -1,6 +1,6 @@
 //! Converts values to and from the columns of `cells` in `wit/script-runner/runner.wit`.
 
-use crate::plugin::guest::refusal_fault;
+use crate::plugin::sandbox::guest::refusal_fault;
 use crate::plugin::{DeviceValue, PluginFault};
 
 const NUMBER: u8 = 0;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::batch::{ExpressionBatch, RowGroup};
 use super::cells;
-use crate::plugin::cpu_time::CpuStopwatch;
-use crate::plugin::guest::LiveInstance;
-use crate::plugin::worker_thread::Worker;
+use crate::plugin::sandbox::cpu_time::CpuStopwatch;
+use crate::plugin::sandbox::guest::LiveInstance;
+use crate::plugin::workers::thread::Worker;
 use crate::plugin::{DeviceValue, PluginFault, PluginInstance, PluginLimits};
 
 /// The size of a call. It must fit in the time limit even if each expression has to be compiled first.

@@ -16,7 +16,7 @@ mod expression;
 pub use self::batch::ExpressionBatch;
 use self::evaluation::Evaluation;
 pub use self::expression::Expression;
-use super::worker_thread::Worker;
+use super::workers::thread::Worker;
 use super::{DeviceValue, PluginError, PluginFault, PluginInstance, Plugins, RuleMode};
 use crate::base::message::Tenant;
 

@@ -17,14 +17,15 @@ mod uploads;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
 use tempfile::TempDir;
 
-use super::compiler::Compiler;
+use super::loading::compiler::Compiler;
 use super::manager::MAX_SCRIPT_BYTES;
 use super::*;
 use crate::base::message::{Action, ApiName, Message, Tenant};

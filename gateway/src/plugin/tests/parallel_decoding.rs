@@ -5,7 +5,7 @@ use std::thread;
 
 use super::*;
 use crate::base::raw_message::RawMessage;
-use crate::plugin::worker_thread::MAX_BUFFERED_BYTES;
+use crate::plugin::workers::thread::MAX_BUFFERED_BYTES;
 
 /// Runs its payload as code, and appends its topic to the state.
 const DECODER: &str = "export function onMessage(msg, context) {

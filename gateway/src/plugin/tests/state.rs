@@ -72,11 +72,11 @@ async fn stateful_instance_is_not_evicted() {
 
 #[test]
 fn guest_sees_only_the_current_batch() {
-    use crate::plugin::tests::bindings::filter::tidegate::plugin::body_access::Host as _;
-    use crate::plugin::tests::bindings::filter::tidegate::plugin::log;
-    use crate::plugin::tests::bindings::filter::tidegate::plugin::log::Host as _;
-    use crate::plugin::tests::bindings::filter::tidegate::plugin::types::ValueResult;
-    use crate::plugin::tests::host_functions::{CallBatch, HostState};
+    use crate::plugin::sandbox::bindings::filter::tidegate::plugin::body_access::Host as _;
+    use crate::plugin::sandbox::bindings::filter::tidegate::plugin::log;
+    use crate::plugin::sandbox::bindings::filter::tidegate::plugin::log::Host as _;
+    use crate::plugin::sandbox::bindings::filter::tidegate::plugin::types::ValueResult;
+    use crate::plugin::host::functions::{CallBatch, HostState};
 
     let plugin = start(&quick_limits()).built_in(FILTER).clone();
     let key = InstanceKey::new(&RandomState::new(), &"t1".into(), &plugin, "", None);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sun::{Location, SunEvent};
 use crate::base::json::InvalidInput;
-use crate::base::time_zones;
+use crate::base::time::time_zones;
 
 const NOON: Time = jiff::civil::time(12, 0, 0, 0);
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::text::shorten;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::input::command::CommandState;
 use crate::plugin::DeviceValue;
 use crate::rules::logic::{Cause, Effect, Firing};

@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use super::actions::{StagedActions, finished_event};
 use super::context::RuleContext;
-use super::current_values;
 use super::devices::KnownDevices;
-use super::firing_times;
 use super::firings::{ActionOutcome, FiringRecord};
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
 use super::watched::WatchedValues;
+use super::{current_values, firing_times};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{rule_faults, rule_firings};
 use crate::core::App;

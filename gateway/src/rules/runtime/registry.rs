@@ -14,7 +14,7 @@ use super::tenant::{Notification, TenantRules};
 use crate::access::{AuthError, Principal};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::engine::subscription_extension::PluginRef;

@@ -18,7 +18,7 @@ use super::store_outage::StoreOutage;
 use super::watched::WatchedValues;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::store_reaction;
 use crate::core::processing_mode::ProcessingOptions;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::sample::{Period, SampleSource};
 use crate::base::message::Tenant;
-use crate::base::supervisor::supervised_thread;
+use crate::base::process::supervisor::supervised_thread;
 use crate::core::App;
 use crate::core::csv_readings::Sample;
 use crate::core::devices::address::{address_of, candidates};

@@ -32,7 +32,9 @@
 //! The length of a list is not stored, because it follows from the parts before it. Chunks are kept for years: a change
 //! to what the decoder does needs a new version, while the encoder is free to choose differently within a version.
 
+pub(crate) mod check;
 mod column;
+pub(crate) mod damaged_chunks;
 mod decimal;
 mod decoder;
 mod encoder;
@@ -42,6 +44,7 @@ mod row;
 mod shape;
 mod statistics;
 mod summary;
+pub mod table;
 #[cfg(test)]
 mod tests;
 mod wire;

@@ -21,7 +21,7 @@ use super::row::{MAX_KIND_BYTES, MAX_ROW_BYTES, RowFilter};
 use super::wire::{self, ChunkError, WireReader, ensure};
 use crate::base::json::{self, InvalidInput, JsonField};
 use crate::base::reading::{self, ValueName};
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 
 const NUMBER_HOLE: u8 = 1;
 const OTHER_HOLE: u8 = 2;

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use rusqlite::types::Value;
 
 use super::pages::{PAGE_SIZE, PageReader};
-use crate::store::wal_format::u32_at;
+use crate::store::wal::format::u32_at;
 
 /// The file header comes before the b-tree header of page 1.
 const FILE_HEADER_BYTES: usize = 100;

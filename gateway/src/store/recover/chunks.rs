@@ -13,10 +13,10 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::btree::BtreeRecord;
 use super::report::ChunkOutcome;
-use crate::store::chunk::{self, Chunk, ChunkError, ChunkRow, EncodedChunk, Position, Summary};
-use crate::store::chunk_check::{ChunkCondition, ids_as_json};
-use crate::store::damaged_chunks::ChunkExtent;
-use crate::store::{StoreError, chunk_table};
+use crate::store::StoreError;
+use crate::store::chunk::check::{ChunkCondition, ids_as_json};
+use crate::store::chunk::damaged_chunks::ChunkExtent;
+use crate::store::chunk::{self, Chunk, ChunkError, ChunkRow, EncodedChunk, Position, Summary, table};
 
 pub(super) const CHUNK_TABLE: &str = "measurement_chunk";
 /// The report names this many lost chunks, and only counts the rest.
@@ -67,7 +67,7 @@ impl ChunkRecovery {
             }
         };
         for chunk in chunks {
-            let statement = chunk_table::insert(tenant, source, chunk);
+            let statement = table::insert(tenant, source, chunk);
             let id = database.prepare_cached(statement.sql)?.insert(params_from_iter(&statement.values))?;
             if record.may_be_deleted {
                 self.maybe_deleted.insert(id);

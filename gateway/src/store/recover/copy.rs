@@ -15,8 +15,8 @@ use super::scan::{DamagedFile, RecordLayout, ScanCounts, TreeSpec};
 use super::schema::{MIGRATIONS_TABLE, RecoveredSchema};
 use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, RestoreScope, TABLES, TableSpec, UNLISTED, UNREPORTED};
 use super::{RecoverError, RecoveryProgress, repairs};
-use crate::base::fault_points;
-use crate::store::chunk_check::CHUNK_MIGRATION;
+use crate::base::process::fault_points;
+use crate::store::chunk::check::CHUNK_MIGRATION;
 
 /// Rows between two updates of the progress and of the measurement index.
 const STEP_ROWS: u64 = 16_384;

@@ -32,11 +32,10 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at};
 
-pub use self::report::RecoveryReport;
-
 use self::file_swap::RecoveryFiles;
 use self::page_usage::PageUsage;
 use self::pages::PageReader;
+pub use self::report::RecoveryReport;
 use self::schema::RecoveredSchema;
 use super::backup::detach_copy;
 use super::disk_space::{available_bytes, file_len};

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use super::pages::{PAGE_SIZE, PageReader};
-use crate::store::wal_format::u32_at;
+use crate::store::wal::format::u32_at;
 
 const ENTRY_BYTES: usize = 5;
 /// Each pointer map page describes the pages up to the next pointer map page.

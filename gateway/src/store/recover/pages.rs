@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::store::wal_format::{FRAME_HEADER_BYTES, FrameValidator, WAL_HEADER_BYTES, committed_pages, u32_at};
-use crate::store::wal_inspection::WalInspection;
+use crate::store::wal::format::{FRAME_HEADER_BYTES, FrameValidator, WAL_HEADER_BYTES, committed_pages, u32_at};
+use crate::store::wal::inspection::WalInspection;
 use crate::store::{PAGE_BYTES, wal_path};
 
 pub(super) const PAGE_SIZE: usize = PAGE_BYTES as usize;

@@ -4,8 +4,8 @@
 
 use rusqlite::Connection;
 
-use crate::base::fault_points;
-use crate::store::chunk_check::CHUNK_MIGRATION;
+use crate::base::process::fault_points;
+use crate::store::chunk::check::CHUNK_MIGRATION;
 
 /// The migration that added `measurement_recent`.
 const MEASUREMENT_INDEX_MIGRATION: i64 = 12;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::scan::ScanCounts;
-use crate::store::damaged_chunks::ChunkExtent;
+use crate::store::chunk::damaged_chunks::ChunkExtent;
 
 /// The result of a successful recovery.
 #[derive(Debug)]

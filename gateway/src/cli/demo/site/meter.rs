@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{SEND_INTERVAL, rounded, wave};
 use crate::base::clock::Clock;
-use crate::base::timestamps::format_ms;
+use crate::base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 
 const DEVICE: &str = "main-meter";

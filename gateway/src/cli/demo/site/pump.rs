@@ -7,7 +7,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{SEND_INTERVAL, rounded, wave};
 use crate::base::clock::Clock;
-use crate::base::timestamps::format_ms;
+use crate::base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;

@@ -4,14 +4,14 @@ use serde_json::{Value, json};
 use tokio::time::interval;
 
 use super::{SEND_INTERVAL, rounded, wave};
-use crate::admin::devices::DEVICES_PATH;
+use crate::admin::api::devices::DEVICES_PATH;
 use crate::base::clock::Clock;
 use crate::base::random::random_fraction;
-use crate::base::timestamps::format_ms;
+use crate::base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;
-use crate::cli::output::text;
+use crate::cli::terminal::text;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Model {

@@ -24,7 +24,7 @@ use anyhow::{Context as _, ensure};
 use self::config::MosquittoConfig;
 pub(super) use self::source::Findings;
 use self::source::{PathResolver, read_lines};
-use crate::admin::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
+use crate::admin::api::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
 
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct ReadOptions {

@@ -13,7 +13,7 @@ use super::listeners::{MosquittoListener, NamedFile};
 use super::passwords::{self, PasswordFile};
 use super::source::{Findings, SourceLine, describe_failure, read_lines};
 use crate::access::{ANONYMOUS_USER, UNKNOWN_USER, is_guest};
-use crate::admin::import::document::ImportedUser;
+use crate::admin::api::import::document::ImportedUser;
 use crate::broker::TopicPermissions;
 
 /// A listener on which a user could log in, and the user's password and rights there.

@@ -1,8 +1,8 @@
 //! Encodes the rows that one step has gathered, and builds the statements of its commit.
 
 use super::boundaries::Boundaries;
-use crate::store::chunk::{self, ChunkRow, Encoded, MAX_BYTES, MAX_ROWS, Position};
-use crate::store::{Statement, chunk_table};
+use crate::store::Statement;
+use crate::store::chunk::{self, ChunkRow, Encoded, MAX_BYTES, MAX_ROWS, Position, table};
 
 /// New rows of one source, merged with those of the chunk that they replace.
 #[derive(Default)]
@@ -12,7 +12,7 @@ pub(super) struct Draft {
     pub(super) rows: Vec<ChunkRow>,
     /// The rows that are not from the replaced chunk, in ascending order.
     pub(super) new: Vec<Position>,
-    /// See [`chunk_table::supersede`].
+    /// See [`table::supersede`].
     pub(super) has_recent: bool,
     /// Rows that were passed over, because they are too large or lie inside a damaged chunk.
     pub(super) skipped: Vec<Position>,
@@ -47,9 +47,9 @@ impl SealedBatch {
         }
         draft.new.retain(|position| rejected.binary_search(position).is_err());
         // Delete first, so that a full store has space for the inserts.
-        self.statements.extend(chunk_table::supersede(tenant, draft.source, &draft.new, draft.has_recent));
-        self.statements.extend(draft.replaced_chunk.map(chunk_table::delete));
-        self.statements.extend(chunks.into_iter().map(|chunk| chunk_table::insert(tenant, draft.source, chunk)));
+        self.statements.extend(table::supersede(tenant, draft.source, &draft.new, draft.has_recent));
+        self.statements.extend(draft.replaced_chunk.map(table::delete));
+        self.statements.extend(chunks.into_iter().map(|chunk| table::insert(tenant, draft.source, chunk)));
         self.sealed += draft.new.len() as u64;
         self.unsealable.extend(rejected);
     }

@@ -13,7 +13,7 @@ use super::pacing::{SpaceGauge, SpacePressure, Throttle};
 use super::pass::{Cutoff, Pass, PassRecords};
 use crate::base::clock::Clock;
 use crate::base::config::StoreConfig;
-use crate::base::timestamps::DAY_MS;
+use crate::base::time::timestamps::DAY_MS;
 use crate::core::history::lock::History;
 use crate::engine::writer::{BackgroundJobError, WriteError};
 use crate::store::{DatabaseSize, SpaceRequest};

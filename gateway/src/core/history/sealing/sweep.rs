@@ -4,8 +4,8 @@ use rusqlite::{Connection, OptionalExtension as _};
 
 use super::pacing::StepLimits;
 use crate::core::history::rows::position_at;
-use crate::store::chunk::Position;
-use crate::store::{Statement, chunk_table};
+use crate::store::Statement;
+use crate::store::chunk::{Position, table};
 
 /// A little more than a third of a database page. See [`delete_with_few_writes`].
 const DELETED_LAST_BYTES: usize = 1500;
@@ -61,7 +61,7 @@ pub(super) fn next_step(
     let mut statements = Vec::new();
     if !superseded.is_empty() || stopped_at.is_none() {
         statements.extend(delete_with_few_writes(superseded));
-        statements.push(chunk_table::advance_sweep(&tenant, stopped_at.map(|position| position.time_ms)));
+        statements.push(table::advance_sweep(&tenant, stopped_at.map(|position| position.time_ms)));
     }
     Ok(Some(SweepStep { statements, after: stopped_at.unwrap_or(Position::MIN) }))
 }
@@ -87,5 +87,5 @@ fn delete_with_few_writes(mut rows: Vec<(u64, usize)>) -> [Statement; 2] {
             other_ids.push(id);
         }
     }
-    [chunk_table::delete_rows(&other_ids), chunk_table::delete_rows(&first_ids)]
+    [table::delete_rows(&other_ids), table::delete_rows(&first_ids)]
 }

@@ -5,7 +5,6 @@
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::tz::TimeZone;
 use rusqlite::Connection;
-use sqlx::SqlitePool;
 
 use super::boundaries::Boundaries;
 use super::compaction::{CompactionProgress, Compactions};
@@ -14,7 +13,7 @@ use super::pacing::{SpaceGauge, SpacePressure};
 use super::pass::{Cutoff, Pass, PassRecords};
 use crate::base::clock::Clock;
 use crate::base::config::StoreConfig;
-use crate::base::timestamps::DAY_MS;
+use crate::base::time::timestamps::DAY_MS;
 use crate::core::history::lock::History;
 use crate::core::history::removal::RemovalScope;
 use crate::engine::backlog::{BacklogLimits, Ledger};

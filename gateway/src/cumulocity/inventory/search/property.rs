@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use crate::base::json;
 use crate::base::json::InvalidInput;
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
 
 /// Longer strings are sorted by this many leading bytes.
 const MAX_SORT_KEY_BYTES: usize = 256;

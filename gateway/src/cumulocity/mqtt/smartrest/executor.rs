@@ -16,7 +16,7 @@ use super::task::{ApiCall, IngestCollection, RowTask};
 use super::{control_characters, template_table};
 use crate::base::json::JsonFields;
 use crate::base::telemetry::RefusalReason;
-use crate::base::timestamps;
+use crate::base::time::timestamps;
 use crate::core::fields::MANAGED_OBJECT_PATH;
 use crate::cumulocity::mqtt::device_identity::{DEFAULT_DEVICE_TYPE, DeviceIdentity, default_name};
 use crate::cumulocity::mqtt::limits::MAX_PAYLOAD_BYTES;

@@ -10,9 +10,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::replication::Replication;
 use super::{QueuedRecord, RecordSource, SharedLogState};
-use crate::base::fault_points;
-use crate::base::telemetry::counters;
-use crate::base::telemetry::{RefusalReason, RefusedPublication};
+use crate::base::process::fault_points;
+use crate::base::telemetry::{RefusalReason, RefusedPublication, counters};
 use crate::dsh::log::record::LogMark;
 use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
 use crate::store::{Statement, Value};

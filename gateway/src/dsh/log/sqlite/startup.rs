@@ -17,7 +17,7 @@ use super::{
     changes_latest, group_commit, key_index, maintenance, offset_of,
 };
 use crate::base::clock::Clock;
-use crate::base::supervisor::supervised;
+use crate::base::process::supervisor::supervised;
 use crate::dsh::log::PublicationSink;
 use crate::dsh::log::record::{LogMark, LogRecord, StreamPublication};
 use crate::engine::writer::{BackgroundJobError, Writer};

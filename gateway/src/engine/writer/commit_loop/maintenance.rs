@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::{CommitLoop, RETRY_INTERVAL};
-use crate::base::{fault_points, memory};
+use crate::base::process::{fault_points, memory};
 use crate::engine::writer::WriterCommand;
 use crate::store::StoreError;
 

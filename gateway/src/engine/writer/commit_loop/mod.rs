@@ -18,7 +18,7 @@ use super::health::WriterHealth;
 use super::outage_log::OutageLog;
 use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
 use crate::base::clock::Clock;
-use crate::base::fault_points;
+use crate::base::process::fault_points;
 use crate::base::telemetry::{commits_failed, counters};
 use crate::engine::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
@@ -126,7 +126,7 @@ impl CommitLoop {
     }
 
     pub(super) async fn commit(&mut self, batch: Vec<CommitItem>) {
-        let mut batch = crate::base::fault_points::answer_before_commit(
+        let mut batch = crate::base::process::fault_points::answer_before_commit(
             batch,
             |item| matches!(item, CommitItem::Change(change, _) if !change.messages.is_empty()),
             |item| match item {

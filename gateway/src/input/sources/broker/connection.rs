@@ -7,14 +7,14 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::RemoteBrokerSpec;
 use super::session::RemoteSession;
-use crate::http::shared_state::SharedState;
-use crate::input::remote_outbox::RemoteOutbox;
-use crate::mqtt::transmission::Outbound;
-use crate::output::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
-use crate::output::mqtt::client::{
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
+use crate::client::mqtt::{
     ClientOptions, MqttClient, PublishProperties, RemoteFilter, RemoteMessage, RetainForwardRule,
 };
-use crate::output::transport::{PushFailure, PushFailureKind};
+use crate::http::shared_state::SharedState;
+use crate::input::command::remote_outbox::RemoteOutbox;
+use crate::mqtt::transmission::Outbound;
 
 const SUBSCRIBE_ID: u16 = 1;
 const UNSUBSCRIBE_ID: u16 = 2;

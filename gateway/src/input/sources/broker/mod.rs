@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use self::reader::BrokerReader;
 use super::{GeneratedSecret, InputAddress, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
 use crate::base::json::InvalidInput;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
+use crate::client::mqtt::random_client_id;
 use crate::core::App;
-use crate::output::endpoint::PushEndpoint;
-use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
-use crate::output::mqtt::client::random_client_id;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<RemoteBrokerSpec>("broker", "mqtt");
 

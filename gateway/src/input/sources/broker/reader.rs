@@ -16,13 +16,13 @@ use super::RemoteBrokerSpec;
 use super::connection::RemoteConnection;
 use super::session::RemoteSession;
 use crate::base::raw_message::{RawMessage, RawProperty};
+use crate::client::failure::PushFailure;
+use crate::client::mqtt::{AckKind, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket};
+use crate::input::command::remote_outbox::RemoteOutbox;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
-use crate::input::remote_outbox::RemoteOutbox;
-use crate::input::statistics::InputFault;
+use crate::input::status::statistics::InputFault;
 use crate::mqtt::topics::filters_overlap;
-use crate::output::mqtt::client::{AckKind, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket};
-use crate::output::transport::PushFailure;
 
 /// The delay before offering messages again to a full input or a failing store.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use serial2_tokio::{CharSize, Parity, StopBits};
 use url::Host;
 
-use crate::base::outgoing_connections::{AddressPolicy, Networks};
+use crate::base::net::outgoing_connections::{AddressPolicy, Networks};
 use crate::base::text::{join_with_or, suggestion};
 
 const TCP_EXAMPLE: &str = "tcp://192.168.1.20:502";

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::system_files::{CpuTime, SystemFiles};
+use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::input::sources::kind::ReaderContext;
 use crate::input::sources::periodic::PeriodicSource;
-use crate::output::transport::{PushFailure, PushFailureKind};
 
 /// The first reading has no earlier one to compare the CPU time with, so it measures for this long.
 const FIRST_CPU_PERIOD: Duration = Duration::from_millis(250);

@@ -16,15 +16,15 @@ use self::poller::HttpPoller;
 use super::periodic::{self, ANY_TOPIC, MAX_SECONDS};
 use super::{GeneratedSecret, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
 use crate::base::json::InvalidInput;
+use crate::client::connection_options::{ConnectionOptions, TlsOptions};
+use crate::client::endpoint::PushEndpoint;
+use crate::client::field_checks::parse_headers;
+use crate::client::http::RequestOptions;
+use crate::client::http::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
+use crate::client::http::uri::parse_uri;
+use crate::client::target_secrets::sent_secrets;
 use crate::core::App;
 use crate::engine::subscription_extension::PluginRef;
-use crate::output::connection_options::{ConnectionOptions, TlsOptions};
-use crate::output::endpoint::PushEndpoint;
-use crate::output::http_client::RequestOptions;
-use crate::output::kinds::http::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
-use crate::output::kinds::http::uri::parse_uri;
-use crate::output::shared_fields::parse_headers;
-use crate::output::target_secrets::sent_secrets;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<PollSpec>("poll", "poll");
 

@@ -9,13 +9,13 @@ use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, WWW_A
 use hyper::{Request, Response, StatusCode, Uri};
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::connection_errors::root_cause;
+use crate::base::net::connection_errors::root_cause;
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::client::http::{EndpointClient, drain_response};
 use crate::http::body_budget::BodyReservation;
 use crate::http::shared_state::SharedState;
 use crate::input::sources::kind::ReaderContext;
 use crate::input::sources::periodic::PeriodicSource;
-use crate::output::http_client::{EndpointClient, drain_response};
-use crate::output::transport::{PushFailure, PushFailureKind};
 
 const COMPRESSED: &str = "the response is compressed, which is not supported; do not set the header Accept-Encoding";
 const DIGEST_ONLY: &str = "the endpoint requires Digest authentication, but only Basic authentication is supported";

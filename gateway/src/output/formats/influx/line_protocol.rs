@@ -12,9 +12,10 @@ use siphasher::sip::SipHasher13;
 
 use super::points::{FIRST_PART, InfluxPoints, PointKey};
 use super::precision::Precision;
+use crate::base::json;
 use crate::base::json::{JsonFields, JsonLimits, MAX_NAME_CHARS};
 use crate::base::reading::MeasurementFragment;
-use crate::base::{json, timestamps};
+use crate::base::time::timestamps;
 
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
 const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: 10_000, elements: usize::MAX };

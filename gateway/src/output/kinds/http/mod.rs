@@ -1,9 +1,7 @@
 //! Outputs to an HTTP endpoint.
 
 pub(crate) mod batch;
-pub(crate) mod credentials;
 pub(crate) mod transport;
-pub(crate) mod uri;
 
 use std::sync::Arc;
 
@@ -14,16 +12,16 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use self::batch::{BatchEncoding, BatchFields};
-use self::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
 use self::transport::{HttpBatchTransport, HttpTransport};
-use self::uri::parse_uri;
 use super::{Destination, KindConfig};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::output::connection_options::{ConnectionFields, ConnectionOptions};
-use crate::output::endpoint::PushEndpoint;
+use crate::client::connection_options::{ConnectionFields, ConnectionOptions};
+use crate::client::endpoint::PushEndpoint;
+use crate::client::http::RequestOptions;
+use crate::client::http::credentials::{TOKEN_PLACEHOLDER, basic_auth, uri_with_token};
+use crate::client::http::uri::parse_uri;
 use crate::output::formats::{Format, HttpContext};
-use crate::output::http_client::RequestOptions;
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
 use crate::output::shared_fields::SharedFields;

@@ -14,11 +14,10 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Request, StatusCode, Uri};
 
 use super::batch::BatchEncoding;
-use crate::output::http_client::{EndpointClient, SplittableRequest};
-use crate::output::mqtt::payload::write_json_body;
-use crate::output::transport::{
-    ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, PushFailureKind, PushTransport,
-};
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::client::http::{EndpointClient, SplittableRequest};
+use crate::output::kinds::mqtt::payload::write_json_body;
+use crate::output::transport::{ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, PushTransport};
 
 const LAST_MESSAGE_ID_HEADER: &str = "Tidegate-Last-Message-Id";
 /// Larger bodies are compressed on a blocking thread, so that other connections are not delayed.

@@ -12,7 +12,7 @@ use self::transport::{KafkaAddress, KafkaTransport, SCHEME};
 use super::{Destination, KindConfig};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::output::endpoint::PushEndpoint;
+use crate::client::endpoint::PushEndpoint;
 use crate::output::formats::Format;
 use crate::output::services::{OutputServices, TransportContext};
 use crate::output::shared_fields::{InFlightLimit, SharedFields};

@@ -8,7 +8,8 @@ use hyper::header::HeaderValue;
 
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
+use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
+use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 
 pub(super) const SCHEME: &str = "kafka:";
 /// Kafka's limit on the length of a topic name.

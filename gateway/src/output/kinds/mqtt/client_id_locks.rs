@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::broker_uri::BrokerLogin;
-use crate::output::endpoint::PushEndpoint;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::mqtt::broker_uri::BrokerLogin;
 
 /// Held while a connection with the id is open.
 pub(super) type ClientIdLock = tokio::sync::Mutex<()>;

@@ -6,16 +6,17 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::broker_uri::{BrokerProtocolVersion, MqttAddress};
-use super::login_options::LoginFields;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::output::endpoint::PushEndpoint;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::field_checks::default_qos;
+use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
+use crate::client::mqtt::login_options::LoginFields;
 use crate::output::formats::Format;
 use crate::output::kinds::{Destination, KindConfig};
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
-use crate::output::shared_fields::{InFlightLimit, SharedFields, default_qos};
+use crate::output::shared_fields::{InFlightLimit, SharedFields};
 use crate::output::transport::{OutgoingMessage, Transport};
 
 /// Publishes each message to an MQTT broker. The broker's acknowledgement confirms the delivery.
@@ -139,7 +140,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::base::spec;
-    use crate::output::kinds::mqtt::broker_uri::{BrokerLogin, MAX_STRING_BYTES};
+    use crate::client::mqtt::broker_uri::{BrokerLogin, MAX_STRING_BYTES};
 
     fn with_options(uri: &str, qos: u8, object: &str) -> Result<MqttAddress, String> {
         let object = format!(r#"{{"uri":"{uri}","qos":{qos},"mqttVersion":"mqtt3.1.1",{}"#, &object[1..]);

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::client::{
+use crate::base::telemetry::LogThrottle;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
+use crate::client::mqtt::{
     AckKind, BrokerLimits, BrokerRefusal, MqttClient, RefusalAdvice, RemoteAck, RemoteMessage, RemotePacket,
 };
-use crate::base::telemetry::LogThrottle;
-use crate::output::endpoint::PushEndpoint;
-use crate::output::transport::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
 
 /// Further publications wait until the socket has taken this much.
 const MAX_QUEUED_BYTES: usize = 256 << 10;

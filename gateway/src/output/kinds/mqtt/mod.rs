@@ -11,16 +11,11 @@
 //! publications that the broker acknowledges share the connection of a login, since those can be sent again. A consumer
 //! with QoS 0 has a dedicated connection. A login with a fixed client id or a will has just one connection.
 
-pub(crate) mod broker_uri;
-pub(crate) mod client;
 mod client_id_locks;
 pub(super) mod config;
 mod in_flight;
-pub(crate) mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
-mod sas_token;
-pub(crate) mod strings;
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -36,16 +31,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use self::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
-use self::client::{PublishProperties, RemoteMessage};
 use self::client_id_locks::ClientIdLocks;
 use self::in_flight::{BrokerPublication, PublishOutcome};
 use self::publish_loop::{BrokerPublisher, BrokerRequest};
 use crate::base::config::PushConfig;
+use crate::base::process::supervisor::supervised;
 use crate::base::random::random_fraction;
-use crate::base::supervisor::supervised;
-use crate::output::connector::PushConnector;
-use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
+use crate::client::connector::PushConnector;
+use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
+use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
+use crate::client::mqtt::{PublishProperties, RemoteMessage};
+use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 
 /// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,
 /// which some brokers delay by 40 ms (Nagle's algorithm).

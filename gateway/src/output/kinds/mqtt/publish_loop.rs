@@ -12,13 +12,13 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::broker_uri::{BrokerLogin, BrokerProtocolVersion};
-use super::client::{BrokerRefusal, ClientOptions, MqttClient, RefusalAdvice, random_client_id};
 use super::client_id_locks::ClientIdLock;
 use super::in_flight::{BrokerPublication, InFlightPublications, PublishOutcome};
 use crate::base::random::random_fraction;
-use crate::output::connector::PushConnector;
-use crate::output::transport::{PushFailure, PushFailureKind};
+use crate::client::connector::PushConnector;
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
+use crate::client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, RefusalAdvice, random_client_id};
 
 /// How long to wait for publications in flight when the connection is no longer needed.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);

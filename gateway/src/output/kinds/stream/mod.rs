@@ -13,11 +13,12 @@ use self::transport::{SCHEME, StreamAddress, StreamTransport};
 use super::{Destination, KindConfig};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::output::endpoint::PushEndpoint;
+use crate::client::endpoint::PushEndpoint;
+use crate::client::field_checks::default_qos;
 use crate::output::formats::Format;
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
-use crate::output::shared_fields::{InFlightLimit, SharedFields, default_qos};
+use crate::output::shared_fields::{InFlightLimit, SharedFields};
 use crate::output::transport::{OutgoingMessage, Transport};
 
 /// Writes each message to a stream on this gateway, where MQTT clients can receive it. The user who sets up the output

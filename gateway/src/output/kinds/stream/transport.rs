@@ -11,8 +11,9 @@ use tokio::sync::oneshot;
 
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::output::mqtt::payload::encode_payload;
-use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
+use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::output::kinds::mqtt::payload::encode_payload;
+use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 
 pub(super) const SCHEME: &str = "stream:";
 const PLACEHOLDERS: [&str; 4] = ["{device}", "{source}", "{api}", "{type}"];

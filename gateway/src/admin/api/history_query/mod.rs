@@ -1,0 +1,12 @@
+//! `/tidegate/v1/history`: the history of chosen values, as a table in JSON or CSV.
+
+mod export;
+mod format;
+mod parameters;
+mod values;
+
+pub(crate) use self::export::get;
+
+pub(crate) const HISTORY_PATH: &str = "/tidegate/v1/history";
+/// Starts the last line of a response that has failed after its status was sent.
+pub(crate) const FAILURE_PREFIX: &str = "ERROR: the history is incomplete: ";

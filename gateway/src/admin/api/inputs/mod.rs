@@ -1,0 +1,34 @@
+//! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `admin::plugins` has the routes for explain and canaries.
+
+pub(crate) mod discovery;
+pub(crate) mod drivers;
+pub(crate) mod handlers;
+pub(crate) mod input_json;
+pub(crate) mod metrics;
+pub(crate) mod raw_json;
+pub(crate) mod serial_ports;
+
+use std::sync::Arc;
+
+use crate::access::Role;
+use crate::admin::AdminState;
+use crate::core::error::ApiError;
+use crate::http::caller::Caller;
+use crate::input::Input;
+
+pub(crate) const INPUTS_PATH: &str = "/tidegate/v1/inputs";
+const ROLE: Role = Role::TidegateInputAdmin;
+
+/// Checks that the caller may manage inputs, and looks one up in the caller's tenant.
+pub(crate) fn find_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
+    app.inputs.get(&caller.require(ROLE)?.tenant, name).ok_or_else(no_such_input)
+}
+
+/// Like [`find_input`], for a caller who may only read.
+pub(crate) fn find_readable_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
+    app.inputs.get(&caller.require_read(ROLE)?.tenant, name).ok_or_else(no_such_input)
+}
+
+fn no_such_input() -> ApiError {
+    ApiError::not_found("input", "There is no such input. `tidegate input list` lists them.")
+}

@@ -1,0 +1,5 @@
+//! Backups, compaction and the retention time.
+
+pub(crate) mod backup;
+pub(crate) mod compaction;
+pub(crate) mod retention;

@@ -1,0 +1,8 @@
+//! Retention: how long stored data is kept, and what is deleted early when space runs low.
+//!
+//! Measurements are deleted under the history lock. Otherwise sealing could bring back those that it has already read.
+
+pub(crate) mod eviction_batch;
+pub(crate) mod expiry;
+pub(crate) mod history_size;
+pub(crate) mod old_history;

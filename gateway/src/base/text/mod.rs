@@ -1,0 +1,57 @@
+//! Formats text for messages, logs and the status.
+
+pub(crate) mod csv;
+pub mod text_encoding;
+
+use std::borrow::Cow;
+
+/// Returns the first `max_chars` characters of `text`, followed by `…` if there are more.
+pub(crate) fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
+    if text.len() <= max_chars {
+        return Cow::Borrowed(text);
+    }
+    match text.char_indices().nth(max_chars) {
+        Some((end, _)) => Cow::Owned(format!("{}…", &text[..end])),
+        None => Cow::Borrowed(text),
+    }
+}
+
+/// Lists the alternatives for an error message, as in `a, b or c`.
+pub(crate) fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    match names.collect::<Vec<_>>().as_slice() {
+        [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+        only => only.concat(),
+    }
+}
+
+/// The end of an error message about a misspelled `word`, as in `; did you mean 'when'?`. Empty if nothing is similar.
+pub(crate) fn suggestion<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    let word = word.to_lowercase();
+    let max_distance = (word.len() / 3).clamp(1, 3);
+    let of_similar_length = known.into_iter().filter(|name| name.len().abs_diff(word.len()) <= max_distance);
+    let nearest = of_similar_length.map(|name| (strsim::osa_distance(&word, &name.to_lowercase()), name)).min();
+    match nearest {
+        Some((distance, name)) if distance <= max_distance => format!("; did you mean '{name}'?"),
+        _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_similar_name_is_suggested() {
+        let known = ["then", "when", "POWER"];
+        assert_eq!(suggestion("wehn", known), "; did you mean 'when'?");
+        assert_eq!(suggestion("powr", known), "; did you mean 'POWER'?");
+        assert_eq!(suggestion("level", known), "");
+    }
+
+    #[test]
+    fn the_limit_counts_characters_and_a_cut_is_marked() {
+        assert_eq!(shorten("abc", 3), "abc");
+        assert_eq!(shorten("äöü", 3), "äöü");
+        assert_eq!(shorten("äöüß", 3), "äöü…");
+    }
+}

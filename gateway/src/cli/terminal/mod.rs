@@ -1,0 +1,129 @@
+//! Helpers for printing lines and tables.
+//!
+//! Devices, plugins and endpoints choose much of what commands print. So all output passes through [`escape_line`],
+//! and a command that wants several lines must pass them separately.
+
+pub(crate) mod payload_display;
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use anyhow::Context as _;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use crate::base::telemetry::escape_controls;
+use crate::core::fields::parse_id;
+
+/// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
+#[derive(Debug, thiserror::Error)]
+#[error("standard output is closed")]
+pub(crate) struct StdoutClosed;
+
+/// Writes lines to standard output, each as exactly one line.
+///
+/// # Errors
+/// [`StdoutClosed`] on a broken pipe, or any other write error.
+pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
+    let mut out = io::stdout().lock();
+    match lines.iter().try_for_each(|line| writeln!(out, "{}", escape_line(&line.to_string()))) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
+        result => result.context("cannot write to standard output"),
+    }
+}
+
+/// Like [`print`], for text whose line breaks are the command's own.
+pub(crate) fn print_text(text: &str) -> anyhow::Result<()> {
+    print(&text.split('\n').collect::<Vec<_>>())
+}
+
+/// Escapes the characters that could start a line or control a terminal. Tabs stay, since they separate columns. JSON
+/// stays valid, and keeps its value.
+pub(crate) fn escape_line(line: &str) -> String {
+    let is_indented_json = line.contains(['\n', '\r']) && serde_json::from_str::<IgnoredAny>(line).is_ok();
+    let line = if is_indented_json { line.replace(['\n', '\r'], " ") } else { line.to_owned() };
+    line.split('\t').map(escape_controls).collect::<Vec<_>>().join("\t")
+}
+
+pub(crate) fn parse_subscription_id(text: &str) -> Result<u64, &'static str> {
+    parse_id(text).ok_or("the id of a subscription is a number; `tidegate subscriptions` lists them")
+}
+
+/// Formats a plugin's name, followed by its version if it has one.
+pub(crate) fn plugin_name(reference: &Value) -> String {
+    let name = text(&reference["plugin"]);
+    reference["version"].as_u64().map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
+}
+
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(crate) fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Formats a table. The first `left_aligned` columns are aligned left and the rest right. Control characters are
+/// replaced, so that user-supplied names cannot inject terminal escapes.
+pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+    let rows: Vec<Vec<String>> =
+        std::iter::once(headers.iter().map(|&name| name.to_owned()).collect()).chain(rows.map(sanitize_row)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let widths: Vec<_> = (0..headers.len()).map(width).collect();
+    let format_row = |row: &Vec<String>| {
+        let cells = row.iter().zip(&widths).enumerate().map(|(column, (cell, width))| {
+            if column < left_aligned { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
+        });
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(format_row).collect()
+}
+
+fn sanitize_row(row: Vec<String>) -> Vec<String> {
+    row.into_iter().map(|cell| cell.replace(is_unsafe, "\u{fffd}")).collect()
+}
+
+/// Line separators and bidirectional controls would rearrange the text after them.
+fn is_unsafe(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Writes one line to standard error.
+pub(crate) fn eprint(line: &str) {
+    // If standard error is closed, there is nowhere to report it.
+    let _ = writeln!(io::stderr(), "{}", escape_line(line));
+}
+
+/// Replaces the progress line, if standard error is a terminal.
+pub(crate) fn show_progress(line: &str) {
+    if io::stderr().is_terminal() {
+        // Progress is optional, so a failed write does not end the command.
+        let _ = write!(io::stderr(), "\r{line:<20}\r");
+    }
+}
+
+/// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty
+/// standard output means no rows.
+pub(crate) fn print_result(json: bool, response: Value, table: &[String], empty_notice: &str) -> anyhow::Result<()> {
+    if json {
+        return print(&[response]);
+    }
+    if table.len() > 1 {
+        return print(table);
+    }
+    writeln!(io::stderr(), "{}", escape_line(empty_notice)).context("cannot write to standard error")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_escaped_and_json_stays_valid() {
+        assert_eq!(escape_line("a\tb\nc\r\x1b[2J\u{202e}"), "a\tb\\nc\\r\\u001b[2J\\u202e");
+        assert_eq!(escape_line("{\r\n\t\"a\": \"\u{9b}\"\n}"), "{  \t\"a\": \"\\u009b\" }");
+    }
+}

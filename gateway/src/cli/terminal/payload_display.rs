@@ -1,0 +1,47 @@
+//! Formats payloads and other text from devices and endpoints for a terminal.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use super::text;
+use crate::base::telemetry::escape_controls;
+
+/// Enough for a LoRaWAN uplink with its metadata.
+const MAX_PAYLOAD_CHARS: usize = 2_000;
+const MAX_HEX_BYTES: usize = 512;
+
+/// Formats the text in `field`, or else the bytes in the field of that name with the suffix `Base64`.
+pub(crate) fn payload_line(message: &Value, field: &str) -> String {
+    let shortened = |bytes: usize| format!("… ({bytes} bytes; --json prints all)");
+    if let Some(payload) = message[field].as_str() {
+        return match payload.char_indices().nth(MAX_PAYLOAD_CHARS) {
+            Some((end, _)) => format!("{field}: {}{}", &payload[..end], shortened(payload.len())),
+            None => format!("{field}: {payload}"),
+        };
+    }
+    let bytes = STANDARD.decode(text(&message[format!("{field}Base64")])).unwrap_or_default();
+    let hex: Vec<_> = bytes.iter().take(MAX_HEX_BYTES).map(|byte| format!("{byte:02x}")).collect();
+    let rest = if bytes.len() > MAX_HEX_BYTES { shortened(bytes.len()) } else { String::new() };
+    format!("{field} (hex): {}{rest}", hex.join(" "))
+}
+
+/// Devices, plugins and endpoints choose these texts, so they must not be able to control the terminal.
+pub(crate) fn escape_lines(lines: &[String]) -> Vec<String> {
+    lines.iter().map(|line| escape_controls(line).into_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn long_payloads_are_shortened() {
+        let line = payload_line(&json!({"payload": "ä".repeat(MAX_PAYLOAD_CHARS + 1)}), "payload");
+        assert_eq!(line, format!("payload: {}… (4002 bytes; --json prints all)", "ä".repeat(MAX_PAYLOAD_CHARS)));
+        let line = payload_line(&json!({"bodyBase64": STANDARD.encode([0xff; MAX_HEX_BYTES + 1])}), "body");
+        assert!(line.matches("ff").count() == MAX_HEX_BYTES && line.contains("(513 bytes;"), "{line}");
+    }
+}

@@ -1,0 +1,286 @@
+//! The HTTP client of push consumers, and of inputs that poll.
+//!
+//! Consumers with the same endpoint share a limited number of connections.
+
+pub(crate) mod credentials;
+pub(crate) mod status;
+pub(crate) mod uri;
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::body::Incoming;
+use hyper::header::{ACCEPT, HeaderValue, LOCATION, USER_AGENT};
+use hyper::{HeaderMap, Request, Response, Uri};
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+use tower_service::Service;
+use url::Url;
+
+use self::status::response_failure;
+use super::connection_options::ConnectionOptions;
+use super::connector::PushConnector;
+use super::endpoint::PushEndpoint;
+use super::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
+use super::secret_filter::SecretFilter;
+use crate::base::clock::Clock;
+use crate::base::config;
+use crate::base::net::outgoing_connections::OutgoingStream;
+
+const MAX_RESPONSE_HEADER_BYTES: usize = 64 << 10;
+/// Limits on reading a response body that is needed only for an error text, or so that the connection can be reused.
+const MAX_DRAIN_BYTES: usize = 64 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limit on a response body that the caller needs.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// How long an idle connection stays in the pool.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Limits for fetching a document.
+const MAX_DOCUMENT_BYTES: usize = 1 << 20;
+const MAX_REDIRECTS: usize = 3;
+const USER_AGENT_VALUE: &str = concat!("Tidegate/", env!("CARGO_PKG_VERSION"));
+
+type ConnectionPool = legacy::Client<PoolConnector, Full<Bytes>>;
+
+/// Creates clients for HTTP endpoints, and fetches documents.
+pub(crate) struct HttpPushClient {
+    /// For consumers without connection options.
+    shared_pool: ConnectionPool,
+    connector: PushConnector,
+    clock: Clock,
+    timeout: Duration,
+    max_connections: usize,
+    /// Limits the concurrent requests to each endpoint that is in use.
+    permits: Mutex<HashMap<PushEndpoint, Weak<Semaphore>>>,
+}
+
+/// What one consumer adds to its requests.
+#[derive(Default)]
+pub(crate) struct RequestOptions {
+    pub headers: HeaderMap,
+    pub connection: ConnectionOptions,
+    pub secrets: SecretFilter,
+    /// Can only shorten the configured timeout, and applies to requests of any size.
+    pub timeout: Option<Duration>,
+}
+
+/// The extension of a request with several messages. It gets no extra time for its size, because it can be split.
+#[derive(Clone, Copy)]
+pub(crate) struct SplittableRequest;
+
+/// One consumer's client for its endpoint. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct EndpointClient(Arc<EndpointState>);
+
+struct EndpointState {
+    pool: ConnectionPool,
+    connector: PushConnector,
+    endpoint: PushEndpoint,
+    headers: HeaderMap,
+    secrets: SecretFilter,
+    permits: Arc<Semaphore>,
+    timeout: Duration,
+    has_own_timeout: bool,
+    clock: Clock,
+}
+
+impl HttpPushClient {
+    /// Creates a client from the `push` settings.
+    pub(crate) fn new(settings: &config::PushConfig, connector: PushConnector, clock: Clock) -> Self {
+        Self {
+            shared_pool: create_pool(&connector, settings.connections_per_endpoint),
+            connector,
+            clock,
+            timeout: Duration::from_secs(settings.timeout_seconds),
+            max_connections: settings.connections_per_endpoint,
+            permits: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn client_for(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
+        let RequestOptions { headers, connection, secrets, timeout } = options;
+        // A connection that was opened with one consumer's certificate or proxy must not serve another consumer.
+        let (pool, connector) = if connection == ConnectionOptions::default() {
+            (self.shared_pool.clone(), self.connector.clone())
+        } else {
+            let connector = self.connector.with_options(&connection);
+            (create_pool(&connector, self.max_connections), connector)
+        };
+        EndpointClient(Arc::new(EndpointState {
+            pool,
+            connector,
+            permits: self.permits_for(&endpoint),
+            endpoint,
+            headers,
+            secrets,
+            timeout: timeout.unwrap_or(self.timeout).min(self.timeout),
+            has_own_timeout: timeout.is_some(),
+            clock: self.clock.clone(),
+        }))
+    }
+
+    fn permits_for(&self, endpoint: &PushEndpoint) -> Arc<Semaphore> {
+        let mut by_endpoint = self.permits.lock();
+        by_endpoint.get(endpoint).and_then(Weak::upgrade).unwrap_or_else(|| {
+            by_endpoint.retain(|_, permits| permits.strong_count() > 0);
+            let permits = Arc::new(Semaphore::new(self.max_connections));
+            by_endpoint.insert(endpoint.clone(), Arc::downgrade(&permits));
+            permits
+        })
+    }
+
+    /// Fetches a document, following redirects to allowed addresses.
+    ///
+    /// # Errors
+    /// Returns the reason for the failure as text.
+    pub(crate) async fn get(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
+        let Self { shared_pool, connector, timeout: time_limit, .. } = self;
+        let mut uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
+        for _ in 0..=MAX_REDIRECTS {
+            if !matches!(uri.scheme_str(), Some("http" | "https")) {
+                return Err("must begin with https:// or http://".to_owned());
+            }
+            let endpoint = PushEndpoint::from_uri(&uri);
+            connector.check(&endpoint).map_err(|invalid| invalid.reason)?;
+            let request = Request::get(uri.clone()).header(ACCEPT, accept).header(USER_AGENT, USER_AGENT_VALUE);
+            let request = request.body(Full::default()).expect("invariant: the URI is already parsed");
+            let response = timeout(*time_limit, async {
+                let response = shared_pool
+                    .request(request)
+                    .await
+                    .map_err(|error| connector.to_failure(&error, &endpoint).reason)?;
+                let (parts, body) = response.into_parts();
+                let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|error| error.to_string())?;
+                Ok::<_, String>((parts, body.to_bytes()))
+            });
+            let (parts, body) = response.await.map_err(|_| PushFailure::timed_out(*time_limit).reason)??;
+            if parts.status.is_success() {
+                return Ok(body);
+            }
+            let location = parts.headers.get(LOCATION).filter(|_| parts.status.is_redirection());
+            uri = location
+                .and_then(|location| resolve_redirect(&uri, location.to_str().ok()?))
+                .ok_or_else(|| format!("answered {}", parts.status))?;
+        }
+        Err(format!("has more than {MAX_REDIRECTS} redirects"))
+    }
+}
+
+impl EndpointClient {
+    /// Sends a request, and returns the whole response, whatever its status. Redirects are not followed.
+    ///
+    /// # Errors
+    /// Fails if there is no complete response in time.
+    pub(crate) async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
+        let time_limit = self.0.timeout;
+        let (response, _permit) = self.send(request).await?;
+        let (parts, body) = response.into_parts();
+        match timeout(time_limit, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await {
+            Ok(Ok(body)) => Ok(Response::from_parts(parts, body.to_bytes())),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(PushFailure::new(
+                PushFailureKind::Unavailable,
+                format!("the response has more than {MAX_RESPONSE_BYTES} bytes; check the URI"),
+            )),
+            Ok(Err(error)) => Err(self.connection_failure(&*error).with_suspicion(Suspicion::Strong)),
+            Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
+        }
+    }
+
+    /// Like [`EndpointClient::request`], for a caller that needs only the status. The body may be incomplete.
+    pub(crate) async fn request_status(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
+        let (response, _permit) = self.send(request).await?;
+        Ok(drain_response(response).await)
+    }
+
+    /// Describes a response whose status is not 2xx. The failure is message-specific for 400, 409, 413 and 422.
+    pub(crate) fn failure(&self, response: &Response<Bytes>) -> PushFailure {
+        response_failure(response, &self.0.secrets, self.0.clock.now_ms())
+    }
+
+    /// Returns once the response's head has arrived. The caller keeps the permit while it reads the body.
+    pub(crate) async fn send(
+        &self,
+        request: Request<Bytes>,
+    ) -> Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure> {
+        let EndpointState { pool, headers, permits, has_own_timeout, .. } = &*self.0;
+        let permit = permits.acquire().await.expect("invariant: the semaphore is never closed");
+        let mut time_limit = self.0.timeout;
+        if !has_own_timeout && request.extensions().get::<SplittableRequest>().is_none() {
+            time_limit += transfer_allowance(request.body().len());
+        }
+        let mut request = request.map(Full::new);
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT_VALUE));
+        request.headers_mut().extend(headers.clone());
+        match timeout(time_limit, pool.request(request)).await {
+            Ok(Ok(response)) => Ok((response, permit)),
+            Ok(Err(error)) if error.is_connect() => Err(self.connection_failure(&error)),
+            Ok(Err(error)) => Err(self.connection_failure(&error).with_suspicion(Suspicion::Strong)),
+            Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
+        }
+    }
+
+    fn connection_failure(&self, error: &(dyn Error + 'static)) -> PushFailure {
+        self.0.secrets.redact_failure(self.0.connector.to_failure(error, &self.0.endpoint))
+    }
+}
+
+/// Reads the start of a body, for an error text or so that the connection can be reused.
+pub(crate) async fn drain_response(response: Response<Incoming>) -> Response<Bytes> {
+    let (parts, mut body) = response.into_parts();
+    let mut received = BytesMut::new();
+    let drain = async {
+        while received.len() <= MAX_DRAIN_BYTES
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            received.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+    };
+    let _ = timeout(DRAIN_TIMEOUT, drain).await;
+    Response::from_parts(parts, received.freeze())
+}
+
+fn create_pool(connector: &PushConnector, max_idle_connections: usize) -> ConnectionPool {
+    legacy::Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+        .pool_max_idle_per_host(max_idle_connections)
+        .http1_max_buf_size(MAX_RESPONSE_HEADER_BYTES)
+        // Some receivers treat header names as case-sensitive.
+        .http1_title_case_headers(true)
+        .build(PoolConnector(connector.clone()))
+}
+
+/// The target of a redirect. `Location` may be relative to the URI of the request (RFC 9110, section 10.2.2).
+fn resolve_redirect(base: &Uri, location: &str) -> Option<Uri> {
+    Url::parse(&base.to_string()).ok()?.join(location).ok()?.as_str().parse().ok()
+}
+
+/// Opens connections for hyper's pool.
+#[derive(Clone)]
+struct PoolConnector(PushConnector);
+
+impl Service<Uri> for PoolConnector {
+    type Response = TokioIo<Box<dyn OutgoingStream>>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connector = self.0.clone();
+        Box::pin(async move { connector.connect(&PushEndpoint::from_uri(&uri)).await.map(TokioIo::new) })
+    }
+}

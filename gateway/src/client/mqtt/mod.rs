@@ -1,0 +1,28 @@
+//! The MQTT client of outputs, inputs and bridges, for MQTT 3.1.1 and 5.
+//!
+//! It owns the socket, the login and keep-alive. Packet ids and acknowledgements are left to its user, because a bridge
+//! keeps them on disk, and an input acknowledges only what it has committed.
+//!
+//! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, skip an
+//! oversized packet, set Mosquitto's bridge flag, or continue the handshakes of an earlier process.
+
+pub(crate) mod broker_uri;
+mod connection;
+mod decoder;
+mod encoder;
+pub(crate) mod login_options;
+mod packets;
+mod reconnection;
+mod refusals;
+pub(crate) mod sas_token;
+mod socket;
+pub(crate) mod strings;
+
+pub(crate) use rumqttc::{PublishProperties, RetainForwardRule};
+
+pub(crate) use self::connection::MqttClient;
+pub(crate) use self::packets::{
+    AckKind, BrokerLimits, ClientOptions, RemoteAck, RemoteFilter, RemoteMessage, RemotePacket, random_client_id,
+};
+pub(crate) use self::reconnection::Reconnection;
+pub(crate) use self::refusals::{BrokerRefusal, RefusalAdvice};

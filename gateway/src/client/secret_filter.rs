@@ -1,0 +1,116 @@
+//! Removes secrets from error texts. Endpoints and proxies often repeat the credentials that they refuse.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::Value;
+
+use super::failure::PushFailure;
+
+const REDACTED: &str = "***";
+/// Shorter texts are not removed, because they would match parts of ordinary words.
+const MIN_SEARCHED_BYTES: usize = 4;
+
+/// The forms in which a peer may write some secrets, longest first. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct SecretFilter(Arc<[String]>);
+
+impl SecretFilter {
+    pub(crate) fn new(secrets: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        let mut forms = Vec::new();
+        for secret in secrets {
+            let secret = secret.as_ref();
+            if secret.len() >= MIN_SEARCHED_BYTES {
+                forms.extend(escaped_forms(secret));
+                forms.extend(escaped_forms(&STANDARD.encode(secret)));
+                forms.extend([STANDARD_NO_PAD.encode(secret), URL_SAFE_NO_PAD.encode(secret)]);
+            }
+        }
+        forms.sort_by(|left, right| (Reverse(left.len()), left).cmp(&(Reverse(right.len()), right)));
+        forms.dedup();
+        Self(forms.into())
+    }
+
+    pub(crate) fn redact(&self, text: &str) -> String {
+        let text = self.0.iter().fold(text.to_owned(), |text, form| text.replace(form, REDACTED));
+        if !text.contains('%') {
+            return text;
+        }
+        // Programs disagree on which characters to percent-encode, and on the case of the digits.
+        let redact_word = |word: &str| {
+            let decoded = percent_decode_str(word).decode_utf8_lossy();
+            let has_secret = decoded != word && self.0.iter().any(|form| decoded.contains(form));
+            if has_secret { REDACTED.to_owned() } else { word.to_owned() }
+        };
+        text.split(' ').map(redact_word).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(crate) fn redact_failure(&self, mut failure: PushFailure) -> PushFailure {
+        failure.reason = self.redact(&failure.reason);
+        failure
+    }
+}
+
+/// The secrets of a login: the password, and the text that Basic authentication encodes.
+pub(crate) fn login_secrets(user: Option<&str>, password: Option<&str>) -> Vec<String> {
+    let Some(password) = password.filter(|password| !password.is_empty()) else { return Vec::new() };
+    vec![password.to_owned(), format!("{}:{password}", user.unwrap_or_default())]
+}
+
+/// A text as it is, and as peers write it in JSON strings, URLs and HTML.
+fn escaped_forms(text: &str) -> [String; 10] {
+    let quoted = Value::from(text).to_string();
+    let json = &quoted[1..quoted.len() - 1];
+    let escape_unit = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    let ascii_json: String = json.encode_utf16().map(escape_unit).collect();
+    let html = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;");
+    [
+        text.to_owned(),
+        json.to_owned(),
+        // PHP escapes slashes, and Go the characters of HTML.
+        ascii_json.replace('/', "\\/"),
+        json.replace('&', "\\u0026").replace('<', "\\u003c").replace('>', "\\u003e"),
+        ascii_json,
+        form_urlencoded::byte_serialize(text.as_bytes()).collect(),
+        utf8_percent_encode(text, NON_ALPHANUMERIC).to_string(),
+        html.replace('\'', "&#39;"),
+        html.replace('\'', "&#x27;"),
+        html,
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_is_removed_in_every_form() {
+        let filter = SecretFilter::new(login_secrets(Some("ann"), Some("pä\"s/s <1>")));
+        for form in [
+            "pä\"s/s <1>",
+            r#"pä\"s/s <1>"#,
+            r#"p\u00e4\"s/s <1>"#,
+            r#"p\u00e4\"s\/s <1>"#,
+            r#"pä\"s/s \u003c1\u003e"#,
+            "p%C3%A4%22s%2Fs+%3C1%3E",
+            "p%c3%a4%22s/s%20%3c1%3e",
+            "pä&quot;s/s &lt;1&gt;",
+            &STANDARD.encode("ann:pä\"s/s <1>"),
+            &STANDARD_NO_PAD.encode("pä\"s/s <1>"),
+        ] {
+            assert_eq!(filter.redact(&format!("bad {form} at 50%")), "bad *** at 50%", "{form}");
+        }
+    }
+
+    #[test]
+    fn short_password_is_removed_only_with_its_user() {
+        let filter = SecretFilter::new(login_secrets(Some("ann"), Some("a")));
+        assert_eq!(filter.redact("bad ann:a, YW5uOmE="), "bad ***, ***");
+    }
+}

@@ -1,0 +1,6 @@
+//! What happens to a plugin that fails: tracking, quarantine and usage statistics.
+
+pub(crate) mod admission;
+pub(crate) mod failure_tracker;
+pub(crate) mod quarantine;
+pub(crate) mod usage_and_failures;

@@ -1,0 +1,8 @@
+//! The host side of the interfaces that plugins import.
+
+pub(crate) mod command_declarations;
+pub(crate) mod discovery;
+pub(crate) mod functions;
+pub(crate) mod json_pointer;
+pub(crate) mod notices;
+pub(crate) mod reported_values;

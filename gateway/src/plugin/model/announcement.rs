@@ -1,0 +1,263 @@
+//! What devices announce about themselves, in a form that is the same for every format. See `discovery` in
+//! `wit/plugin.wit`. Inputs store these types as JSON, so their fields must keep their names.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::settable::{MAX_TEXT_BYTES, Settable, text_bytes};
+
+const MAX_ENTITIES: usize = 512;
+const MAX_CHOICES: usize = 256;
+/// The limit on each list of bindings or requests.
+const MAX_TOPICS: usize = 16;
+pub(crate) const MAX_TOPIC_BYTES: usize = 1024;
+const MAX_DATA_BYTES: usize = 8 << 10;
+
+/// The entities that one message announces for one device.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Announcement {
+    /// It replaces the announcement with the same key.
+    pub key: String,
+    /// `None` if nothing is usable.
+    pub device: Option<AnnouncedDevice>,
+    /// Their names are unique.
+    pub entities: Vec<AnnouncedEntity>,
+    /// Topics that concern the whole device, such as its availability.
+    pub reads: Vec<TopicBinding>,
+    /// What to publish once the topics are subscribed to.
+    pub requests: Vec<StateRequest>,
+    /// What was announced but cannot be used.
+    pub unusable: Vec<UnusableEntity>,
+}
+
+/// A device. Fields that are `None` keep what another announcement has said.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AnnouncedDevice {
+    /// Identifies the device across announcements, even if it is renamed.
+    pub id: String,
+    /// The proposed external id.
+    pub external_id: String,
+    /// The name to show.
+    pub name: Option<String>,
+    /// The manufacturer.
+    pub manufacturer: Option<String>,
+    /// The model.
+    pub model: Option<String>,
+    /// The version of the firmware.
+    pub firmware: Option<String>,
+}
+
+/// A value that can be read, set or both.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnnouncedEntity {
+    /// Its name and description.
+    pub value: AnnouncedValue,
+    /// Its state topics.
+    pub reads: Vec<TopicBinding>,
+    /// `None` if it cannot be set.
+    pub command: Option<AnnouncedCommand>,
+}
+
+/// How to show a value.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AnnouncedValue {
+    /// The proposed name, as rules write it.
+    pub name: String,
+    /// The name to show.
+    pub label: Option<String>,
+    /// The unit.
+    pub unit: Option<String>,
+    /// Whether it concerns the device's health or configuration, and not its purpose.
+    pub is_diagnostic: bool,
+    /// The number of decimal places to show.
+    pub decimals: Option<u8>,
+}
+
+/// A topic to subscribe to.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TopicBinding {
+    /// It has no wildcards.
+    pub topic: String,
+    /// What the decoder needs in order to read the topic.
+    pub data: String,
+}
+
+/// How to set a value.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnnouncedCommand {
+    /// What it can be set to.
+    pub settable: Settable,
+    /// The only topic that its commands may go to.
+    pub topic: String,
+    /// The context for the encoder.
+    pub data: String,
+}
+
+/// A message that makes a device report its state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StateRequest {
+    /// It has no wildcards.
+    pub topic: String,
+    /// The payload.
+    pub payload: String,
+}
+
+/// Something that was announced but cannot be used.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnusableEntity {
+    /// What the announcement calls it.
+    pub name: String,
+    /// Why it cannot be used.
+    pub reason: String,
+}
+
+/// A [`TopicBinding`] with the names that the input has chosen.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Binding {
+    /// The external id of the device.
+    pub device: String,
+    /// The name of the value. Empty if the topic concerns the whole device.
+    pub name: String,
+    /// See [`TopicBinding::data`].
+    pub data: String,
+}
+
+/// What a decoder gets and reports through `discovery` during one call.
+#[derive(Default)]
+pub(crate) struct DiscoveryCall {
+    pub(crate) bindings: Option<Arc<[Binding]>>,
+    pub(crate) announcements: Vec<Announcement>,
+    pub(crate) descriptions: Vec<(String, AnnouncedValue)>,
+}
+
+impl Announcement {
+    /// Whether it only removes the announcement with the same key.
+    #[must_use]
+    pub fn is_removal(&self) -> bool {
+        self.device.is_none() && self.unusable.is_empty()
+    }
+
+    /// Moves what is invalid to `unusable`.
+    pub(crate) fn validated(mut self) -> Self {
+        if let Err(reason) = self.check_device() {
+            let unusable = vec![UnusableEntity::new(&self.key, &reason)];
+            return Self { key: self.key, unusable, ..Self::default() };
+        }
+        let had_entities = !self.entities.is_empty();
+        let mut names = HashSet::new();
+        for entity in std::mem::take(&mut self.entities) {
+            let name = &entity.value.name;
+            match entity.check() {
+                Ok(()) if names.insert(name.clone()) => self.entities.push(entity),
+                Ok(()) => self.unusable.push(UnusableEntity::new(name, "another entity has the same name")),
+                Err(reason) => self.unusable.push(UnusableEntity::new(name, &reason)),
+            }
+        }
+        if had_entities && self.entities.is_empty() {
+            return Self { key: self.key, unusable: self.unusable, ..Self::default() };
+        }
+        self
+    }
+
+    fn check_device(&self) -> Result<(), String> {
+        if self.entities.len().max(self.unusable.len()) > MAX_ENTITIES {
+            return Err(format!("it has more than {MAX_ENTITIES} entities"));
+        }
+        match &self.device {
+            Some(device) => check_texts(device.texts())?,
+            None if self.entities.is_empty() && self.reads.is_empty() && self.requests.is_empty() => {}
+            None => return Err("it names no device".to_owned()),
+        }
+        check_topics(self.reads.iter().map(TopicBinding::texts))?;
+        check_topics(self.requests.iter().map(|request| [&request.topic, &request.payload]))
+    }
+
+    /// An estimate of the memory in use.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let device = self.device.iter().flat_map(AnnouncedDevice::texts);
+        let reads = self.reads.iter().flat_map(TopicBinding::texts);
+        let requests = self.requests.iter().flat_map(|request| [&request.topic, &request.payload]);
+        let unusable = self.unusable.iter().flat_map(|entity| [&entity.name, &entity.reason]);
+        let entity_bytes: usize = self.entities.iter().map(AnnouncedEntity::bytes).sum();
+        self.key.len() + entity_bytes + text_bytes(device.chain(reads).chain(requests).chain(unusable))
+    }
+}
+
+impl AnnouncedDevice {
+    fn texts(&self) -> impl Iterator<Item = &String> {
+        let details = [&self.name, &self.manufacturer, &self.model, &self.firmware];
+        details.into_iter().flatten().chain([&self.id, &self.external_id])
+    }
+}
+
+impl AnnouncedEntity {
+    fn check(&self) -> Result<(), String> {
+        check_texts(self.value.texts())?;
+        check_topics(self.reads.iter().map(TopicBinding::texts))?;
+        let Some(command) = &self.command else { return Ok(()) };
+        check_topic([&command.topic, &command.data])?;
+        command.settable.check(MAX_CHOICES).map_err(|reason| format!("it {reason}"))
+    }
+
+    fn bytes(&self) -> usize {
+        let command_bytes =
+            |command: &AnnouncedCommand| command.settable.bytes() + command.topic.len() + command.data.len();
+        let read_bytes = text_bytes(self.reads.iter().flat_map(TopicBinding::texts));
+        self.value.bytes() + read_bytes + self.command.as_ref().map_or(0, command_bytes)
+    }
+}
+
+impl AnnouncedValue {
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
+        self.label.iter().chain(&self.unit).chain([&self.name])
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        text_bytes(self.texts())
+    }
+}
+
+impl TopicBinding {
+    fn texts(&self) -> [&String; 2] {
+        [&self.topic, &self.data]
+    }
+}
+
+impl UnusableEntity {
+    pub(crate) fn new(name: &str, reason: &str) -> Self {
+        let truncate = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
+        Self { name: truncate(name), reason: truncate(reason) }
+    }
+}
+
+pub(crate) fn check_texts<'a>(mut texts: impl Iterator<Item = &'a String>) -> Result<(), String> {
+    if texts.any(|text| text.is_empty() || text.len() > MAX_TEXT_BYTES) {
+        return Err(format!("an id, name or unit is empty or has more than {MAX_TEXT_BYTES} bytes"));
+    }
+    Ok(())
+}
+
+fn check_topics<'a>(mut topics: impl ExactSizeIterator<Item = [&'a String; 2]>) -> Result<(), String> {
+    if topics.len() > MAX_TOPICS {
+        return Err(format!("it has more than {MAX_TOPICS} topics"));
+    }
+    topics.try_for_each(check_topic)
+}
+
+fn check_topic([topic, data]: [&String; 2]) -> Result<(), String> {
+    if topic.is_empty() || topic.len() > MAX_TOPIC_BYTES {
+        return Err(format!("a topic is empty or has more than {MAX_TOPIC_BYTES} bytes"));
+    }
+    if topic.contains(['+', '#']) || topic.contains(char::is_control) {
+        return Err(format!("a topic has a wildcard or a control character: {topic:?}"));
+    }
+    if data.len() > MAX_DATA_BYTES {
+        return Err(format!("the templates and payloads of a topic have more than {MAX_DATA_BYTES} bytes"));
+    }
+    Ok(())
+}

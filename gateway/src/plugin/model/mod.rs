@@ -1,0 +1,7 @@
+//! The types in which decoders and drivers describe devices, values and commands.
+
+pub(crate) mod announcement;
+pub(crate) mod device_value;
+pub(crate) mod exchange;
+pub(crate) mod settable;
+pub(crate) mod source_key;

@@ -1,0 +1,9 @@
+//! Running instances, and the limits on their time and memory.
+
+pub(crate) mod bindings;
+pub(crate) mod cpu_time;
+pub(crate) mod guest;
+pub(crate) mod instance_cache;
+pub(crate) mod limits;
+pub(crate) mod memory_limiter;
+pub(crate) mod wasm_engine;

@@ -1,0 +1,5 @@
+//! The write connection and its transactions.
+
+pub(crate) mod bulk_insert;
+pub(crate) mod transaction;
+pub(crate) mod write_connection;
