@@ -83,7 +83,7 @@ impl ClientConnection {
     }
 
     /// Returns the state for a request that opens the WebSocket of a consumer.
-    pub(crate) fn for_consumer_websocket(&self) -> Self {
+    pub fn for_consumer_websocket(&self) -> Self {
         Self::on_socket(self.0.socket.clone(), LoginProtocol::WebSocket, self.0.closed.clone())
     }
 
@@ -109,7 +109,7 @@ impl ClientConnection {
 
     /// Counts the connection against the owner that has logged in on it. Returns `false` if the listener has no slot
     /// for that owner. See [`ConnectionSlots::log_in`].
-    pub(crate) fn log_in(&self, owner: impl FnOnce() -> ConnectionOwner, is_replacement: bool) -> bool {
+    pub fn log_in(&self, owner: impl FnOnce() -> ConnectionOwner, is_replacement: bool) -> bool {
         if self.handle().is_logged_in() {
             return true;
         }

@@ -12,7 +12,7 @@ use crate::base::random::random;
 
 /// Maximum token lifetime: 100 years. Longer requests are capped rather than refused, because one Cumulocity client
 /// asks for 60 times the intended time when it renews a token.
-pub const MAX_TOKEN_MINUTES: u64 = 100 * 365 * 24 * 60;
+pub(crate) const MAX_TOKEN_MINUTES: u64 = 100 * 365 * 24 * 60;
 
 /// The middle segment of the `topic` claim.
 const TOPIC_KIND: &str = "relnotif";
@@ -34,7 +34,7 @@ pub struct ConsumerClaims {
 
 impl ConsumerClaims {
     /// The party that connections with this token count against.
-    pub(crate) fn connection_owner(&self) -> ConnectionOwner {
+    pub fn connection_owner(&self) -> ConnectionOwner {
         ConnectionOwner::Consumers(self.tenant.clone(), self.subscription.as_str().into())
     }
 }

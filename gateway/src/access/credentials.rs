@@ -24,7 +24,7 @@ pub(super) struct Credentials {
 }
 
 /// Splits a login of the form `[TENANT/]USER` into the tenant and the user name.
-pub(crate) fn split_login(login: &str) -> (&str, &str) {
+pub fn split_login(login: &str) -> (&str, &str) {
     login.split_once('/').unwrap_or((DEFAULT_TENANT, login))
 }
 

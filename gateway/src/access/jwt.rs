@@ -9,7 +9,7 @@ use super::signing_keys::SigningKey;
 use crate::base::clock::Clock;
 
 /// Maximum length of a token. Longer ones are rejected without being parsed.
-pub const MAX_TOKEN_BYTES: usize = 4_096;
+pub(crate) const MAX_TOKEN_BYTES: usize = 4_096;
 
 /// The base64url of `{"alg":"HS256"}`. A token must have exactly the header that the gateway writes for its kind. Any
 /// other header is rejected without being parsed.
@@ -19,13 +19,13 @@ const TYPED_HEADER: &str = "eyJ0eXAiOiJKV1QiLCJhbGciOiJIUzI1NiJ9";
 
 /// Whether a token is still valid at `now_ms` (ms since the epoch). `iat` and `exp` are in seconds. A forward jump of
 /// `clock` does not shorten the token's lifetime.
-pub(crate) fn is_unexpired(iat: i64, exp: i64, now_ms: i64, clock: &Clock) -> bool {
+pub fn is_unexpired(iat: i64, exp: i64, now_ms: i64, clock: &Clock) -> bool {
     let lifetime_ms = exp.saturating_sub(iat).saturating_mul(1_000);
     now_ms.saturating_sub(clock.forward_jump_ms(lifetime_ms)).div_euclid(1_000) < exp
 }
 
 /// Why a JWT was rejected.
-pub(crate) enum JwtError {
+pub enum JwtError {
     /// The token is not in this gateway's format.
     Malformed,
     /// The token was signed with another key, or was modified.
@@ -33,7 +33,7 @@ pub(crate) enum JwtError {
 }
 
 /// Signs and verifies one kind of token.
-pub(crate) struct JwtCodec {
+pub struct JwtCodec {
     pub(super) encoding_key: EncodingKey,
     decoding_key: DecodingKey,
     validation: Validation,
@@ -58,11 +58,11 @@ impl JwtCodec {
     }
 
     /// Creates a codec for tokens of at most `max_bytes` that have the usual `"typ":"JWT"` in their header.
-    pub(crate) fn with_typ_header(key: &SigningKey, max_bytes: usize) -> Self {
+    pub fn with_typ_header(key: &SigningKey, max_bytes: usize) -> Self {
         Self { has_typ_header: true, max_bytes, ..Self::new(key) }
     }
 
-    pub(crate) fn sign(&self, claims: &impl Serialize) -> String {
+    pub fn sign(&self, claims: &impl Serialize) -> String {
         let mut header = Header::new(Algorithm::HS256);
         if !self.has_typ_header {
             header.typ = None;
@@ -72,7 +72,7 @@ impl JwtCodec {
     }
 
     /// Verifies the signature and returns the claims. Does not check expiry.
-    pub(crate) fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, JwtError> {
+    pub fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, JwtError> {
         let header = if self.has_typ_header { TYPED_HEADER } else { HEADER };
         let has_expected_header = token.strip_prefix(header).is_some_and(|rest| rest.starts_with('.'));
         if !has_expected_header || token.len() > self.max_bytes {

@@ -14,7 +14,7 @@ mod login_table;
 mod login_throttle;
 mod login_token;
 mod passwords;
-pub(crate) mod refusal_history;
+pub mod refusal_history;
 mod roles;
 mod session_login;
 mod signing_keys;
@@ -25,22 +25,42 @@ use std::sync::Arc;
 
 pub use basic_auth::Authenticator;
 pub use client_connection::ClientConnection;
-pub use consumer_token::{ConsumerClaims, ConsumerTokenError, ConsumerTokens, MAX_TOKEN_MINUTES};
-pub(crate) use credentials::{decode_basic, split_login};
-pub use jwt::MAX_TOKEN_BYTES;
-pub(crate) use jwt::{JwtCodec, is_unexpired};
+pub use consumer_token::ConsumerClaims;
+pub use consumer_token::ConsumerTokenError;
+pub use consumer_token::ConsumerTokens;
+pub(crate) use consumer_token::MAX_TOKEN_MINUTES;
+pub(crate) use credentials::decode_basic;
+pub use credentials::split_login;
+pub(crate) use jwt::MAX_TOKEN_BYTES;
+pub use jwt::JwtCodec;
+pub use jwt::is_unexpired;
 pub(crate) use login_throttle::LoginThrottle;
-pub use login_token::{IssuedToken, LoginTokens, PasswordLogin};
-pub(crate) use passwords::hash_user_password;
-pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, unusable_password_hash};
-pub use roles::{Role, Roles, UnknownRole};
+pub use login_token::IssuedToken;
+pub use login_token::LoginTokens;
+pub use login_token::PasswordLogin;
+pub use passwords::hash_user_password;
+pub(crate) use passwords::MAX_PASSWORD_BYTES;
+pub(crate) use passwords::MIN_PASSWORD_CHARS;
+pub use passwords::generate_password;
+pub use passwords::hash_password;
+pub use passwords::unusable_password_hash;
+pub use roles::Role;
+pub use roles::Roles;
+pub(crate) use roles::UnknownRole;
 pub use session_login::SessionLogin;
-pub use signing_keys::{KeyError, KeyKind, SigningKey};
+pub(crate) use signing_keys::KeyError;
+pub use signing_keys::KeyKind;
+pub use signing_keys::SigningKey;
 pub use stored_hash::check_password_hash;
-pub use user_map::{
-    ANONYMOUS_USER, MAX_USER_CHARS, PasswordVersion, UNKNOWN_USER, UserError, UserMap, UserRow,
-    check_name as check_user_name, is_guest,
-};
+pub use user_map::ANONYMOUS_USER;
+pub(crate) use user_map::MAX_USER_CHARS;
+pub(crate) use user_map::PasswordVersion;
+pub use user_map::UNKNOWN_USER;
+pub(crate) use user_map::UserError;
+pub(crate) use user_map::UserMap;
+pub use user_map::UserRow;
+pub use user_map::check_name as check_user_name;
+pub use user_map::is_guest;
 
 use crate::base::message::Tenant;
 
@@ -57,7 +77,7 @@ pub struct Principal {
     /// The user's roles.
     pub roles: Roles,
     /// The version of the user's password at the time of verification.
-    pub password_version: PasswordVersion,
+    pub(crate) password_version: PasswordVersion,
 }
 
 impl Principal {
@@ -119,7 +139,7 @@ fn tenant_restriction_hint(role: &Role) -> &'static str {
 impl AuthError {
     /// Whether the client sent wrong credentials, as opposed to none or an expired token.
     #[must_use]
-    pub fn is_wrong_credentials(self) -> bool {
+    pub(crate) fn is_wrong_credentials(self) -> bool {
         matches!(self, Self::BadCredentials | Self::ForeignToken | Self::RevokedToken)
     }
 

@@ -11,10 +11,10 @@ use crate::base::process::memory;
 use crate::base::random::random;
 
 /// Minimum length of a new password, in characters.
-pub const MIN_PASSWORD_CHARS: usize = 8;
+pub(crate) const MIN_PASSWORD_CHARS: usize = 8;
 
 /// Maximum length of a password, in bytes.
-pub const MAX_PASSWORD_BYTES: usize = 256;
+pub(crate) const MAX_PASSWORD_BYTES: usize = 256;
 
 /// OWASP recommends several equally strong argon2id settings. This one needs the least memory: 7 MiB, five passes, one
 /// lane.
@@ -39,7 +39,7 @@ pub fn hash_password(password: &str) -> Result<String, AuthError> {
 
 /// Like [`hash_password`]. The password of an MQTT-only user has no minimum length, because its device may be hard to
 /// reconfigure.
-pub(crate) fn hash_user_password(password: &str, is_mqtt_only: bool) -> Result<String, AuthError> {
+pub fn hash_user_password(password: &str, is_mqtt_only: bool) -> Result<String, AuthError> {
     let is_too_short = !is_mqtt_only && password.chars().count() < MIN_PASSWORD_CHARS;
     if is_too_short || password.len() > MAX_PASSWORD_BYTES {
         return Err(AuthError::InvalidPasswordLength);

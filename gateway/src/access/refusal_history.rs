@@ -10,11 +10,11 @@ const MAX_GROUPS: usize = 256;
 const MAX_GROUPS_PER_ADDRESS: usize = 32;
 const MAX_CLIENTS_PER_GROUP: usize = 16;
 /// A client that is refused this often in a row is not just a person who mistyped.
-pub(crate) const REPEATED_REFUSALS: u64 = 3;
+pub const REPEATED_REFUSALS: u64 = 3;
 
 /// How a client tried to log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoginProtocol {
+pub enum LoginProtocol {
     Http,
     /// The WebSocket of a consumer.
     WebSocket,
@@ -24,7 +24,7 @@ pub(crate) enum LoginProtocol {
 
 /// Why a login was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoginFailure {
+pub enum LoginFailure {
     WrongPassword,
     UnknownUser,
     NoCredentials,
@@ -41,26 +41,26 @@ pub(crate) enum LoginFailure {
 
 /// What the refusals of a group have in common.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RefusalKey {
-    pub(crate) protocol: LoginProtocol,
-    pub(crate) address: IpAddr,
+pub struct RefusalKey {
+    pub protocol: LoginProtocol,
+    pub address: IpAddr,
     /// `None` if the client did not name an existing tenant.
-    pub(crate) tenant: Option<Tenant>,
+    pub tenant: Option<Tenant>,
     /// The user name, as far as it is safe to show.
-    pub(crate) user: Option<String>,
-    pub(crate) failure: LoginFailure,
+    pub user: Option<String>,
+    pub failure: LoginFailure,
 }
 
 /// The refusals with one key.
 #[derive(Clone, Debug)]
-pub(crate) struct RefusalGroup {
-    pub(crate) key: RefusalKey,
-    pub(crate) count: u64,
-    pub(crate) latest_at: Instant,
+pub struct RefusalGroup {
+    pub key: RefusalKey,
+    pub count: u64,
+    pub latest_at: Instant,
     /// The time between the last two refusals.
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// The gateway's explanation of the latest refusal. It can quote the client.
-    pub(crate) explanation: String,
+    pub explanation: String,
     /// The most recent last.
     clients: Vec<RefusedClient>,
 }
@@ -85,10 +85,10 @@ pub(crate) struct AcceptedLogin<'a> {
 
 /// The groups, the most recent last.
 #[derive(Default)]
-pub(crate) struct RefusalHistory(Vec<RefusalGroup>);
+pub struct RefusalHistory(Vec<RefusalGroup>);
 
 impl RefusalHistory {
-    pub(crate) fn record_refusal(&mut self, key: RefusalKey, client_id: String, explanation: String, now: Instant) {
+    pub fn record_refusal(&mut self, key: RefusalKey, client_id: String, explanation: String, now: Instant) {
         let mut group = match self.0.iter().position(|group| group.key == key) {
             Some(index) => self.0.remove(index),
             None => {
@@ -132,7 +132,7 @@ impl RefusalHistory {
     }
 
     /// The groups, the most recent first.
-    pub(crate) fn groups(&self) -> Vec<RefusalGroup> {
+    pub fn groups(&self) -> Vec<RefusalGroup> {
         self.0.iter().rev().cloned().collect()
     }
 }
@@ -174,12 +174,12 @@ impl RefusalGroup {
     }
 
     /// The number of refusals whose client has not logged in since.
-    pub(crate) fn unresolved(&self) -> u64 {
+    pub fn unresolved(&self) -> u64 {
         self.clients.iter().map(|client| client.unresolved).sum()
     }
 
     /// The id of the latest client that is still locked out, or else of the latest client.
-    pub(crate) fn client_id(&self) -> Option<&str> {
+    pub fn client_id(&self) -> Option<&str> {
         let locked_out = self.clients.iter().rfind(|client| client.unresolved > 0);
         locked_out.or(self.clients.last()).map(|client| client.id.as_str()).filter(|id| !id.is_empty())
     }

@@ -17,7 +17,7 @@ macro_rules! roles {
 
         impl Role {
             /// Every role.
-            pub const ALL: &[Self] = &[$(Self::$role),+];
+            pub(crate) const ALL: &[Self] = &[$(Self::$role),+];
 
             /// The name on the wire.
             #[must_use]
@@ -97,7 +97,7 @@ roles! {
 /// The error for an unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a role")]
-pub struct UnknownRole(String);
+pub(crate) struct UnknownRole(String);
 
 impl FromStr for Role {
     type Err = UnknownRole;
@@ -132,7 +132,7 @@ impl Roles {
 
     /// Returns this set with `role` added.
     #[must_use]
-    pub const fn with(self, role: Role) -> Self {
+    pub(crate) const fn with(self, role: Role) -> Self {
         Self(self.0 | 1 << role as u32)
     }
 

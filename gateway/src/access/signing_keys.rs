@@ -33,7 +33,7 @@ impl KeyKind {
 
     /// The name of the key's file without `.key`.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Consumer => "consumer",
             Self::Login => "login",

@@ -10,7 +10,7 @@ use super::stored_hash::StoredHash;
 use crate::base::message::Tenant;
 
 /// Maximum length of a tenant or user name, in characters.
-pub const MAX_USER_CHARS: usize = 255;
+pub(crate) const MAX_USER_CHARS: usize = 255;
 
 /// If the default tenant has an MQTT-only user of this name, MQTT clients without credentials connect as that user.
 pub const ANONYMOUS_USER: &str = "(anonymous)";
@@ -58,7 +58,7 @@ pub enum UserError {
 
 /// Changes whenever a user's password is set, even to the same text. The default value matches no user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PasswordVersion(u64);
+pub(crate) struct PasswordVersion(u64);
 
 /// The in-memory record of one user.
 #[derive(Clone)]
@@ -78,7 +78,7 @@ impl UserMap {
     ///
     /// # Errors
     /// As for [`UserMap::put`].
-    pub fn load(rows: impl IntoIterator<Item = UserRow>) -> Result<Self, UserError> {
+    pub(crate) fn load(rows: impl IntoIterator<Item = UserRow>) -> Result<Self, UserError> {
         let mut users = Self::default();
         for row in rows {
             users.put(row)?;
@@ -90,7 +90,7 @@ impl UserMap {
     ///
     /// # Errors
     /// [`UserError`]. The map is unchanged in that case.
-    pub fn put(&mut self, row: UserRow) -> Result<(), UserError> {
+    pub(crate) fn put(&mut self, row: UserRow) -> Result<(), UserError> {
         check_field("tenant", row.tenant.as_str())?;
         row.check_name()?;
         let Ok(hash) = StoredHash::parse(&row.hash) else {
@@ -105,24 +105,24 @@ impl UserMap {
     }
 
     /// Removes one user. Returns `false` if the user did not exist.
-    pub fn remove(&mut self, tenant: &Tenant, name: &str) -> bool {
+    pub(crate) fn remove(&mut self, tenant: &Tenant, name: &str) -> bool {
         self.0.get_mut(tenant).is_some_and(|users| users.remove(name).is_some())
     }
 
     /// Removes all users of a tenant.
-    pub fn remove_tenant(&mut self, tenant: &Tenant) {
+    pub(crate) fn remove_tenant(&mut self, tenant: &Tenant) {
         self.0.remove(tenant);
     }
 
     /// Whether the tenant has users.
     #[must_use]
-    pub fn has_tenant(&self, tenant: &Tenant) -> bool {
+    pub(crate) fn has_tenant(&self, tenant: &Tenant) -> bool {
         self.0.contains_key(tenant)
     }
 
     /// The number of tenants that have users.
     #[must_use]
-    pub fn tenant_count(&self) -> usize {
+    pub(crate) fn tenant_count(&self) -> usize {
         self.0.len()
     }
 

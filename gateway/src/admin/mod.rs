@@ -1,14 +1,14 @@
 //! Administration: the `/tidegate/v1` API, users, health, metrics, the top-level router and background maintenance
 //! jobs.
 
-pub(crate) mod api;
+pub mod api;
 mod console;
 pub(crate) mod cumulocity_api;
-pub(crate) mod jobs;
-pub(crate) mod monitoring;
+pub mod jobs;
+pub mod monitoring;
 mod openapi;
 pub mod routes;
-pub(crate) mod site;
+pub mod site;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -39,15 +39,15 @@ pub struct AdminState {
     /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::NgsiApp>,
     /// The inputs of all tenants.
-    pub(crate) inputs: Arc<Inputs>,
+    pub inputs: Arc<Inputs>,
     /// The bridges of all tenants.
-    pub(crate) bridges: Arc<Bridges>,
+    pub bridges: Arc<Bridges>,
     /// The commands that are pending.
-    pub(crate) commands: Arc<Commands>,
+    pub commands: Arc<Commands>,
     /// The rules and site settings of all tenants.
-    pub(crate) rules: Arc<Rules>,
+    pub rules: Arc<Rules>,
     /// Limits concurrent trials of rules.
-    pub(crate) rule_trials: TrialPermits,
+    pub rule_trials: TrialPermits,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub account_locks: KeyedLocks<Tenant>,
     /// Per-tenant locks for applying and exporting a site file, and for changing outputs. Take one before any other
@@ -56,13 +56,13 @@ pub struct AdminState {
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
     /// Requests compactions from the sealing job.
-    pub(crate) compactions: Compactions,
+    pub compactions: Compactions,
     /// The open live streams.
-    pub(crate) live_streams: Arc<api::support::stream_limits::OpenStreams>,
+    pub live_streams: Arc<api::support::stream_limits::OpenStreams>,
     /// The running history queries.
-    pub(crate) history_queries: Arc<api::support::stream_limits::OpenStreams>,
+    pub history_queries: Arc<api::support::stream_limits::OpenStreams>,
     /// The traffic of the last hour, and cached totals.
-    pub(crate) overview: api::overview::OverviewState,
+    pub overview: api::overview::OverviewState,
     /// Renders `/metrics`.
     pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.
@@ -70,7 +70,7 @@ pub struct AdminState {
     /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
     /// The settings that are missing after a restore, for the status report.
-    pub(crate) restore_check: monitoring::restore_check::RestoreCheck,
+    pub restore_check: monitoring::restore_check::RestoreCheck,
 }
 
 pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;

@@ -2,4 +2,4 @@
 //! gateway chose, or names that only authenticated users can add in limited numbers.
 
 /// A `HashMap` with a fast hasher. Create it with `FastHashMap::default()`.
-pub(crate) type FastHashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+pub type FastHashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

@@ -16,7 +16,7 @@ pub(crate) fn repository_root() -> PathBuf {
 }
 
 /// Checks the text between the lines `<!-- generated: NAME -->` and `<!-- end: NAME -->` of a Markdown page.
-pub(crate) fn check_section(path: &str, name: &str, text: &str) {
+pub fn check_section(path: &str, name: &str, text: &str) {
     let start = format!("<!-- generated: {name} -->");
     let end = format!("<!-- end: {name} -->");
     check_file(path, |page| {
@@ -27,7 +27,7 @@ pub(crate) fn check_section(path: &str, name: &str, text: &str) {
 }
 
 /// Checks that `regenerate` leaves the file's text as it is. `path` is relative to the root of the repository.
-pub(crate) fn check_file(path: &str, regenerate: impl FnOnce(&str) -> String) {
+pub fn check_file(path: &str, regenerate: impl FnOnce(&str) -> String) {
     // Several tests may rewrite the same page.
     static FILES: Mutex<()> = Mutex::new(());
     let _guard = FILES.lock();

@@ -57,7 +57,7 @@ pub struct Message {
 
 impl Message {
     /// A new measurement of device 1001, which suits most tests.
-    pub(crate) fn example(body: Bytes) -> Self {
+    pub fn example(body: Bytes) -> Self {
         Self {
             tenant: "edge".into(),
             api: ApiName::new("measurements", "measurements".len()),

@@ -16,7 +16,7 @@ use super::message::{Action, Message, Tenant};
 pub const MAX_DELIVERY_HEADER_BYTES: usize = 25 + "message-id:".len() + 19 + 1;
 
 /// The header line that marks a Base64-encoded body. Other bodies have no such line.
-pub(crate) const BASE64_HEADER: &str = "content-transfer-encoding:base64";
+pub const BASE64_HEADER: &str = "content-transfer-encoding:base64";
 
 /// Encodes `message` as a stored frame; see [`encode_frame`].
 ///

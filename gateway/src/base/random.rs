@@ -1,7 +1,7 @@
 //! Random values from the operating system.
 
 /// Returns cryptographically secure random bytes.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
+pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // Ask the kernel directly: aws-lc first gathers its own entropy, which takes longer than the rest of startup.
     getrandom::fill(&mut bytes).expect("invariant: the system's random source does not fail");
@@ -9,6 +9,6 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 }
 
 /// Returns a random number from 0 to 1, inclusive.
-pub(crate) fn random_fraction() -> f64 {
+pub fn random_fraction() -> f64 {
     f64::from(u32::from_be_bytes(random())) / f64::from(u32::MAX)
 }

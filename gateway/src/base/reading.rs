@@ -24,7 +24,7 @@ const SOURCE_FIELD: &str = "source";
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reading<'a> {
     /// The id of the device.
-    pub device: u64,
+    pub(crate) device: u64,
     /// Milliseconds since 1970.
     pub time_ms: i64,
     /// The name, number and unit.

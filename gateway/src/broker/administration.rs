@@ -215,7 +215,7 @@ impl Broker {
     }
 
     /// Commits the rows of new users together with their permissions. The caller must hold the tenant's account lock.
-    pub(crate) async fn add_users(
+    pub async fn add_users(
         &self,
         tenant: &Tenant,
         mut rows: Vec<Statement>,

@@ -20,7 +20,7 @@ use crate::mqtt::message::ApplicationMessage;
 impl Broker {
     /// Publishes to an ordinary topic with a user's permissions. Returns the number of sessions and inputs that receive
     /// the message, at the time when a client would get its acknowledgement.
-    pub(crate) async fn publish_as(&self, user: &Principal, message: ApplicationMessage) -> Result<usize, Problem> {
+    pub async fn publish_as(&self, user: &Principal, message: ApplicationMessage) -> Result<usize, Problem> {
         let message = ApplicationMessage { time_ms: self.now_ms(), ..message };
         let signals = Arc::<ClientSignals>::default();
         let (receivers, receipt) = self.state.lock().publish_as(user, message, &signals).map_err(refusal)?;

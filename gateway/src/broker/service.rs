@@ -122,7 +122,7 @@ impl Broker {
     }
 
     /// Queues a message of the gateway for its subscribers, without waiting for the disk. Fails if it has none.
-    pub(crate) fn publish(&self, tenant: &Tenant, message: &Outbound) -> Result<Transmission, String> {
+    pub fn publish(&self, tenant: &Tenant, message: &Outbound) -> Result<Transmission, String> {
         let topic = &message.topic;
         check_ordinary_topic(topic)?;
         let now_ms = self.now_ms();
@@ -135,7 +135,7 @@ impl Broker {
     }
 
     /// Checks that a user may have the gateway publish to a topic, or to all topics of a filter.
-    pub(crate) fn check_publish_right(&self, principal: &Principal, filter: &str) -> Result<(), String> {
+    pub fn check_publish_right(&self, principal: &Principal, filter: &str) -> Result<(), String> {
         let Principal { tenant, user, .. } = principal;
         if is_reserved(filter) {
             return Err(format!("'{filter}' is reserved for one of the gateway's APIs; use an ordinary topic"));

@@ -29,14 +29,14 @@ const MAX_PROXY_FIELD_CHARS: usize = 1024;
 
 /// How to reach an endpoint. Consumers with different options never share a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct ConnectionOptions {
+pub struct ConnectionOptions {
     pub(crate) tls: Option<Arc<TlsOptions>>,
     pub(crate) proxy: Option<Arc<HttpProxy>>,
 }
 
 /// The fields of outputs that open their own connections.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct ConnectionFields {
+pub struct ConnectionFields {
     /// Certificates for an `https://` or `mqtts://` URI. Certificates and keys are PEM text of up to 256 KiB, not file
     /// names. In a site file, `{ file = "box1.key" }` reads the text from a file.
     tls: Option<TlsOptions>,
@@ -48,16 +48,16 @@ pub(crate) struct ConnectionFields {
 // Certificates and the key stay PEM text, so that options can be compared.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TlsOptions {
+pub struct TlsOptions {
     /// The client certificate, followed by its intermediate CAs, if any. Needs `key`.
     #[schemars(length(max = MAX_PEM_CHARS))]
-    pub(crate) certificate: Option<String>,
+    pub certificate: Option<String>,
     /// The certificate's private key: RSA, ECDSA or Ed25519, not encrypted. Responses hide it.
     #[schemars(length(max = MAX_PEM_CHARS), extend("writeOnly" = true))]
-    pub(crate) key: Option<String>,
+    pub key: Option<String>,
     /// The CAs to trust, instead of the gateway's setting `push.ca` or the system's trust store.
     #[schemars(length(max = MAX_PEM_CHARS))]
-    pub(crate) ca: Option<String>,
+    pub ca: Option<String>,
     /// Up to 8 ALPN protocol names of 1 to 255 bytes, such as `["x-amzn-mqtt-ca"]`. Only for `mqtts://`.
     #[serde(default)]
     #[schemars(length(max = MAX_ALPN_PROTOCOLS), extend("x-error" = alpn_rule()))]
@@ -93,7 +93,7 @@ impl fmt::Debug for TlsOptions {
 impl ConnectionFields {
     /// # Errors
     /// The error names the invalid field, and never quotes a secret.
-    pub(crate) fn to_options(&self, endpoint: &PushEndpoint) -> Result<ConnectionOptions, InvalidInput> {
+    pub fn to_options(&self, endpoint: &PushEndpoint) -> Result<ConnectionOptions, InvalidInput> {
         let direct = ConnectionOptions::direct(self.tls.as_ref(), endpoint)?;
         let proxy = self.proxy.as_ref().map(to_proxy).transpose().map_err(|error| error.within("proxy"))?;
         Ok(ConnectionOptions { proxy: proxy.map(Arc::new), ..direct })
@@ -102,7 +102,7 @@ impl ConnectionFields {
 
 impl ConnectionOptions {
     /// Checks the field `tls`, and returns the options of a connection without a proxy.
-    pub(crate) fn direct(tls: Option<&TlsOptions>, endpoint: &PushEndpoint) -> Result<Self, InvalidInput> {
+    pub fn direct(tls: Option<&TlsOptions>, endpoint: &PushEndpoint) -> Result<Self, InvalidInput> {
         if let Some(tls) = tls {
             tls.check(endpoint).map_err(|error| error.within("tls"))?;
         }

@@ -22,7 +22,7 @@ use crate::base::{config, tls};
 
 /// Opens connections according to the `push` settings and a target's own options. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct PushConnector {
+pub struct PushConnector {
     state: Arc<ConnectorState>,
     options: ConnectionOptions,
 }
@@ -40,7 +40,7 @@ struct ConnectorState {
 impl PushConnector {
     /// # Errors
     /// Fails if `push.ca` cannot be loaded.
-    pub(crate) fn new(settings: &config::PushConfig) -> anyhow::Result<Self> {
+    pub fn new(settings: &config::PushConfig) -> anyhow::Result<Self> {
         let networks = settings.allowed_networks.as_deref().and_then(Networks::parse).unwrap_or_default();
         let state = ConnectorState {
             plain: if settings.allow_plain {
@@ -60,11 +60,11 @@ impl PushConnector {
     }
 
     /// A connector with the same settings that uses the TLS options and the proxy of one target.
-    pub(crate) fn with_options(&self, options: &ConnectionOptions) -> Self {
+    pub fn with_options(&self, options: &ConnectionOptions) -> Self {
         Self { state: self.state.clone(), options: options.clone() }
     }
 
-    pub(crate) fn destinations(&self) -> &AllowedDestinations {
+    pub fn destinations(&self) -> &AllowedDestinations {
         &self.state.destinations
     }
 
@@ -73,7 +73,7 @@ impl PushConnector {
     ///
     /// # Errors
     /// The error names the setting that would allow the endpoint.
-    pub(crate) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
+    pub fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
         self.check_host(endpoint, "uri")?;
         self.options.proxy.as_ref().map_or(Ok(()), |proxy| self.check_host(&proxy_endpoint(proxy), "proxy.url"))
     }

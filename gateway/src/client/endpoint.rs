@@ -7,7 +7,7 @@ use hyper::http::uri::Scheme;
 
 /// The key by which consumers share connections. It has no secrets, so it can be logged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct PushEndpoint {
+pub struct PushEndpoint {
     /// `http`, `https`, `mqtt` or `mqtts`. Destinations that need no connection of their own have other schemes.
     pub scheme: &'static str,
     /// A host name or an IP address, without brackets.
@@ -18,7 +18,7 @@ pub(crate) struct PushEndpoint {
 
 impl PushEndpoint {
     /// Extracts the endpoint of an HTTP URI.
-    pub(crate) fn from_uri(uri: &Uri) -> Self {
+    pub fn from_uri(uri: &Uri) -> Self {
         let (scheme, port) = if uri.scheme() == Some(&Scheme::HTTPS) { ("https", 443) } else { ("http", 80) };
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         Self { scheme, host, port: uri.port_u16().unwrap_or(port) }

@@ -6,13 +6,13 @@ use std::time::Duration;
 const MIN_LINK_BYTES_PER_SECOND: usize = 2 << 10;
 
 /// What is added to the timeout of a message that is sent alone, and so cannot be made smaller.
-pub(crate) fn transfer_allowance(bytes: usize) -> Duration {
+pub fn transfer_allowance(bytes: usize) -> Duration {
     Duration::from_secs((bytes / MIN_LINK_BYTES_PER_SECOND) as u64)
 }
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PushFailure {
+pub struct PushFailure {
     /// The category, which is also a metric label.
     pub kind: PushFailureKind,
     /// A description for operators. Contains no secrets.
@@ -28,7 +28,7 @@ pub(crate) struct PushFailure {
 
 /// How likely it is that a message has caused a failure that could also be an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Suspicion {
+pub enum Suspicion {
     /// The message did not reach the endpoint, or the endpoint has refused the login or asked for a delay.
     None,
     /// Such a failure usually concerns all messages, like the statuses 403 and 503.
@@ -39,38 +39,38 @@ pub(crate) enum Suspicion {
 
 impl PushFailure {
     /// Creates a failure without a requested delay.
-    pub(crate) fn new(kind: PushFailureKind, reason: impl Into<String>) -> Self {
+    pub fn new(kind: PushFailureKind, reason: impl Into<String>) -> Self {
         Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false, suspicion: Suspicion::None }
     }
 
-    pub(crate) fn with_suspicion(self, suspicion: Suspicion) -> Self {
+    pub fn with_suspicion(self, suspicion: Suspicion) -> Self {
         Self { suspicion, ..self }
     }
 
     /// Marks a failure that no message is to be blamed for.
-    pub(crate) fn for_all_messages(self) -> Self {
+    pub fn for_all_messages(self) -> Self {
         Self { is_message_specific: false, suspicion: Suspicion::None, ..self }
     }
 
     /// Sets whether the failure is caused by this message in particular.
-    pub(crate) fn with_message_specific(self, is_message_specific: bool) -> Self {
+    pub fn with_message_specific(self, is_message_specific: bool) -> Self {
         Self { is_message_specific, ..self }
     }
 
     /// This message will never be accepted as it is.
-    pub(crate) fn message_refused(reason: impl Into<String>) -> Self {
+    pub fn message_refused(reason: impl Into<String>) -> Self {
         Self::new(PushFailureKind::Refused, reason).with_message_specific(true)
     }
 
     /// The endpoint did not respond within `timeout`.
-    pub(crate) fn timed_out(timeout: Duration) -> Self {
+    pub fn timed_out(timeout: Duration) -> Self {
         Self::new(PushFailureKind::Timeout, format!("no response within {} s", timeout.as_secs_f64()))
     }
 }
 
 /// The category of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PushFailureKind {
+pub enum PushFailureKind {
     /// The endpoint rejected the message, the credentials or the address.
     Refused,
     /// The endpoint is overloaded or has an internal error.
@@ -86,7 +86,7 @@ pub(crate) enum PushFailureKind {
 impl PushFailureKind {
     /// The value of the label `outcome`.
     #[must_use]
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Refused => "refused",
             Self::Unavailable => "unavailable",
@@ -98,7 +98,7 @@ impl PushFailureKind {
 
     /// Whether the failure persists until somebody changes a configuration.
     #[must_use]
-    pub(crate) fn is_permanent(self) -> bool {
+    pub fn is_permanent(self) -> bool {
         matches!(self, Self::Refused | Self::Forbidden)
     }
 }

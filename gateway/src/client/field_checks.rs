@@ -6,10 +6,10 @@ use hyper::header::{HeaderName, HeaderValue};
 
 use crate::base::json::InvalidInput;
 
-pub(crate) const MAX_URI_BYTES: usize = 2048;
+pub const MAX_URI_BYTES: usize = 2048;
 /// Limits on a consumer's own headers: their number, and the total size of names and values.
-pub(crate) const MAX_HEADERS: usize = 32;
-pub(crate) const MAX_HEADER_BYTES: usize = 8 << 10;
+pub const MAX_HEADERS: usize = 32;
+pub const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// Headers that a consumer may not set, because they belong to the connection, the message or the gateway.
 const RESERVED_HEADERS: [&str; 9] =
@@ -17,7 +17,7 @@ const RESERVED_HEADERS: [&str; 9] =
 const RESERVED_PREFIXES: [&str; 3] = ["content-", "proxy-", "tidegate-"];
 
 /// Header names keep their case, because over MQTT they become JSON field names.
-pub(crate) fn parse_headers(fields: &BTreeMap<String, String>) -> Result<Vec<(Box<str>, HeaderValue)>, InvalidInput> {
+pub fn parse_headers(fields: &BTreeMap<String, String>) -> Result<Vec<(Box<str>, HeaderValue)>, InvalidInput> {
     let bytes: usize = fields.iter().map(|(name, text)| name.len() + text.len()).sum();
     if fields.len() > MAX_HEADERS || bytes > MAX_HEADER_BYTES {
         let reason = format!("must be at most {MAX_HEADERS} headers of {MAX_HEADER_BYTES} bytes");
@@ -46,12 +46,12 @@ fn parse_header(name: &str, text: &str) -> Result<HeaderValue, &'static str> {
     Ok(value)
 }
 
-pub(crate) fn default_qos() -> u8 {
+pub fn default_qos() -> u8 {
     1
 }
 
 /// Checks a limit in bytes. A schema can only limit characters.
-pub(crate) fn check_bytes(field: &str, text: &str, max_bytes: usize) -> Result<(), InvalidInput> {
+pub fn check_bytes(field: &str, text: &str, max_bytes: usize) -> Result<(), InvalidInput> {
     if text.len() > max_bytes {
         return Err(InvalidInput::new(field, format!("must have at most {max_bytes} bytes")));
     }

@@ -1,11 +1,11 @@
 //! The HTTP and MQTT clients that outputs, inputs and bridges share.
 
-pub(crate) mod connection_options;
-pub(crate) mod connector;
-pub(crate) mod endpoint;
-pub(crate) mod failure;
-pub(crate) mod field_checks;
-pub(crate) mod http;
-pub(crate) mod mqtt;
-pub(crate) mod secret_filter;
-pub(crate) mod target_secrets;
+pub mod connection_options;
+pub mod connector;
+pub mod endpoint;
+pub mod failure;
+pub mod field_checks;
+pub mod http;
+pub mod mqtt;
+pub mod secret_filter;
+pub mod target_secrets;

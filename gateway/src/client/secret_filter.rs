@@ -16,7 +16,7 @@ const MIN_SEARCHED_BYTES: usize = 4;
 
 /// The forms in which a peer may write some secrets, longest first. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct SecretFilter(Arc<[String]>);
+pub struct SecretFilter(Arc<[String]>);
 
 impl SecretFilter {
     pub(crate) fn new(secrets: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
@@ -34,7 +34,7 @@ impl SecretFilter {
         Self(forms.into())
     }
 
-    pub(crate) fn redact(&self, text: &str) -> String {
+    pub fn redact(&self, text: &str) -> String {
         let text = self.0.iter().fold(text.to_owned(), |text, form| text.replace(form, REDACTED));
         if !text.contains('%') {
             return text;

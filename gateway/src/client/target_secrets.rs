@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::secret_filter::{SecretFilter, login_secrets};
 use crate::base::json::InvalidInput;
 
-pub(crate) const REDACTED: &str = "***";
+pub const REDACTED: &str = "***";
 /// The parameters in which InfluxDB 1, webhooks and others expect a secret.
 const SECRET_PARAMETERS: [&str; 7] = ["p", "password", "secret", "token", "access_token", "key", "api_key"];
 
@@ -28,7 +28,7 @@ fn secret_pointers(object: &Value, schema: &Value) -> Vec<String> {
 }
 
 /// Replaces the secrets, except for the password in a URI.
-pub(crate) fn redact(mut target: Value, schema: &Value) -> Value {
+pub fn redact(mut target: Value, schema: &Value) -> Value {
     for pointer in secret_pointers(&target, schema) {
         *target.pointer_mut(&pointer).expect("invariant: the field exists") = REDACTED.into();
     }
@@ -36,7 +36,7 @@ pub(crate) fn redact(mut target: Value, schema: &Value) -> Value {
 }
 
 /// The secrets that an endpoint or its proxy gets to see, and could repeat in an error.
-pub(crate) fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
+pub fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
     // A private key is never sent.
     let pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/tls/"));
     let mut secrets: Vec<_> =
@@ -64,7 +64,7 @@ pub(crate) fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
 ///
 /// # Errors
 /// Fails if `stored` has no such secret.
-pub(crate) fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Option<String>, InvalidInput> {
+pub fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Option<String>, InvalidInput> {
     let mut restored = None;
     for pointer in secret_pointers(update, schema) {
         let Some(value) = update.pointer_mut(&pointer).filter(|value| **value == REDACTED) else { continue };
@@ -85,7 +85,7 @@ pub(crate) fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Res
 
 /// Rejects a secret that [`restore`] has kept for another peer. Otherwise a user could read it by sending it to a server
 /// of their own.
-pub(crate) fn check_same_peer(
+pub fn check_same_peer(
     restored_field: Option<&str>,
     has_same_endpoint: bool,
     update: &Value,
@@ -100,7 +100,7 @@ pub(crate) fn check_same_peer(
 
 /// Rejects a new target that was copied from a response. Header values are not checked, because released versions
 /// accept `***` there.
-pub(crate) fn reject_redacted(target: &Value, schema: &Value) -> Result<(), InvalidInput> {
+pub fn reject_redacted(target: &Value, schema: &Value) -> Result<(), InvalidInput> {
     let mut pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/headers/"));
     let redacted = pointers.find(|pointer| target.pointer(pointer).is_some_and(|value| value == REDACTED));
     redacted.map_or(Ok(()), |pointer| Err(no_stored_secret(&pointer[1..].replace('/', "."))))

@@ -45,7 +45,7 @@ impl Api {
 
     /// Returns the API with this name, or `None` if the name belongs to another protocol family.
     #[must_use]
-    pub fn from_name(name: &ApiName) -> Option<Self> {
+    pub(crate) fn from_name(name: &ApiName) -> Option<Self> {
         Self::ALL.into_iter().find(|api| api.as_str() == name.as_str())
     }
 }

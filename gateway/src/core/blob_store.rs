@@ -24,7 +24,7 @@ use crate::store::{Statement, Value};
 
 /// Each chunk is a separate commit, interleaved with those of producers. Writing this much takes less time than the
 /// flush that every commit needs.
-pub(crate) const CHUNK_BYTES: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of concurrent uploads and downloads. Each holds one or two chunks in memory.
 const MAX_TRANSFERS: usize = 256;
 /// How long a transfer waits for a permit before it is rejected.
@@ -55,7 +55,7 @@ struct BlobLease {
 }
 
 /// A blob that is being written.
-pub(crate) struct BlobWriter {
+pub struct BlobWriter {
     lease: BlobLease,
     /// Buffered bytes that are not stored yet.
     chunk: Vec<u8>,
@@ -65,10 +65,10 @@ pub(crate) struct BlobWriter {
 }
 
 /// A complete blob, open for reading.
-pub(crate) struct BlobReader {
+pub struct BlobReader {
     lease: BlobLease,
     /// Size in bytes.
-    pub(crate) length: u64,
+    pub length: u64,
 }
 
 impl BlobStore {
@@ -80,17 +80,17 @@ impl BlobStore {
     }
 
     /// Starts a blob of at most `limit` bytes. `id` must not be the id of any object.
-    pub(crate) async fn create(self: &Arc<Self>, id: u64, max_bytes: usize) -> Result<BlobWriter, Problem> {
+    pub async fn create(self: &Arc<Self>, id: u64, max_bytes: usize) -> Result<BlobWriter, Problem> {
         Ok(BlobWriter { lease: self.acquire(id).await?, chunk: Vec::new(), stored_chunks: 0, length: 0, max_bytes })
     }
 
     /// Whether the object has a blob.
-    pub(crate) async fn exists(&self, owner: u64) -> sqlx::Result<bool> {
+    pub async fn exists(&self, owner: u64) -> sqlx::Result<bool> {
         Ok(self.find(owner).await?.is_some())
     }
 
     /// Opens the blob of an object, if it has one.
-    pub(crate) async fn open(self: &Arc<Self>, owner: u64) -> Result<Option<BlobReader>, Problem> {
+    pub async fn open(self: &Arc<Self>, owner: u64) -> Result<Option<BlobReader>, Problem> {
         while let Some(found @ (id, length)) = self.find(owner).await? {
             let lease = self.acquire(id.cast_unsigned()).await?;
             // The blob may have been replaced and deleted before we got the lease.
@@ -187,12 +187,12 @@ impl Drop for BlobLease {
 
 impl BlobWriter {
     /// The number of bytes written so far.
-    pub(crate) fn length(&self) -> u64 {
+    pub fn length(&self) -> u64 {
         self.length
     }
 
     /// Appends bytes. Returns once all complete chunks are on disk.
-    pub(crate) async fn write(&mut self, mut data: &[u8]) -> Result<(), Problem> {
+    pub async fn write(&mut self, mut data: &[u8]) -> Result<(), Problem> {
         self.length += data.len() as u64;
         if self.length > self.max_bytes as u64 {
             return Err(too_large(BodyLimit { bytes: self.max_bytes, setting: Some("limits.binary_bytes") }));
@@ -229,7 +229,7 @@ impl BlobWriter {
 
     /// Returns the statements that store the last chunk and attach the blob to `owner`, replacing any previous blob.
     /// The writer must not be dropped before they are committed.
-    pub(crate) fn attach_to(&mut self, owner: u64) -> Vec<Statement> {
+    pub fn attach_to(&mut self, owner: u64) -> Vec<Statement> {
         let [id, owner, length] = [self.lease.id, owner, self.length].map(|number| Value::Int(number.cast_signed()));
         let mut statements = vec![
             Statement { sql: "UPDATE binary SET owner = NULL WHERE owner = ?", values: vec![owner.clone()] },
@@ -247,25 +247,25 @@ impl BlobWriter {
 }
 
 /// Returns the statement that removes an object's blob.
-pub(crate) fn detach_statement(owner: u64) -> Statement {
+pub fn detach_statement(owner: u64) -> Statement {
     Statement { sql: "DELETE FROM binary WHERE owner = ?", values: vec![Value::Int(owner.cast_signed())] }
 }
 
 /// Returns the statement that detaches an event's blob if the event no longer exists. Retention and bulk deletes do not
 /// wait for uploads.
-pub(crate) fn detach_if_event_deleted(event: u64) -> Statement {
+pub fn detach_if_event_deleted(event: u64) -> Statement {
     let sql = "UPDATE binary SET owner = NULL WHERE owner = ?1 AND NOT EXISTS (SELECT 1 FROM event WHERE id = ?1)";
     Statement { sql, values: vec![Value::Int(event.cast_signed())] }
 }
 
 impl BlobReader {
     /// A unique id that is never reused.
-    pub(crate) fn id(&self) -> u64 {
+    pub fn id(&self) -> u64 {
         self.lease.id
     }
 
     /// Reads from `offset` to the end of its chunk.
-    pub(crate) async fn read(&self, offset: u64) -> sqlx::Result<Bytes> {
+    pub async fn read(&self, offset: u64) -> sqlx::Result<Bytes> {
         let chunk: Vec<u8> = sqlx::query_scalar("SELECT bytes FROM binary_piece WHERE binary = ? AND number = ?")
             .bind(self.lease.id.cast_signed())
             .bind((offset / CHUNK_BYTES as u64).cast_signed())

@@ -18,9 +18,9 @@ const MEDIA_TYPE: &str = "application/vnd.com.nsn.cumulocity.error+json";
 /// An error as the client sees it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ApiError {
-    pub(crate) status: StatusCode,
-    pub(crate) identifier: Cow<'static, str>,
-    pub(crate) message: Cow<'static, str>,
+    pub status: StatusCode,
+    pub identifier: Cow<'static, str>,
+    pub message: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
     /// The index of the object that failed in a bulk request.
     failed_index: Option<usize>,
@@ -42,32 +42,32 @@ impl ApiError {
     }
 
     /// Whether the same request may succeed later.
-    pub(crate) fn is_temporary(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         self.status.is_server_error()
     }
 
     /// Whether the request conflicts with existing data.
-    pub(crate) fn is_conflict(&self) -> bool {
+    pub fn is_conflict(&self) -> bool {
         self.status == StatusCode::CONFLICT
     }
 
     /// Attributes the error to the object at `index` in a bulk request.
-    pub(crate) fn at_index(self, index: usize) -> Self {
+    pub fn at_index(self, index: usize) -> Self {
         Self { failed_index: Some(index), ..self }
     }
 
     /// Removes the index, for a request with a single object.
-    pub(crate) fn without_index(self) -> Self {
+    pub fn without_index(self) -> Self {
         Self { failed_index: None, ..self }
     }
 
     /// Replaces the message, and keeps the status.
-    pub(crate) fn with_message(self, message: String) -> Self {
+    pub fn with_message(self, message: String) -> Self {
         Self { message: message.into(), ..self }
     }
 
     /// Renders the error with one more field.
-    pub(crate) fn into_response_with(self, extra: Option<(&str, serde_json::Value)>) -> Response {
+    pub fn into_response_with(self, extra: Option<(&str, serde_json::Value)>) -> Response {
         let mut body = serde_json::json!({"error": self.identifier, "message": self.message, "info": INFO_URL});
         if let Some((name, value)) = extra {
             body[name] = value;

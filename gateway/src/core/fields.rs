@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::base::json::{self, InvalidInput, MAX_NAME_CHARS, is_too_long};
 
 /// Includes the trailing slash.
-pub(crate) const MANAGED_OBJECT_PATH: &str = "/inventory/managedObjects/";
+pub const MANAGED_OBJECT_PATH: &str = "/inventory/managedObjects/";
 
 /// Parses an id in a path or parameter: decimal digits, at most 2^63 - 1.
 #[must_use]
@@ -33,7 +33,7 @@ pub fn parse_id_value(raw: &str, field: &str) -> Result<u64, InvalidInput> {
 ///
 /// # Errors
 /// If the value is an object or an array. The error names `field`.
-pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
+pub fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     match raw.as_bytes().first() {
         Some(b'"') => json::string(raw, field),
         Some(b'{' | b'[') => Err(InvalidInput::unreadable(field, "must be a string")),
@@ -63,19 +63,19 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
 
 /// Builds one error for all missing mandatory fields, in Cumulocity's wording. `fields` pairs each name with whether it
 /// is present.
-pub(crate) fn missing_fields_error(fields: &[(&str, bool)]) -> InvalidInput {
+pub fn missing_fields_error(fields: &[(&str, bool)]) -> InvalidInput {
     let names: Vec<_> = fields.iter().filter(|(_, present)| !present).map(|(name, _)| *name).collect();
     InvalidInput::new("", format!("Following mandatory fields should be included: {}", names.join(",")))
 }
 
 /// The body of a DELETE notification: `{"id":"…"}`.
 #[must_use]
-pub fn deletion_body(id: u64) -> Bytes {
+pub(crate) fn deletion_body(id: u64) -> Bytes {
     format!("{{\"id\":\"{id}\"}}").into()
 }
 
 /// Appends `"self":"BASE/PATH/ID"`, followed by `/CHILD` unless `child` is empty.
-pub(crate) fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &mut Vec<u8>) {
+pub fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\"self\":\"");
     json::write_escaped(base_url, out);
     out.extend_from_slice(path.as_bytes());
@@ -87,7 +87,7 @@ pub(crate) fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &
     out.push(b'"');
 }
 
-pub(crate) fn push_decimal(number: u64, out: &mut Vec<u8>) {
+pub fn push_decimal(number: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 

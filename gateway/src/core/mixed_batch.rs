@@ -14,7 +14,8 @@ use super::discrete::cache::{DiscreteReport, UnwrittenValues};
 use super::error::ApiError;
 use super::events::event::Event;
 use super::measurements::measurement::Measurement;
-pub(crate) use super::parsed_object::{ObjectLimits, ParsedObject};
+pub use super::parsed_object::ObjectLimits;
+pub use super::parsed_object::ParsedObject;
 use super::processing_mode::ProcessingOptions;
 use super::reported::{Reaction, ReportedValues, ValueReport};
 use crate::base::message::{Action, Tenant};
@@ -28,7 +29,7 @@ use crate::store::{FeedEntry, FeedValues, WriteEffect};
 /// reaction of rules. Roles are not checked. A full topic misses the messages.
 ///
 /// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
-pub(crate) async fn store_objects<'a>(
+pub async fn store_objects<'a>(
     app: &Arc<App>,
     caller: &Caller,
     mut objects: Vec<(u64, ParsedObject)>,
@@ -65,7 +66,7 @@ fn with_history(reports: &[(u64, DiscreteReport)]) -> impl Iterator<Item = &(u64
 }
 
 /// Whether a rule or a pending command waits for one of these values.
-pub(crate) fn has_waiting_observer(
+pub fn has_waiting_observer(
     app: &App,
     tenant: &Tenant,
     objects: &[(u64, ParsedObject)],
@@ -87,7 +88,7 @@ pub(super) async fn react(
 }
 
 /// Commits a request together with a reaction. The future must run to completion.
-pub(crate) async fn store_reaction(
+pub async fn store_reaction(
     app: &Arc<App>,
     caller: &Caller,
     request: PipelineRequest,

@@ -35,26 +35,26 @@ use crate::http::shared_state::{HandlerState, SharedState};
 pub mod alarms;
 pub mod api;
 pub mod blob_store;
-pub(crate) mod csv_readings;
+pub mod csv_readings;
 pub mod device_data;
 pub mod devices;
-pub(crate) mod discrete;
+pub mod discrete;
 pub mod error;
 pub mod events;
 pub mod fields;
 pub mod history;
-pub(crate) mod history_query;
+pub mod history_query;
 pub mod measurements;
-pub(crate) mod mixed_batch;
+pub mod mixed_batch;
 pub mod operations;
-pub(crate) mod ownership;
+pub mod ownership;
 pub mod paging;
 pub mod parameters;
 mod parsed_object;
 pub mod processing_mode;
 pub mod reported;
-pub(crate) mod response;
-pub(crate) mod retention_period;
+pub mod response;
+pub mod retention_period;
 pub mod subscriptions;
 
 /// The state of the application. It dereferences to [`SharedState`].
@@ -64,7 +64,7 @@ pub struct App {
     /// The MQTT broker, which shares the connections of users.
     pub broker: Arc<Broker>,
     /// How long measurements are kept.
-    pub(crate) retention: Arc<RetentionSetting>,
+    pub retention: Arc<RetentionSetting>,
     /// The in-memory index of managed objects.
     pub inventory: Arc<InventoryIndex>,
     /// The availability of monitored devices.
@@ -76,11 +76,11 @@ pub struct App {
     /// Serializes the sealing and the deletion of measurements.
     pub history: History,
     /// Device data that waits in memory for a deferred commit.
-    pub(crate) deferred_data: DeferredData,
+    pub deferred_data: DeferredData,
     /// Shows reported values to commands and rules. Set at startup, before the listeners serve.
-    pub(crate) value_observer: SetOnce<Weak<dyn ValueObserver>>,
+    pub value_observer: SetOnce<Weak<dyn ValueObserver>>,
     /// Executes the operations that set values. Set at startup.
-    pub(crate) commands: OnceLock<Weak<dyn CommandExecutor>>,
+    pub commands: OnceLock<Weak<dyn CommandExecutor>>,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
     pub object_locks: KeyedLocks<u64>,
     /// Locks on external ids that are being bound or unbound. Take them after the object locks.
@@ -98,7 +98,7 @@ pub struct App {
 }
 
 impl App {
-    pub(crate) fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
+    pub fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
         self.value_observer.get()?.upgrade()
     }
 
@@ -110,13 +110,13 @@ impl App {
     }
 
     /// Deactivates a subscription, if it is active.
-    pub(crate) fn deactivate_subscription(&self, tenant: &Tenant, id: u64) {
+    pub fn deactivate_subscription(&self, tenant: &Tenant, id: u64) {
         self.subscription_index.remove(tenant, id);
         self.routes.remove(tenant, id);
     }
 }
 
-pub(crate) type AppState = State<Arc<App>>;
+pub type AppState = State<Arc<App>>;
 
 impl Deref for App {
     type Target = SharedState;

@@ -14,7 +14,7 @@ use crate::http::caller::Caller;
 
 /// Returns the caller's principal if it has `role`, or if `objects` is not empty and it owns them all. Owners are only
 /// looked up for callers without the role.
-pub(crate) async fn require<'a>(
+pub async fn require<'a>(
     app: &App,
     caller: &'a Caller,
     role: Role,

@@ -151,7 +151,7 @@ impl PageEnvelope<'_> {
     }
 
     /// The request's URL without the parameters in `omitted`. It ends in `?` or `&`.
-    pub(crate) fn url_without(&self, omitted: &[&str]) -> String {
+    pub fn url_without(&self, omitted: &[&str]) -> String {
         let mut url = format!("{}?", self.url);
         for (name, value) in self.query.iter().filter(|(name, _)| !omitted.contains(&&**name)) {
             url.push_str(&format!("{}={}&", encode_path_segment(name), encode_path_segment(value)));
@@ -169,7 +169,7 @@ impl PageEnvelope<'_> {
 }
 
 /// Renders a page of JSON elements from a collection of `total` elements.
-pub(crate) fn render_json_page(
+pub fn render_json_page(
     url: &str,
     query: &QueryParameters<'_>,
     name: &str,

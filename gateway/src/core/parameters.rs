@@ -8,23 +8,23 @@ use crate::base::json::InvalidInput;
 pub type QueryParameters<'a> = [(Cow<'a, str>, Cow<'a, str>)];
 
 /// Returns the value of the first parameter with this name.
-pub(crate) fn parameter<'q>(query: &'q QueryParameters<'_>, name: &str) -> Option<&'q str> {
+pub fn parameter<'q>(query: &'q QueryParameters<'_>, name: &str) -> Option<&'q str> {
     query.iter().find(|(other, _)| other == name).map(|(_, value)| &**value)
 }
 
 /// Whether a parameter is `true`. Case-insensitive, because Python clients send `True`.
-pub(crate) fn flag(query: &QueryParameters<'_>, name: &str) -> bool {
+pub fn flag(query: &QueryParameters<'_>, name: &str) -> bool {
     flag_or(query, name, false)
 }
 
 /// Like [`flag`], but refuses other values than `true` and `false`.
-pub(crate) fn parse_flag(query: &QueryParameters<'_>, name: &str) -> Result<bool, InvalidInput> {
+pub fn parse_flag(query: &QueryParameters<'_>, name: &str) -> Result<bool, InvalidInput> {
     let parsed = parameter(query, name).map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
     parsed.map_err(|_| InvalidInput::new(name, "must be true or false"))
 }
 
 /// Parses `true` or `false`, case-insensitively. Returns `default` for anything else.
-pub(crate) fn flag_or(query: &QueryParameters<'_>, name: &str, default: bool) -> bool {
+pub fn flag_or(query: &QueryParameters<'_>, name: &str, default: bool) -> bool {
     match parameter(query, name) {
         Some(value) if value.eq_ignore_ascii_case("true") => true,
         Some(value) if value.eq_ignore_ascii_case("false") => false,

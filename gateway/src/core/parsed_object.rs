@@ -17,7 +17,7 @@ const PLACEHOLDER_SOURCE: &str = r#"{"id":"1"}"#;
 
 /// The limits on the body of an object.
 #[derive(Clone, Copy)]
-pub(crate) struct ObjectLimits {
+pub struct ObjectLimits {
     json: JsonLimits,
     max_bytes: usize,
 }
@@ -29,7 +29,7 @@ impl From<&Config> for ObjectLimits {
 }
 
 /// A valid object whose device is not set yet.
-pub(crate) enum ParsedObject {
+pub enum ParsedObject {
     Measurement(NewObject),
     Event(NewObject),
     Alarm(NewAlarm),
@@ -39,7 +39,7 @@ pub(crate) enum ParsedObject {
 
 impl ParsedObject {
     /// Validates a body as its REST API does, except that `source` is ignored and `time` defaults to `time_ms`.
-    pub(crate) fn parse(api: &str, body: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
+    pub fn parse(api: &str, body: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
         let ObjectLimits { json: limits, max_bytes } = limits;
         if body.len() > max_bytes {
             return Err(InvalidInput::new("", format!("it has more than {max_bytes} bytes (limits.body_bytes)")));
@@ -64,7 +64,7 @@ impl ParsedObject {
     }
 
     /// Records how the object's message has arrived.
-    pub(crate) fn with_arrival(mut self, arrival: Arrival) -> Self {
+    pub fn with_arrival(mut self, arrival: Arrival) -> Self {
         if let Self::Measurement(measurement) = &mut self {
             measurement.arrival = arrival;
         }

@@ -10,32 +10,32 @@ use crate::engine::writer::Change;
 /// How a request is processed: its mode, how it handles full topics, and whether its sender waits.
 #[derive(Clone, Debug)]
 pub struct ProcessingOptions {
-    pub(crate) mode: ProcessingMode,
+    pub mode: ProcessingMode,
     /// Set for MQTT publications. They are acknowledged even if a topic is full, so the other topics must still get
     /// their messages.
-    pub(crate) missed_topics: Option<MissedTopics>,
+    pub missed_topics: Option<MissedTopics>,
     /// See [`Change::defer_until`].
-    pub(crate) defer_until: Option<Instant>,
+    pub defer_until: Option<Instant>,
 }
 
 impl ProcessingOptions {
     /// The options of an HTTP request without the header.
-    pub(crate) fn persistent() -> Self {
+    pub fn persistent() -> Self {
         Self { mode: ProcessingMode::Persistent, missed_topics: None, defer_until: None }
     }
 
     /// The options for objects whose sender has already been acknowledged.
-    pub(crate) fn skipping_full_topics() -> Self {
+    pub fn skipping_full_topics() -> Self {
         Self { missed_topics: Some(MissedTopics::default()), ..Self::persistent() }
     }
 
     /// Whether the object is kept in the operational store.
-    pub(crate) fn stores(&self) -> bool {
+    pub fn stores(&self) -> bool {
         self.mode.stores()
     }
 
     /// Returns the options for the object at `index` in a batch whose objects succeed or fail independently.
-    pub(crate) fn for_object(&self, index: usize) -> Self {
+    pub fn for_object(&self, index: usize) -> Self {
         Self {
             mode: self.mode,
             missed_topics: self.missed_topics.as_ref().map(|missed_topics| missed_topics.for_request(index)),
@@ -44,7 +44,7 @@ impl ProcessingOptions {
     }
 
     /// Creates an empty pipeline request.
-    pub(crate) fn into_request(self) -> PipelineRequest {
+    pub fn into_request(self) -> PipelineRequest {
         let change = Change { defer_until: self.defer_until, ..Change::default() };
         PipelineRequest { change, missed: self.missed_topics, ..PipelineRequest::default() }
     }
@@ -87,7 +87,7 @@ impl ProcessingMode {
 
     /// Whether the object is kept in the operational store.
     #[must_use]
-    pub fn stores(self) -> bool {
+    pub(crate) fn stores(self) -> bool {
         matches!(self, Self::Persistent | Self::Quiescent)
     }
 }

@@ -20,7 +20,7 @@ use crate::plugin::DeviceValue;
 
 /// Values of one device and time, in the form in which they are stored.
 #[derive(Clone, Copy)]
-pub(crate) enum ReportedValues<'a> {
+pub enum ReportedValues<'a> {
     Measurement(&'a NewObject),
     Discrete(&'a DiscreteReport),
 }
@@ -34,7 +34,7 @@ impl ReportedValues<'_> {
     }
 
     /// Extracts the values whose displayed names `is_wanted` accepts. Returns `None` if there are none.
-    pub(crate) fn extract(self, device: u64, mut is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
+    pub fn extract(self, device: u64, mut is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
         let mut values = Vec::new();
         let (time_ms, arrival) = match self {
             Self::Measurement(measurement) => {
@@ -64,30 +64,30 @@ fn displayed(name: ValueName<'_>) -> Cow<'_, str> {
 }
 
 /// Reported values, each with the id of its device.
-pub(crate) type ReportedIter<'a> = dyn Iterator<Item = (u64, ReportedValues<'a>)> + 'a;
+pub type ReportedIter<'a> = dyn Iterator<Item = (u64, ReportedValues<'a>)> + 'a;
 
 /// The values of one message that the observer has selected.
 #[derive(Clone)]
-pub(crate) struct ValueReport {
-    pub(crate) device: u64,
+pub struct ValueReport {
+    pub device: u64,
     /// When they were measured.
-    pub(crate) time_ms: i64,
-    pub(crate) arrival: Arrival,
-    pub(crate) values: Vec<(Arc<str>, DeviceValue)>,
+    pub time_ms: i64,
+    pub arrival: Arrival,
+    pub values: Vec<(Arc<str>, DeviceValue)>,
 }
 
 /// What the observer adds to a commit, besides rows and messages. It does not count as activity of the devices.
 #[derive(Default)]
-pub(crate) struct Reaction {
+pub struct Reaction {
     /// An alarm replaces the text and severity of the open alarm of its type.
-    pub(crate) objects: Vec<(u64, ParsedObject)>,
-    pub(crate) reports: Vec<(u64, DiscreteReport)>,
+    pub objects: Vec<(u64, ParsedObject)>,
+    pub reports: Vec<(u64, DiscreteReport)>,
     /// Dropped once the request is queued, so that reactions are committed in the order in which they were decided.
-    pub(crate) order_guard: Option<Box<dyn Send + Sync>>,
+    pub order_guard: Option<Box<dyn Send + Sync>>,
 }
 
 /// Acts on the values that devices report.
-pub(crate) trait ValueObserver: Send + Sync {
+pub trait ValueObserver: Send + Sync {
     /// Whether these values must not wait for a deferred commit.
     fn awaits(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> bool;
 

@@ -6,15 +6,15 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION};
 use hyper::{HeaderMap, StatusCode};
 
 /// The response to a create or update. As in Cumulocity, it has no body unless the request has an `Accept` header.
-pub(crate) struct WriteResponse {
-    pub(crate) status: StatusCode,
-    pub(crate) location: Option<String>,
+pub struct WriteResponse {
+    pub status: StatusCode,
+    pub location: Option<String>,
     /// The vendor media type without its prefix, such as `measurement`.
-    pub(crate) media_name: &'static str,
+    pub media_name: &'static str,
 }
 
 impl WriteResponse {
-    pub(crate) fn respond<B: Into<Body>>(self, headers: &HeaderMap, body: impl FnOnce() -> B) -> Response {
+    pub fn respond<B: Into<Body>>(self, headers: &HeaderMap, body: impl FnOnce() -> B) -> Response {
         let accept = headers.get(ACCEPT).map(HeaderValue::as_bytes).filter(|accept| !accept.is_empty());
         let mut response = Response::builder().status(self.status);
         if let Some(location) = self.location {
@@ -42,7 +42,7 @@ fn media_type(accept: &[u8], media_name: &str) -> HeaderValue {
 }
 
 /// Builds the response to a GET of an object or a collection.
-pub(crate) fn read_response(headers: &HeaderMap, media_name: &'static str, body: Vec<u8>) -> Response {
+pub fn read_response(headers: &HeaderMap, media_name: &'static str, body: Vec<u8>) -> Response {
     let accept = headers.get(ACCEPT).map_or(&b""[..], |accept| accept.as_bytes());
     ([(CONTENT_TYPE, media_type(accept, media_name))], body).into_response()
 }

@@ -16,33 +16,33 @@ use crate::base::time::timestamps::{DAY_MS, HOUR_MS};
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value};
 
-pub(crate) const RETENTION_KEY: &str = "retention.measurements_days";
-pub(crate) const DEFAULT_DAYS: u64 = 730;
+pub const RETENTION_KEY: &str = "retention.measurements_days";
+pub const DEFAULT_DAYS: u64 = 730;
 /// The part of the default that is kept even if space runs low.
-pub(crate) const GUARANTEED_DAYS: u64 = 60;
+pub const GUARANTEED_DAYS: u64 = 60;
 
 /// Where a retention time comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum RetentionOrigin {
+pub enum RetentionOrigin {
     Default,
     Configuration,
     Operator,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RetentionPeriod {
-    pub(crate) days: u64,
-    pub(crate) origin: RetentionOrigin,
+pub struct RetentionPeriod {
+    pub days: u64,
+    pub origin: RetentionOrigin,
 }
 
 impl RetentionPeriod {
     /// Whether history beyond [`GUARANTEED_DAYS`] is deleted when space runs low.
-    pub(crate) fn yields_space(self) -> bool {
+    pub fn yields_space(self) -> bool {
         self.origin == RetentionOrigin::Default
     }
 
-    pub(crate) fn guaranteed_days(self) -> u64 {
+    pub fn guaranteed_days(self) -> u64 {
         if self.yields_space() { GUARANTEED_DAYS } else { self.days }
     }
 
@@ -50,7 +50,7 @@ impl RetentionPeriod {
     ///
     /// Each advance of the cutoff rewrites the oldest chunk of every device, which wears flash memory. So it advances
     /// in steps of at most a thirtieth of the period. One day needs no steps: whatever is sealed has expired entirely.
-    pub(crate) fn expired_ranges(self, clock: &Clock) -> Vec<Range<i64>> {
+    pub fn expired_ranges(self, clock: &Clock) -> Vec<Range<i64>> {
         let step_ms = match self.days {
             0..2 => 1,
             2..30 => HOUR_MS,
@@ -65,19 +65,19 @@ impl RetentionPeriod {
     }
 }
 
-pub(crate) fn days_to_ms(days: u64) -> i64 {
+pub fn days_to_ms(days: u64) -> i64 {
     i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS)
 }
 
 /// The retention time of a running gateway.
-pub(crate) struct RetentionSetting {
+pub struct RetentionSetting {
     configured_days: Option<u64>,
     operator_days: Mutex<Option<u64>>,
     changed: Notify,
 }
 
 impl RetentionSetting {
-    pub(crate) async fn load(store: &SqlitePool, configured_days: Option<u64>) -> Result<Self, StoreError> {
+    pub async fn load(store: &SqlitePool, configured_days: Option<u64>) -> Result<Self, StoreError> {
         let query = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'retention_days'");
         let stored: Option<i64> = query.fetch_optional(store).await?;
         let operator_days = stored.map(i64::cast_unsigned).filter(|days| allowed_range(RETENTION_KEY).contains(days));
@@ -92,16 +92,16 @@ impl RetentionSetting {
         Ok(Self { configured_days, operator_days: Mutex::new(operator_days), changed: Notify::new() })
     }
 
-    pub(crate) fn get(&self) -> RetentionPeriod {
+    pub fn get(&self) -> RetentionPeriod {
         self.period_with(self.operator_days())
     }
 
-    pub(crate) fn operator_days(&self) -> Option<u64> {
+    pub fn operator_days(&self) -> Option<u64> {
         *self.operator_days.lock()
     }
 
     /// The period that applies if an operator sets `operator_days`.
-    pub(crate) fn period_with(&self, operator_days: Option<u64>) -> RetentionPeriod {
+    pub fn period_with(&self, operator_days: Option<u64>) -> RetentionPeriod {
         match (operator_days, self.configured_days) {
             (Some(days), _) => RetentionPeriod { days, origin: RetentionOrigin::Operator },
             (None, Some(days)) => RetentionPeriod { days, origin: RetentionOrigin::Configuration },
@@ -110,7 +110,7 @@ impl RetentionSetting {
     }
 
     /// Stores and activates an operator's time, or removes it. Calls must not overlap, and must run to completion.
-    pub(crate) async fn set(&self, writer: &Writer, days: Option<u64>) -> Result<(), WriteError> {
+    pub async fn set(&self, writer: &Writer, days: Option<u64>) -> Result<(), WriteError> {
         let statement = match days {
             Some(days) => Statement {
                 sql: "INSERT OR REPLACE INTO meta(k, v) VALUES ('retention_days', ?)",
@@ -126,7 +126,7 @@ impl RetentionSetting {
     }
 
     /// Resolves once the time has been set since the last call. Supports only one caller.
-    pub(crate) async fn wait_for_change(&self) {
+    pub async fn wait_for_change(&self) {
         self.changed.notified().await;
     }
 }

@@ -1,7 +1,7 @@
 //! Cumulocity's APIs as a view of [`crate::core`]: REST, Notifications 2.0, MQTT with SmartREST, and the uplink.
 
 pub mod alarms;
-pub mod binaries;
+pub(crate) mod binaries;
 pub mod device_data;
 pub(crate) mod discovery;
 pub mod events;
@@ -11,5 +11,5 @@ pub mod mqtt;
 pub mod notifications;
 pub mod operations;
 pub(crate) mod request;
-pub(crate) mod routes;
-pub(crate) mod uplink;
+pub mod routes;
+pub mod uplink;

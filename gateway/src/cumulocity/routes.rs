@@ -28,7 +28,7 @@ use crate::http::router_bypass::FastRoute;
 use crate::http::routes::{HttpRoute, route};
 
 /// The routes whose handlers take locks or change in-memory state.
-pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     inventory_routes().chain(object_routes()).chain(subscription_routes())
 }
 
@@ -130,7 +130,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// Fast paths for the most frequent of the [`stateless_routes`].
-pub(crate) fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
+pub fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
     [
         FastRoute::post("/measurement/measurements", post_handlers::create::<Measurement>, app.clone()),
         FastRoute::post("/event/events", post_handlers::create::<Event>, app.clone()),
@@ -138,7 +138,7 @@ pub(crate) fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
 }
 
 /// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
-pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+pub fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let resources = discovery::resource_paths().map(|path| route(path, "GET", get(discovery::resource)));
     resources.chain([
         route(

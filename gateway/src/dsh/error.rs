@@ -13,9 +13,9 @@ const INFO: &str = "/openapi.json";
 
 /// An HTTP error response.
 #[derive(Debug)]
-pub struct Error {
+pub(crate) struct Error {
     /// The HTTP status.
-    pub status: StatusCode,
+    pub(crate) status: StatusCode,
     error: &'static str,
     message: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
@@ -23,7 +23,7 @@ pub struct Error {
 
 impl Error {
     /// Creates a 404 error.
-    pub fn not_found(message: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn not_found(message: impl Into<Cow<'static, str>>) -> Self {
         Self { status: StatusCode::NOT_FOUND, error: "general/Not Found", message: message.into(), header: None }
     }
 }

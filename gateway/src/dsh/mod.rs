@@ -3,7 +3,7 @@
 
 pub mod access;
 mod data_api;
-pub mod error;
+pub(crate) mod error;
 pub mod kafka;
 mod limits;
 pub mod live;

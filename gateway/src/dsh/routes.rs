@@ -12,7 +12,7 @@ use super::streams::handlers as streams;
 use crate::http::routes::{HttpRoute, route};
 
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
-pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>>> {
+pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>>> {
     let stream = get(streams::get).put(streams::put).delete(streams::delete);
     let client = get(clients::get).put(clients::put).delete(clients::delete);
     [
@@ -29,7 +29,7 @@ pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>>
 }
 
 /// Routes whose handlers neither take locks nor change in-memory state, and so need no task of their own.
-pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>>> {
+pub fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>>> {
     [
         route("/tidegate/v1/streams", "GET", get(streams::list)),
         route("/tidegate/v1/streams/{name}/records", "GET, POST", get(records::list).post(records::create)),

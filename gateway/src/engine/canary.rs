@@ -169,7 +169,7 @@ pub struct VersionStatistics {
 }
 
 /// A plugin's result and the CPU time that it took.
-pub type TimedResult<T> = (Result<T, PluginFault>, Duration);
+pub(crate) type TimedResult<T> = (Result<T, PluginFault>, Duration);
 
 impl VersionStatistics {
     fn add<T>(&mut self, (result, time): &TimedResult<T>) {
@@ -179,7 +179,7 @@ impl VersionStatistics {
 }
 
 impl ActiveCanary {
-    pub(crate) fn new(world: World, step: usize, share: f64, instance: PluginInstance) -> Self {
+    pub fn new(world: World, step: usize, share: f64, instance: PluginInstance) -> Self {
         Self {
             instance,
             world,
@@ -197,7 +197,7 @@ impl ActiveCanary {
     }
 
     /// Records the comparison, and returns the canary's result. If the canary failed, returns the current version's.
-    pub fn decide<T: Clone + Into<Verdict>>(
+    pub(crate) fn decide<T: Clone + Into<Verdict>>(
         &self,
         current: TimedResult<T>,
         canary: TimedResult<T>,

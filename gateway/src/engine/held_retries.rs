@@ -90,7 +90,7 @@ impl HeldRetrier {
 }
 
 /// Deletes all held messages of these subscriptions, counts them under `reason`, and returns their number.
-pub(crate) async fn drop_held(
+pub async fn drop_held(
     writer: &Writer,
     topic: &Arc<Topic>,
     subscriptions: &[u64],

@@ -238,7 +238,7 @@ impl PluginRegistry {
 
     /// Runs the checks of [`PluginRegistry::upload`] without storing anything, and returns the plugin for trials. Its
     /// compiled code stays for the upload, until [`PluginRegistry::delete_compiled_code_if_unused`] is called.
-    pub(crate) async fn check_upload(&self, tenant: &Tenant, upload: &PluginUpload) -> Result<Plugin, RegistryError> {
+    pub async fn check_upload(&self, tenant: &Tenant, upload: &PluginUpload) -> Result<Plugin, RegistryError> {
         check_name(&upload.name)?;
         let source = plugin_source(upload.language, upload.world, &upload.body)?;
         let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
@@ -499,7 +499,7 @@ impl PluginRegistry {
         Ok(())
     }
 
-    pub(crate) async fn delete_compiled_code_if_unused(&self, digest: &str) -> Result<(), RegistryError> {
+    pub async fn delete_compiled_code_if_unused(&self, digest: &str) -> Result<(), RegistryError> {
         let is_used: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM plugin WHERE digest = ?)")
             .bind(digest)
             .fetch_one(&self.readers)
@@ -583,7 +583,7 @@ fn unusable_error(reason: impl std::fmt::Display) -> RegistryError {
 }
 
 /// Interprets an uploaded body as a component or a script.
-pub(crate) fn plugin_source(
+pub fn plugin_source(
     language: PluginLanguage,
     world: Option<World>,
     body: &[u8],
@@ -599,7 +599,7 @@ pub(crate) fn plugin_source(
 }
 
 /// Returns the requested world of a script, or else the one that its text implies.
-pub(crate) fn script_world(requested: Option<World>, script: &[u8]) -> Result<World, InvalidInput> {
+pub fn script_world(requested: Option<World>, script: &[u8]) -> Result<World, InvalidInput> {
     match requested.or_else(|| infer_world(script)) {
         Some(World::Metadata) => Err(InvalidInput::new(
             "world",

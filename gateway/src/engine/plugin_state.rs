@@ -225,7 +225,7 @@ impl StateTable {
 
     /// The number of sources for which the plugin at `step` has a state or a timer.
     #[must_use]
-    pub fn source_count_at(&self, step: usize) -> usize {
+    pub(crate) fn source_count_at(&self, step: usize) -> usize {
         self.states.keys().filter(|key| key.0 == step).count()
     }
 
@@ -235,12 +235,12 @@ impl StateTable {
     }
 
     /// The timers, earliest first.
-    pub fn timers(&self) -> impl Iterator<Item = &(i64, StateKey)> {
+    pub(crate) fn timers(&self) -> impl Iterator<Item = &(i64, StateKey)> {
         self.timers.iter()
     }
 
     /// Moves a timer in memory. After a restart it is due at its stored time again.
-    pub fn postpone(&mut self, key: &StateKey, until_ms: i64) {
+    pub(crate) fn postpone(&mut self, key: &StateKey, until_ms: i64) {
         if let Some((state, segment)) = self.states.get(key).cloned() {
             self.set(key, SourceState { wake_ms: Some(until_ms), ..state }, segment);
         }
@@ -284,7 +284,7 @@ impl StateTable {
     }
 
     /// Adds the changes that move the states and timers of each step to `new_step`, or delete them if that is `None`.
-    pub fn stage_moves(&self, changes: &mut StateChanges, new_step: impl Fn(usize) -> Option<usize>) {
+    pub(crate) fn stage_moves(&self, changes: &mut StateChanges, new_step: impl Fn(usize) -> Option<usize>) {
         let moved = || self.states.iter().filter(|((step, _), _)| new_step(*step) != Some(*step));
         // Delete first, because a state may move to where another one was.
         let deletions = moved().map(|(key, _)| (key.clone(), SourceState::default()));

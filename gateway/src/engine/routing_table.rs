@@ -260,14 +260,14 @@ impl RoutingTable {
 
     /// Looks up several subscriptions, keeping the value paired with each id. Unknown ids are skipped.
     #[must_use]
-    pub fn get_many<T>(&self, tenant: &Tenant, ids: Vec<(u64, T)>) -> Vec<(Arc<SubscriptionRoute>, T)> {
+    pub(crate) fn get_many<T>(&self, tenant: &Tenant, ids: Vec<(u64, T)>) -> Vec<(Arc<SubscriptionRoute>, T)> {
         let tenants = self.read();
         let Some(routes) = tenants.get(tenant).filter(|_| !ids.is_empty()) else { return Vec::new() };
         ids.into_iter().filter_map(|(id, value)| Some((routes.by_id.get(&id)?.clone(), value))).collect()
     }
 
     /// Sets a topic that gets every message of every tenant, in addition to the subscriptions' topics.
-    pub(crate) fn set_catch_all_topic(&self, topic: Arc<TopicKey>) {
+    pub fn set_catch_all_topic(&self, topic: Arc<TopicKey>) {
         self.catch_all.get_or_init(|| {
             let (extension, filters, transforms) = (SubscriptionExtension::default(), Vec::new(), Vec::new());
             Arc::new(SubscriptionRoute {

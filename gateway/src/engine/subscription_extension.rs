@@ -14,7 +14,7 @@ use crate::base::spec;
 use crate::plugin::World;
 
 /// Limit on a subscription's filters, and separately on its transforms.
-pub(crate) const MAX_PLUGINS_PER_LIST: usize = 8;
+pub const MAX_PLUGINS_PER_LIST: usize = 8;
 
 /// Tidegate's additions to a subscription, as they are stored: the `tidegate` field and the state of the canary.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -105,7 +105,7 @@ impl Default for PluginSettings {
 }
 
 impl PluginSettings {
-    pub(crate) fn new(text: &str) -> Result<Self, InvalidInput> {
+    pub fn new(text: &str) -> Result<Self, InvalidInput> {
         let raw = RawValue::from_string(text.to_owned());
         raw.map(Self).map_err(|error| InvalidInput::new("settings", error.to_string()))
     }
@@ -137,7 +137,7 @@ pub struct PluginPosition {
 
 impl PluginPosition {
     /// The only plugin of an input, written `decoder`.
-    pub const DECODER: Self = Self { world: World::Decoder, at: 0 };
+    pub(crate) const DECODER: Self = Self { world: World::Decoder, at: 0 };
 }
 
 impl fmt::Display for PluginPosition {
@@ -282,7 +282,7 @@ impl SubscriptionExtension {
     }
 
     /// Replaces the current version with the canary, if there is one.
-    pub(crate) fn promote(&mut self) {
+    pub fn promote(&mut self) {
         let Some(CanarySpec { place: position, named, .. }) = self.canary.take() else { return };
         let list = match position.world {
             World::Filter => &mut self.filters[..],
@@ -342,7 +342,7 @@ impl ExtensionJson<'_> {
 }
 
 impl PluginRef {
-    pub(crate) fn parse(raw: &str) -> Result<Self, InvalidInput> {
+    pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
         spec::parse(raw)
     }
 

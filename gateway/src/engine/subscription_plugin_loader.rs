@@ -168,7 +168,7 @@ impl SubscriptionPluginLoader<'_> {
     /// Runs the checks of [`SubscriptionPluginLoader::load`] on a trial instance, which does not count towards the
     /// limit on stateful instances. `candidate` stands in for a version that is not stored yet. Returns the plugin's
     /// world, and the instance.
-    pub(crate) async fn check(
+    pub async fn check(
         &self,
         world: World,
         plugin_ref: &PluginRef,

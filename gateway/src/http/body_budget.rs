@@ -26,7 +26,7 @@ pub struct BodyBudget {
 
 /// A body's share of the budget, released on drop.
 #[derive(Default)]
-pub(crate) struct BodyReservation {
+pub struct BodyReservation {
     chunks: Option<OwnedSemaphorePermit>,
     overdraft: Option<OwnedSemaphorePermit>,
 }
@@ -43,7 +43,7 @@ impl BodyBudget {
     }
 
     /// Grows `reservation` to cover a body of which `bytes` have arrived.
-    pub(crate) async fn reserve(&self, reservation: &mut BodyReservation, bytes: usize) -> Result<(), Problem> {
+    pub async fn reserve(&self, reservation: &mut BodyReservation, bytes: usize) -> Result<(), Problem> {
         while reservation.overdraft.is_none() && bytes > SMALL_BODY_BYTES * (reservation.chunk_count() + 1) {
             tokio::select! {
                 biased;

@@ -26,14 +26,14 @@ const MAX_HOST_BYTES: usize = 261;
 /// The authenticated user of a request, and the URL at which that client reaches the gateway.
 #[derive(Clone)]
 pub struct Caller {
-    pub(crate) principal: Principal,
+    pub principal: Principal,
     /// The prefix of `self` links.
-    pub(crate) base_url: String,
+    pub base_url: String,
 }
 
 impl Caller {
     /// The gateway itself, as the caller for objects that it creates on its own. Links start with `base_url`.
-    pub(crate) fn internal(tenant: &Tenant, base_url: &str) -> Self {
+    pub fn internal(tenant: &Tenant, base_url: &str) -> Self {
         let password_version = PasswordVersion::default();
         let principal =
             Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password_version };
@@ -41,13 +41,13 @@ impl Caller {
     }
 
     /// Returns the user, if they hold `role`.
-    pub(crate) fn require(&self, role: Role) -> Result<&Principal, AuthError> {
+    pub fn require(&self, role: Role) -> Result<&Principal, AuthError> {
         self.principal.require(role)?;
         Ok(&self.principal)
     }
 
     /// Returns the user, if they may read the part of the site that `admin_role` manages.
-    pub(crate) fn require_read(&self, admin_role: Role) -> Result<&Principal, AuthError> {
+    pub fn require_read(&self, admin_role: Role) -> Result<&Principal, AuthError> {
         self.require(Role::TidegateConfigRead).or_else(|_| self.require(admin_role))
     }
 }
@@ -96,18 +96,18 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
 }
 
 /// The connection that a request arrived on.
-pub(crate) fn client_connection(extensions: &Extensions) -> Result<&ClientConnection, Problem> {
+pub fn client_connection(extensions: &Extensions) -> Result<&ClientConnection, Problem> {
     extensions.get().ok_or_else(|| Problem::internal("The request has no client address."))
 }
 
 /// The token in `Authorization: Bearer`.
-pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
+pub fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
     LoginTokens::parse_bearer(headers.get(AUTHORIZATION)?.as_bytes())
 }
 
 /// Refuses a request that would set a password, if it was authenticated with a token. Otherwise a leaked token, which
 /// is short-lived, could be turned into permanent access.
-pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
     if bearer_token(headers).is_some() {
         let message = "Access is denied. A token cannot set a password; log in with user name and password.";
         return Err(Problem::new(ProblemKind::Forbidden, message));
@@ -116,7 +116,7 @@ pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem>
 }
 
 /// Extracts the gateway's base URL for a request without authenticating it.
-pub(crate) struct BaseUrl(pub(crate) String);
+pub struct BaseUrl(pub String);
 
 impl<S: HandlerState> FromRequestParts<S> for BaseUrl {
     type Rejection = S::Error;

@@ -45,7 +45,7 @@ static POLICY: LazyLock<CorsLayer> = LazyLock::new(|| {
 /// Applies the CORS policy to requests from allowed origins. Other requests bypass it, because [`CorsLayer`] answers
 /// every OPTIONS request with 200, where the routes answer 405. Browsers send no plain OPTIONS request across
 /// origins, because the policy does not allow that method.
-pub(crate) async fn apply(State(config): State<Arc<HttpConfig>>, request: Request, next: Next) -> Response {
+pub async fn apply(State(config): State<Arc<HttpConfig>>, request: Request, next: Next) -> Response {
     let origin = request.headers().get(ORIGIN).and_then(|origin| origin.to_str().ok());
     let is_options = request.method() == Method::OPTIONS;
     let is_preflight = is_options && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);

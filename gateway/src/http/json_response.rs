@@ -6,12 +6,12 @@ use hyper::header::{CONTENT_TYPE, LOCATION};
 use serde_json::Value;
 
 /// A 200 response with a JSON body.
-pub(crate) fn ok(body: &Value) -> Response {
+pub fn ok(body: &Value) -> Response {
     ([(CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
 /// A 201 response whose `Location` header is the body's `self` link.
-pub(crate) fn created(body: &Value) -> Response {
+pub fn created(body: &Value) -> Response {
     let location = body["self"].as_str().unwrap_or_default().to_owned();
     (StatusCode::CREATED, [(LOCATION, location)], ok(body)).into_response()
 }

@@ -33,7 +33,7 @@ const FREE_HEAD_BYTES: usize = 16 << 10;
 /// Marks a response that may stream for any length of time. Its connection cannot serve another request and must be
 /// closed afterwards.
 #[derive(Clone, Copy)]
-pub(crate) struct EndlessResponse;
+pub struct EndlessResponse;
 
 /// A counter that is odd while the connection is handling a request.
 #[derive(Clone, Default)]

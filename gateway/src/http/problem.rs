@@ -164,7 +164,7 @@ impl Problem {
 
     /// Creates the 415 for a compressed body (RFC 9110, 12.5.3 and 15.5.16).
     #[must_use]
-    pub fn unsupported_encoding() -> Self {
+    pub(crate) fn unsupported_encoding() -> Self {
         let message = "The body must be sent uncompressed, without a Content-Encoding.";
         let header = Some(("accept-encoding", "identity"));
         Self { header, ..Self::new(ProblemKind::UnsupportedMediaType, message) }
@@ -172,7 +172,7 @@ impl Problem {
 
     /// Creates a 405 that lists the allowed methods.
     #[must_use]
-    pub fn method_not_allowed(allowed: &'static str) -> Self {
+    pub(crate) fn method_not_allowed(allowed: &'static str) -> Self {
         let message = format!("This method is not allowed here; allowed: {allowed}.");
         Self { header: Some(("allow", allowed)), ..Self::new(ProblemKind::MethodNotAllowed, message) }
     }

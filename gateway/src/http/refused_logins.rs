@@ -35,7 +35,7 @@ pub struct RefusedLogins {
 
 /// The user that a refused client claimed to be.
 #[derive(Default)]
-pub(crate) struct ClaimedUser {
+pub struct ClaimedUser {
     tenant: Option<Tenant>,
     /// Safe to log and to show.
     pub(crate) name: Option<String>,
@@ -57,7 +57,7 @@ impl RefusedLogins {
 
     /// Counts a refusal that is part of normal operation over HTTP, such as a request before the challenge or an
     /// expired token.
-    pub(crate) fn count(&self, peer: &ClientConnection, reason: &'static str) {
+    pub fn count(&self, peer: &ClientConnection, reason: &'static str) {
         self.log(peer, reason, None);
         if peer.protocol() == LoginProtocol::WebSocket {
             self.record(peer, ClaimedUser::default(), "", "");
@@ -68,12 +68,12 @@ impl RefusedLogins {
     ///
     /// This delays only the response, which is enough for keys and tokens, since they are too long to guess. Passwords
     /// are also throttled before they are checked, by the [`Authenticator`].
-    pub(crate) async fn count_and_delay(&self, peer: &ClientConnection, reason: &'static str) {
+    pub async fn count_and_delay(&self, peer: &ClientConnection, reason: &'static str) {
         self.count_user_and_delay(peer, reason, ClaimedUser::default()).await;
     }
 
     /// Like [`Self::count_and_delay`], for a client that sent a user name.
-    pub(crate) async fn count_user_and_delay(&self, peer: &ClientConnection, reason: &'static str, user: ClaimedUser) {
+    pub async fn count_user_and_delay(&self, peer: &ClientConnection, reason: &'static str, user: ClaimedUser) {
         self.log(peer, reason, user.name.as_deref());
         // The MQTT server records its refusals itself, because it has more reasons than wrong credentials.
         if peer.protocol() != LoginProtocol::Mqtt {
@@ -102,7 +102,7 @@ impl RefusedLogins {
     /// People sometimes type their password as the user name. So an unknown name that is long enough to be a password
     /// is cut short. MQTT clients are configured, not typed, and the name is what finds the device. Their names are cut
     /// only if they contain a space, come without a password, or are evidently swapped with it.
-    pub(crate) fn claimed_user(&self, peer: &ClientConnection, login: &str, password: &[u8]) -> ClaimedUser {
+    pub fn claimed_user(&self, peer: &ClientConnection, login: &str, password: &[u8]) -> ClaimedUser {
         let (tenant, name) = self.auth.resolve_login(login);
         let tenant = Tenant::from(tenant);
         if self.auth.principal(&tenant, name).is_some() {
@@ -155,7 +155,7 @@ impl RefusedLogins {
     }
 
     /// Notes a successful login, which resolves the client's refusals. `user` is a tenant and a user name.
-    pub(crate) fn record_login(&self, peer: &ClientConnection, user: Option<(&str, &str)>, client_id: &str) {
+    pub fn record_login(&self, peer: &ClientConnection, user: Option<(&str, &str)>, client_id: &str) {
         // An HTTP connection logs in with every request.
         if peer.take_unreported_login() {
             let client_id = &shorten(client_id, MAX_NAME_CHARS);
@@ -170,7 +170,7 @@ impl RefusedLogins {
     }
 
     /// The latest refusals, the most recent first.
-    pub(crate) fn history(&self) -> Vec<RefusalGroup> {
+    pub fn history(&self) -> Vec<RefusalGroup> {
         self.history.lock().groups()
     }
 }

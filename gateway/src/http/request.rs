@@ -25,10 +25,10 @@ use crate::base::text::text_encoding::BYTE_ORDER_MARK;
 
 /// The maximum size of a request body.
 #[derive(Clone, Copy)]
-pub(crate) struct BodyLimit {
-    pub(crate) bytes: usize,
+pub struct BodyLimit {
+    pub bytes: usize,
     /// The setting that controls the limit, if any, for the error message.
-    pub(crate) setting: Option<&'static str>,
+    pub setting: Option<&'static str>,
 }
 
 impl From<usize> for BodyLimit {
@@ -39,18 +39,18 @@ impl From<usize> for BodyLimit {
 
 impl SharedState {
     /// The limit for a request with one object.
-    pub(crate) fn body_limit(&self) -> BodyLimit {
+    pub fn body_limit(&self) -> BodyLimit {
         BodyLimit { bytes: self.config.limits.body_bytes, setting: Some("limits.body_bytes") }
     }
 
     /// The limit for a bulk request.
-    pub(crate) fn bulk_limit(&self) -> BodyLimit {
+    pub fn bulk_limit(&self) -> BodyLimit {
         BodyLimit { bytes: self.config.limits.bulk_bytes, setting: Some("limits.bulk_bytes") }
     }
 }
 
 /// Returns the declared `Content-Length`. Rejects a compressed body, and a length above `limit`.
-pub(crate) fn check_content_length(headers: &HeaderMap, limit: BodyLimit) -> Result<Option<usize>, Problem> {
+pub fn check_content_length(headers: &HeaderMap, limit: BodyLimit) -> Result<Option<usize>, Problem> {
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Problem::unsupported_encoding());
     }
@@ -63,18 +63,18 @@ pub(crate) fn check_content_length(headers: &HeaderMap, limit: BodyLimit) -> Res
 }
 
 /// The 413 for a body that exceeds `limit`.
-pub(crate) fn too_large(limit: BodyLimit) -> Problem {
+pub fn too_large(limit: BodyLimit) -> Problem {
     let setting = limit.setting.map(|setting| format!(" ({setting})")).unwrap_or_default();
     Problem::too_large(format!("The body must have at most {} bytes{setting}.", limit.bytes))
 }
 
 /// The 408 for a body that did not arrive in time.
-pub(crate) fn body_timeout() -> Problem {
+pub fn body_timeout() -> Problem {
     Problem::new(ProblemKind::Timeout, "The body did not arrive in time.")
 }
 
 /// Reads the next chunk of a body, or `None` at its end.
-pub(crate) async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem> {
+pub async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem> {
     while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else { return Err(Problem::bad_request("The body could not be read.")) };
         if let Ok(data) = frame.into_data() {
@@ -86,7 +86,7 @@ pub(crate) async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem>
 
 /// Reads a text body up to `limit` and strips a byte order mark. The result holds its share of the body budget until it
 /// is dropped.
-pub(crate) async fn read_body(
+pub async fn read_body(
     app: &SharedState,
     headers: &HeaderMap,
     body: Body,
@@ -96,7 +96,7 @@ pub(crate) async fn read_body(
 }
 
 /// Like [`read_body`], but returns the bytes unchanged, for bodies that may be binary.
-pub(crate) async fn read_bytes(
+pub async fn read_bytes(
     app: &SharedState,
     headers: &HeaderMap,
     body: Body,
@@ -129,7 +129,7 @@ impl AsRef<[u8]> for ReservedBody {
 
 /// Like [`read_body`], but returns the reservation separately. Callers that drop the body can hold it for as long as
 /// they keep the derived data.
-pub(crate) async fn read_with_reservation(
+pub async fn read_with_reservation(
     app: &SharedState,
     headers: &HeaderMap,
     body: Body,
@@ -174,7 +174,7 @@ async fn read_within_limits(
 }
 
 /// Extracts the percent-decoded path parameters.
-pub(crate) struct PathParams<T>(pub(crate) T);
+pub struct PathParams<T>(pub T);
 
 impl<S: HandlerState, T: DeserializeOwned + Send> FromRequestParts<S> for PathParams<T> {
     type Rejection = S::Error;
@@ -186,7 +186,7 @@ impl<S: HandlerState, T: DeserializeOwned + Send> FromRequestParts<S> for PathPa
 }
 
 /// Percent-encodes a name for use as a path segment.
-pub(crate) fn encode_path_segment(name: &str) -> String {
+pub fn encode_path_segment(name: &str) -> String {
     let mut segment = String::with_capacity(name.len());
     for byte in name.bytes() {
         match byte {
@@ -199,22 +199,22 @@ pub(crate) fn encode_path_segment(name: &str) -> String {
 }
 
 /// Waits for a database connection for reading a list.
-pub(crate) async fn acquire_list_connection(app: &SharedState) -> Result<PoolConnection<Sqlite>, Problem> {
+pub async fn acquire_list_connection(app: &SharedState) -> Result<PoolConnection<Sqlite>, Problem> {
     Ok(app.long_reads.begin().await?)
 }
 
 /// The query parameters, decoded, in order.
-pub(crate) fn query(uri: &Uri) -> Vec<(Cow<'_, str>, Cow<'_, str>)> {
+pub fn query(uri: &Uri) -> Vec<(Cow<'_, str>, Cow<'_, str>)> {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect()
 }
 
 /// The first non-empty value of the query parameter `name`.
-pub(crate) fn parameter<'a>(query: &'a [(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Option<&'a str> {
+pub fn parameter<'a>(query: &'a [(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Option<&'a str> {
     query.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value)
 }
 
 /// Whether an `Accept` or `Accept-Encoding` header names `value` with a weight above 0. Wildcards do not count.
-pub(crate) fn accepts(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
+pub fn accepts(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
     let is_zero_weight = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
     list_items(headers, name).any(|item| {
         let mut parts = item.split(';').map(str::trim);
@@ -223,13 +223,13 @@ pub(crate) fn accepts(headers: &HeaderMap, name: &HeaderName, value: &str) -> bo
 }
 
 /// The items of a header that is a comma-separated list.
-pub(crate) fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
+pub fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
 /// The configured limits for JSON from clients.
-pub(crate) fn json_limits(config: &Config) -> json::JsonLimits {
+pub fn json_limits(config: &Config) -> json::JsonLimits {
     json::JsonLimits {
         depth: config.limits.json_depth,
         elements: config.limits.bulk_count,

@@ -21,13 +21,13 @@ use super::problem::Problem;
 use crate::base::telemetry::{UnsentBytesGuard, responses_lost};
 
 /// How much is handed to the connection at a time. The connection copies each chunk, and keeps the buffer afterwards.
-pub(crate) const CHUNK_BYTES: usize = 16 << 10;
+pub const CHUNK_BYTES: usize = 16 << 10;
 /// The budget is counted in units of this size, because permit counts have only 32 bits.
 const UNIT_BYTES: usize = 1 << 10;
 
 /// A response extension that marks a POST as having changed nothing.
 #[derive(Clone, Copy)]
-pub(crate) struct SafeToRetry;
+pub struct SafeToRetry;
 
 /// The budget for unsent responses that are larger than [`SMALL_BODY_BYTES`]. Cheap to clone.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl ResponseBudget {
     /// Reserves memory for a response. If the budget is exhausted, a retryable response becomes a 503. Any other
     /// response loses its body but keeps its status, because the client must learn what was done.
     #[must_use]
-    pub fn reserve(&self, mut response: Response, is_retryable: bool) -> Response {
+    pub(crate) fn reserve(&self, mut response: Response, is_retryable: bool) -> Response {
         let length = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
         let Some(length) = length.filter(|length| *length > SMALL_BODY_BYTES) else { return response };
         let units = u32::try_from(length.div_ceil(UNIT_BYTES).min(self.units)).unwrap_or(u32::MAX);

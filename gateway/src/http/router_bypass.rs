@@ -17,13 +17,13 @@ use hyper::header::ORIGIN;
 use tower_service::Service as _;
 
 /// A direct call of the handler that the router has for a POST to this path.
-pub(crate) struct FastRoute {
+pub struct FastRoute {
     path: &'static str,
     call: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
 impl FastRoute {
-    pub(crate) fn post<T, S: Clone + Send + Sync + 'static>(
+    pub fn post<T, S: Clone + Send + Sync + 'static>(
         path: &'static str,
         handler: impl Handler<T, S, Future = BoxFuture<'static, Response>>,
         state: S,
@@ -35,8 +35,8 @@ impl FastRoute {
 /// The router and its fast routes. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpHandlers {
-    pub(crate) router: Router,
-    pub(crate) fast_routes: Arc<[FastRoute]>,
+    pub router: Router,
+    pub fast_routes: Arc<[FastRoute]>,
 }
 
 impl HttpHandlers {

@@ -12,15 +12,15 @@ use super::problem::Problem;
 use super::shared_state::HandlerState;
 
 /// A path and its handlers.
-pub(crate) struct HttpRoute<S> {
+pub struct HttpRoute<S> {
     /// The path pattern, in the router's syntax.
-    pub(crate) path: Cow<'static, str>,
+    pub path: Cow<'static, str>,
     /// The methods, formatted for an `Allow` header. GET implies HEAD.
-    pub(crate) allowed: &'static str,
+    pub allowed: &'static str,
     methods: MethodRouter<S>,
 }
 
-pub(crate) fn route<S>(
+pub fn route<S>(
     path: impl Into<Cow<'static, str>>,
     allowed: &'static str,
     methods: MethodRouter<S>,
@@ -30,7 +30,7 @@ pub(crate) fn route<S>(
 
 /// Builds the router of a protocol family. The `stateful` routes take locks or change in-memory state, so they always
 /// run to completion.
-pub(crate) fn router<S: HandlerState + Clone>(
+pub fn router<S: HandlerState + Clone>(
     stateful: impl Iterator<Item = HttpRoute<S>>,
     stateless: impl Iterator<Item = HttpRoute<S>>,
     state: S,

@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use super::problem::{Problem, ProblemKind};
 
 /// Rejects anything but an HTTP/1.1 GET without a body, since nothing else can be upgraded.
-pub(crate) fn check_request(request: &Request) -> Result<(), Problem> {
+pub fn check_request(request: &Request) -> Result<(), Problem> {
     if request.method() != Method::GET || request.version() != Version::HTTP_11 || !request.body().is_end_stream() {
         return Err(Problem::bad_request("An upgrade request must be an HTTP/1.1 GET without a body."));
     }
@@ -25,7 +25,7 @@ pub(crate) fn check_request(request: &Request) -> Result<(), Problem> {
 }
 
 /// Builds the handshake response. It selects `subprotocol` if the client offers it.
-pub(crate) fn handshake_response(request: &Request, subprotocol: Option<&'static str>) -> Result<Response, Problem> {
+pub fn handshake_response(request: &Request, subprotocol: Option<&'static str>) -> Result<Response, Problem> {
     let has = |name: HeaderName, token: &str| {
         let values = request.headers().get_all(name).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(token))

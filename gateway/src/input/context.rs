@@ -9,12 +9,12 @@ use super::sources::stream_source::StreamSource;
 use crate::core::App;
 
 /// The parts of the gateway that inputs use.
-pub(crate) struct InputContext {
-    pub(crate) app: Arc<App>,
-    pub(crate) streams: Arc<dyn StreamSource>,
+pub struct InputContext {
+    pub app: Arc<App>,
+    pub streams: Arc<dyn StreamSource>,
     /// The prefix of the `self` links in decoded objects.
-    pub(crate) base_url: String,
+    pub base_url: String,
     /// Cancelled at shutdown, before the pipeline stops.
-    pub(crate) stopping: CancellationToken,
-    pub(crate) tasks: TaskTracker,
+    pub stopping: CancellationToken,
+    pub tasks: TaskTracker,
 }

@@ -35,9 +35,9 @@ const INITIAL_RELOAD_DELAY: Duration = Duration::from_secs(5);
 const MAX_RELOAD_DELAY: Duration = Duration::from_secs(3_600);
 
 /// An input of a running gateway.
-pub(crate) struct Input {
+pub struct Input {
     /// Has the input's id, tenant, name, statistics and samples.
-    pub(crate) queue: Arc<InputQueue>,
+    pub queue: Arc<InputQueue>,
     pub(super) context: Arc<InputContext>,
     /// Replaced only while `worker` is locked.
     pub(super) active: RwLock<Arc<ActiveInput>>,
@@ -50,17 +50,17 @@ pub(crate) struct Input {
 
 impl Input {
     /// The current definition.
-    pub(crate) fn active(&self) -> Arc<ActiveInput> {
+    pub fn active(&self) -> Arc<ActiveInput> {
         self.active.read().clone()
     }
 
     /// The quota that applies.
-    pub(crate) fn quota_bytes(&self) -> u64 {
+    pub fn quota_bytes(&self) -> u64 {
         self.active().spec.quota_bytes.unwrap_or(self.context.app.config.backlog.quota_bytes)
     }
 
     /// Whether the input takes the messages of this topic.
-    pub(crate) fn reads(&self, topic: &str) -> bool {
+    pub fn reads(&self, topic: &str) -> bool {
         match &self.queue.discovery {
             Some(discovery) => discovery.reads(topic),
             None => filters_overlap(&self.active().filter, topic),
@@ -68,12 +68,12 @@ impl Input {
     }
 
     /// What the decoder would get for this message.
-    pub(crate) fn event_for(&self, message: Arc<RawMessage>) -> StatefulEvent {
+    pub fn event_for(&self, message: Arc<RawMessage>) -> StatefulEvent {
         self.queue.event_for(message, &self.active())
     }
 
     /// Approves the announcements that wait, and returns the number of their entities. It must run to completion.
-    pub(crate) async fn approve_announcements(&self) -> Result<usize, ApiError> {
+    pub async fn approve_announcements(&self) -> Result<usize, ApiError> {
         self.wait_until_loaded().await?;
         let approved = self.lock_idle_worker().await.approve_announcements(&self.active()).await;
         self.queue.wakeup.notify_one();
@@ -112,17 +112,17 @@ impl Input {
     }
 
     /// The oldest held messages.
-    pub(crate) async fn held(&self, limit: u32) -> Result<Vec<HeldMessage>, StoreError> {
+    pub async fn held(&self, limit: u32) -> Result<Vec<HeldMessage>, StoreError> {
         held::read_oldest(&self.context.app.store, self.queue.id, limit).await
     }
 
     /// Decodes the held messages again. Like the two methods below, it must run to completion.
-    pub(crate) async fn release(&self) -> Result<ReleaseOutcome, ApiError> {
+    pub async fn release(&self) -> Result<ReleaseOutcome, ApiError> {
         self.run_pass(BatchKind::Retry).await
     }
 
     /// Decodes the held messages again, and deletes those that fail.
-    pub(crate) async fn discard_failed(&self) -> Result<ReleaseOutcome, ApiError> {
+    pub async fn discard_failed(&self) -> Result<ReleaseOutcome, ApiError> {
         self.run_pass(BatchKind::Discard).await
     }
 
@@ -140,7 +140,7 @@ impl Input {
     }
 
     /// Deletes all held messages, and returns their number.
-    pub(crate) async fn discard_all(&self) -> Result<u64, ApiError> {
+    pub async fn discard_all(&self) -> Result<u64, ApiError> {
         Ok(self.lock_idle_worker().await.discard_all().await?)
     }
 

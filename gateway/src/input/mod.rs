@@ -22,30 +22,40 @@
 //!
 //! `migrations/0028_inputs.sql` describes the tables. Commands take the opposite direction; see `command_routes.rs`.
 
-pub(crate) mod command;
+pub mod command;
 mod context;
 mod discovery;
 mod driver;
 mod handle;
 mod queue;
 mod registry;
-pub(crate) mod sources;
+pub mod sources;
 mod spec;
 pub(crate) mod status;
 mod worker;
 
-pub(crate) use self::command::routes::{CommandMessage, CommandRoute, CommandToEncode};
-pub(crate) use self::context::InputContext;
-pub(crate) use self::discovery::entry::{CatalogEntry, EntryState};
-pub(crate) use self::discovery::format::DiscoveryFormat;
-pub(crate) use self::discovery::shared::Discovery;
-pub(crate) use self::handle::Input;
-pub(crate) use self::queue::AppendError;
-pub(crate) use self::queue::held::HeldMessage;
-pub(crate) use self::registry::Inputs;
-pub(crate) use self::spec::json::schema;
-pub(crate) use self::spec::schema_fields::replace_secrets;
-pub(crate) use self::spec::{ActiveInput, InputOnFault, InputSpec};
-pub(crate) use self::status::notices::InputNotice;
-pub(crate) use self::status::statistics::{InputFault, InputStatistics};
-pub(crate) use self::worker::devices::{CreatedDevices, DevicePlan, PlannedDevice, generated_device, parse_objects};
+pub(crate) use self::command::routes::CommandMessage;
+pub use self::command::routes::CommandRoute;
+pub(crate) use self::command::routes::CommandToEncode;
+pub use self::context::InputContext;
+pub use self::discovery::entry::CatalogEntry;
+pub use self::discovery::entry::EntryState;
+pub use self::discovery::format::DiscoveryFormat;
+pub use self::discovery::shared::Discovery;
+pub use self::handle::Input;
+pub use self::queue::AppendError;
+pub use self::queue::held::HeldMessage;
+pub use self::registry::Inputs;
+pub use self::spec::json::schema;
+pub use self::spec::schema_fields::replace_secrets;
+pub use self::spec::ActiveInput;
+pub use self::spec::InputOnFault;
+pub use self::spec::InputSpec;
+pub use self::status::notices::InputNotice;
+pub use self::status::statistics::InputFault;
+pub use self::status::statistics::InputStatistics;
+pub use self::worker::devices::CreatedDevices;
+pub use self::worker::devices::DevicePlan;
+pub use self::worker::devices::PlannedDevice;
+pub use self::worker::devices::generated_device;
+pub use self::worker::devices::parse_objects;

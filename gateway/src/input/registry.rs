@@ -41,8 +41,8 @@ struct SourceTask {
 }
 
 /// The inputs of the gateway. The methods that change one must run to completion.
-pub(crate) struct Inputs {
-    pub(crate) context: Arc<InputContext>,
+pub struct Inputs {
+    pub context: Arc<InputContext>,
     pub(super) served: Arc<ServedDevices>,
     budget: Arc<InputBudget>,
     catalog_budget: Arc<CatalogBudget>,
@@ -56,7 +56,7 @@ pub(crate) struct Inputs {
 
 impl Inputs {
     /// Starts the stored inputs. They store messages at once, and decode them when their plugins are loaded.
-    pub(crate) async fn start(context: InputContext) -> anyhow::Result<Self> {
+    pub async fn start(context: InputContext) -> anyhow::Result<Self> {
         let budget = Arc::new(InputBudget::new(&context.app.config));
         let inputs = Self {
             evictor: Arc::new(InputEvictor::new(budget.clone())),
@@ -88,31 +88,31 @@ impl Inputs {
     }
 
     /// Stops decoding. Messages that are not decoded yet are stored raw, and decoded at the next start.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.context.stopping.cancel();
         self.context.tasks.close();
         self.context.tasks.wait().await;
         join_all(self.list(None).iter().map(|input| input.save_samples())).await;
     }
 
-    pub(crate) fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<Input>> {
+    pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<Input>> {
         self.by_tenant.read().get(tenant)?.get(name).cloned()
     }
 
     /// The inputs of one tenant or of all, sorted by tenant and name.
-    pub(crate) fn list(&self, tenant: Option<&Tenant>) -> Vec<Arc<Input>> {
+    pub fn list(&self, tenant: Option<&Tenant>) -> Vec<Arc<Input>> {
         let by_tenant = self.by_tenant.read();
         let selected = by_tenant.iter().filter(|(owner, _)| tenant.is_none_or(|tenant| tenant == *owner));
         selected.flat_map(|(_, inputs)| inputs.values().cloned()).collect()
     }
 
     /// The tenant's inputs whose decoder or canary is this plugin.
-    pub(crate) fn using_plugin(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<Input>> {
+    pub fn using_plugin(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<Input>> {
         self.list(Some(tenant)).into_iter().filter(|input| input.active().uses_plugin(plugin)).collect()
     }
 
     /// Creates or replaces an input. Also returns whether it is new. `spec` has inherited its secrets from `previous`.
-    pub(crate) async fn put(
+    pub async fn put(
         &self,
         principal: &Principal,
         name: &str,
@@ -166,7 +166,7 @@ impl Inputs {
     }
 
     /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`.
-    pub(crate) async fn change_canary(
+    pub async fn change_canary(
         &self,
         input: &Input,
         expected: &Arc<ActiveInput>,
@@ -248,7 +248,7 @@ impl Inputs {
     }
 
     /// Deletes an input with its messages and state. Returns `false` if it does not exist.
-    pub(crate) async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, ApiError> {
+    pub async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, ApiError> {
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let Some(input) = self.get(tenant, name) else { return Ok(false) };
         let _worker = input.lock_idle_worker().await;
@@ -262,7 +262,7 @@ impl Inputs {
     }
 
     /// Stops the inputs of a removed tenant, whose rows the caller has deleted.
-    pub(crate) fn remove_tenant(&self, tenant: &Tenant) {
+    pub fn remove_tenant(&self, tenant: &Tenant) {
         let removed = self.by_tenant.write().remove(tenant);
         removed.iter().flat_map(BTreeMap::values).for_each(|input| self.deactivate(input));
     }

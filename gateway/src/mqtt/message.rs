@@ -62,7 +62,7 @@ pub struct DeliveryOptions {
     /// The identifiers of the matching subscriptions.
     pub subscription_ids: Box<[u32]>,
     /// Present if the gateway itself has published the message.
-    pub(crate) ticket: Option<Arc<Ticket>>,
+    pub ticket: Option<Arc<Ticket>>,
 }
 
 /// A message to send to a client, whose session tracks the acknowledgement.

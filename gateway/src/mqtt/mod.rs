@@ -10,7 +10,8 @@ mod refusal_log;
 mod server;
 pub mod session;
 pub mod topics;
-pub(crate) mod transmission;
+pub mod transmission;
 pub mod websocket;
 
-pub use server::{MqttServer, ServerLimits};
+pub use server::MqttServer;
+pub use server::ServerLimits;

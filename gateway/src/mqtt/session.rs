@@ -55,13 +55,13 @@ impl MqttLogin {
     }
 
     /// The user that the client claims to be, for the report of a refusal.
-    pub(crate) fn claimed_user(&self, refused_logins: &RefusedLogins) -> ClaimedUser {
+    pub fn claimed_user(&self, refused_logins: &RefusedLogins) -> ClaimedUser {
         let Some(user) = &self.user else { return ClaimedUser::default() };
         refused_logins.claimed_user(&self.peer, user, self.password.as_deref().unwrap_or_default())
     }
 
     /// Counts the connection against its authenticated `owner`, and acquires `id` as [`ClientIds::acquire`] does.
-    pub(crate) async fn admit(
+    pub async fn admit(
         &self,
         owner: ConnectionOwner,
         client_ids: &ClientIds,

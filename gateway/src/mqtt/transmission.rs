@@ -13,29 +13,29 @@ use tokio_util::sync::CancellationToken;
 use crate::base::clock::Clock;
 
 /// A message for the gateway to publish. It is never retained.
-pub(crate) struct Outbound {
-    pub(crate) topic: String,
-    pub(crate) payload: Bytes,
-    pub(crate) deadline: Instant,
-    pub(crate) at_most_once: bool,
+pub struct Outbound {
+    pub topic: String,
+    pub payload: Bytes,
+    pub deadline: Instant,
+    pub at_most_once: bool,
 }
 
 /// The conditions under which a queue may send a message.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub struct Ticket {
     deadline: Instant,
-    pub(crate) at_most_once: bool,
+    pub at_most_once: bool,
     clock: Clock,
     sent_ms: Arc<OnceLock<i64>>,
     settled: CancellationToken,
 }
 
 impl Ticket {
-    pub(crate) fn new(message: &Outbound, clock: &Clock) -> Arc<Self> {
+    pub fn new(message: &Outbound, clock: &Clock) -> Arc<Self> {
         Self::with_deadline(message.deadline, message.at_most_once, clock)
     }
 
-    pub(crate) fn with_deadline(deadline: Instant, at_most_once: bool, clock: &Clock) -> Arc<Self> {
+    pub fn with_deadline(deadline: Instant, at_most_once: bool, clock: &Clock) -> Arc<Self> {
         Arc::new(Self {
             deadline,
             at_most_once,
@@ -45,18 +45,18 @@ impl Ticket {
         })
     }
 
-    pub(crate) fn is_expired(&self) -> bool {
+    pub fn is_expired(&self) -> bool {
         Instant::now() >= self.deadline
     }
 
     /// The message expiry interval of MQTT 5. It is rounded up, because some brokers take 0 for "never".
-    pub(crate) fn expiry_seconds(&self) -> u32 {
+    pub fn expiry_seconds(&self) -> u32 {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         u32::try_from(remaining.as_secs() + 1).unwrap_or(u32::MAX)
     }
 
     /// Call this before the message is written, so that no answer can be older.
-    pub(crate) fn record_sending(&self) {
+    pub fn record_sending(&self) {
         self.sent_ms.get_or_init(|| self.clock.now_ms());
     }
 }
@@ -71,7 +71,7 @@ type Withdrawal = Box<dyn Fn(&Arc<Ticket>) + Send + Sync>;
 
 /// One attempt to send a message. Dropping it removes the message from all queues, which may take the broker's lock.
 #[must_use]
-pub(crate) struct Transmission {
+pub struct Transmission {
     ticket: Weak<Ticket>,
     sent_ms: Arc<OnceLock<i64>>,
     settled: CancellationToken,
@@ -80,7 +80,7 @@ pub(crate) struct Transmission {
 
 impl Transmission {
     /// `withdraw` removes the entries that hold the ticket.
-    pub(crate) fn new(ticket: &Arc<Ticket>, withdraw: impl Fn(&Arc<Ticket>) + Send + Sync + 'static) -> Self {
+    pub fn new(ticket: &Arc<Ticket>, withdraw: impl Fn(&Arc<Ticket>) + Send + Sync + 'static) -> Self {
         Self {
             ticket: Arc::downgrade(ticket),
             sent_ms: ticket.sent_ms.clone(),
@@ -90,17 +90,17 @@ impl Transmission {
     }
 
     /// The wall time at which the message first went to a connection.
-    pub(crate) fn sent_ms(&self) -> Option<i64> {
+    pub fn sent_ms(&self) -> Option<i64> {
         self.sent_ms.get().copied()
     }
 
     /// Whether no queue holds the message any more, because it was delivered or dropped.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.settled.is_cancelled()
     }
 
     /// Resolves once [`Transmission::is_settled`] is true.
-    pub(crate) fn settled(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn settled(&self) -> impl Future<Output = ()> + Send + use<> {
         self.settled.clone().cancelled_owned()
     }
 }

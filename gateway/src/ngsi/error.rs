@@ -14,7 +14,7 @@ const ERROR_TYPE_PREFIX: &str = "https://uri.etsi.org/ngsi-ld/errors/";
 
 /// The error types of NGSI-LD. The variant names appear in responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorKind {
+pub(crate) enum ErrorKind {
     /// The request is malformed.
     InvalidRequest,
     /// The request is well-formed, but its data is invalid.
@@ -65,7 +65,7 @@ impl ErrorKind {
 
 /// An error response of the NGSI-LD API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Error {
+pub(crate) struct Error {
     kind: ErrorKind,
     /// Differs from the status of `kind` where HTTP has a more specific one.
     status: StatusCode,

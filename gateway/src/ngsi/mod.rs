@@ -3,7 +3,7 @@
 pub(crate) mod context;
 pub(crate) mod entities;
 pub(crate) mod entity_model;
-pub mod error;
+pub(crate) mod error;
 mod middleware;
 mod mirror;
 pub(crate) mod names;
@@ -11,9 +11,9 @@ pub(crate) mod query;
 pub(crate) mod request;
 pub mod routes;
 mod source_identity;
-pub(crate) mod subscriptions;
+pub mod subscriptions;
 pub mod tenants;
-pub(crate) mod unknown_paths;
+pub mod unknown_paths;
 mod visibility;
 
 use std::ops::Deref;
@@ -34,11 +34,11 @@ use crate::http::shared_state::{HandlerState, SharedState};
 /// The shared state of the NGSI-LD handlers.
 pub struct NgsiApp {
     /// The state that all protocol families share.
-    pub shared: Arc<SharedState>,
+    pub(crate) shared: Arc<SharedState>,
     pub(crate) contexts: ContextRegistry,
     pub(crate) tenants: HeaderTenants,
     pub(crate) entities: Arc<EntityStore>,
-    pub(crate) subscriptions: Arc<NgsiSubscriptionIndex>,
+    pub subscriptions: Arc<NgsiSubscriptionIndex>,
     /// Wakes the timer task when its next deadline may have moved earlier.
     pub(crate) timer_wakeup: Notify,
     /// Limits the document trees that requests build.

@@ -13,7 +13,7 @@ use super::subscriptions::handlers as subscriptions;
 use crate::http::routes::{HttpRoute, route};
 
 /// All NGSI-LD routes. Their handlers take locks or change in-memory state, so they must run to completion.
-pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
+pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
     let collection = get(entities::list).post(entities::create).delete(purge);
     let entity = get(entities::get).put(entities::replace).patch(entities::merge).delete(entities::delete);
     let attributes = post(entities::append).patch(entities::update);

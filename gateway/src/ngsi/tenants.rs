@@ -17,7 +17,7 @@ use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, Value};
 
 /// Names the tenant in requests, responses and notifications.
-pub(crate) const TENANT_HEADER: &str = "NGSILD-Tenant";
+pub const TENANT_HEADER: &str = "NGSILD-Tenant";
 /// Separates tenants created by the header from the gateway's own, whose names have no colon.
 const TENANT_PREFIX: &str = "ngsi-ld:";
 /// The delay between two commits that delete entities.

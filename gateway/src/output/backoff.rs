@@ -13,7 +13,7 @@ impl PushFailure {
     /// The delay after `attempts` consecutive failures: exponential backoff with full jitter, so that consumers that
     /// failed together do not retry together. A permanent failure waits at least half of `max_backoff`. `jitter` is a
     /// random number from 0 to 1.
-    pub(crate) fn backoff(&self, attempts: u32, max_backoff: Duration, jitter: f64) -> Duration {
+    pub fn backoff(&self, attempts: u32, max_backoff: Duration, jitter: f64) -> Duration {
         let delay = if self.kind.is_permanent() {
             equal_jitter(max_backoff, jitter)
         } else {

@@ -45,7 +45,7 @@ pub struct PushConsumer {
     pub created_ms: i64,
     /// The failures since the last successful delivery.
     pub status: PushStatus,
-    pub(crate) dead_letters: Arc<DeadLetters>,
+    pub dead_letters: Arc<DeadLetters>,
     /// Cancelled when the consumer is unsubscribed.
     pub(super) unsubscribed: CancellationToken,
     pub(super) sources: Arc<dyn SourceDirectory>,
@@ -58,9 +58,9 @@ pub struct PushConsumer {
 }
 
 pub(super) struct ActiveSettings {
-    pub settings: Arc<PushSettings>,
+    pub(crate) settings: Arc<PushSettings>,
     /// `None` while the consumer's task is not running, so that the connections of the transport close.
-    pub options: Option<DeliveryOptions>,
+    pub(crate) options: Option<DeliveryOptions>,
 }
 
 /// Counts the messages that the target's format cannot express.
@@ -94,7 +94,7 @@ impl PushConsumer {
     }
 
     /// The loop through inputs in which the consumer has recently skipped messages.
-    pub(crate) fn feedback_loop(&self) -> Option<FeedbackLoop> {
+    pub fn feedback_loop(&self) -> Option<FeedbackLoop> {
         self.loop_guard.lock().detected_loop()
     }
 
@@ -115,12 +115,12 @@ impl PushConsumer {
     }
 
     /// Sends a test message, even if the consumer is paused.
-    pub(crate) async fn send_test(&self, now_ms: i64) -> Result<(), PushFailure> {
+    pub async fn send_test(&self, now_ms: i64) -> Result<(), PushFailure> {
         self.send_now(0, &test_frame(&self.topic, now_ms)).await
     }
 
     /// Sends one stored message outside the order of the topic, even if the consumer is paused.
-    pub(crate) async fn send_now(&self, message_id: u64, stored: &Bytes) -> Result<(), PushFailure> {
+    pub async fn send_now(&self, message_id: u64, stored: &Bytes) -> Result<(), PushFailure> {
         let (settings, options) = {
             let active = self.active.lock();
             (active.settings.clone(), active.options.clone())

@@ -23,17 +23,17 @@ const BYTES_BESIDES_FRAME: u64 = 256;
 /// What the lists of all consumers have in common.
 #[derive(Clone)]
 pub(super) struct DeadLetterStore {
-    pub readers: SqlitePool,
-    pub writer: Writer,
-    pub clock: Clock,
+    pub(crate) readers: SqlitePool,
+    pub(crate) writer: Writer,
+    pub(crate) clock: Clock,
     /// `push.dead_letters`.
-    pub max_count: usize,
+    pub(crate) max_count: usize,
     /// `push.dead_letter_bytes`.
-    pub max_bytes: u64,
+    pub(crate) max_bytes: u64,
 }
 
 /// A message that the endpoint has refused.
-pub(crate) struct DeadLetter {
+pub struct DeadLetter {
     pub message_id: u64,
     /// The time of the latest refusal, in ms since the epoch.
     pub time_ms: i64,
@@ -44,7 +44,7 @@ pub(crate) struct DeadLetter {
 
 /// The size of one consumer's list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DeadLetterTotals {
+pub struct DeadLetterTotals {
     pub count: u64,
     pub bytes: u64,
     /// How many entries the full list has dropped since it was last cleared.
@@ -64,14 +64,14 @@ pub(super) enum SetAsideError {
 }
 
 /// The dead letters of one push consumer.
-pub(crate) struct DeadLetters {
+pub struct DeadLetters {
     store: DeadLetterStore,
     push_id: u64,
     index: Mutex<DeadLetterIndex>,
     /// Held from reading `index` until the commit has updated it.
     change_lock: tokio::sync::Mutex<()>,
     /// Held during a retry, so that concurrent requests do not send an entry twice.
-    pub(crate) retry_lock: tokio::sync::Mutex<()>,
+    pub retry_lock: tokio::sync::Mutex<()>,
     /// The id of the newest message that the endpoint has accepted.
     last_delivered: AtomicU64,
 }
@@ -111,7 +111,7 @@ impl DeadLetterStore {
 }
 
 impl DeadLetters {
-    pub(crate) fn totals(&self) -> DeadLetterTotals {
+    pub fn totals(&self) -> DeadLetterTotals {
         let DeadLetterIndex { sizes, dropped } = &*self.index.lock();
         DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
     }
@@ -177,7 +177,7 @@ impl DeadLetters {
     }
 
     /// Returns up to `limit` entries, oldest first.
-    pub(crate) async fn list(&self, offset: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
+    pub async fn list(&self, offset: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
         let first = self.index.lock().sizes.keys().nth(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
         match first {
             Some(first) => self.read_from(first, limit).await,
@@ -185,7 +185,7 @@ impl DeadLetters {
         }
     }
 
-    pub(crate) async fn get(&self, message_id: u64) -> Result<Option<DeadLetter>, StoreError> {
+    pub async fn get(&self, message_id: u64) -> Result<Option<DeadLetter>, StoreError> {
         Ok(self.read_from(message_id, 1).await?.pop().filter(|entry| entry.message_id == message_id))
     }
 
@@ -205,7 +205,7 @@ impl DeadLetters {
     }
 
     /// Records that the endpoint has refused an entry again.
-    pub(crate) async fn update_error(&self, message_id: u64, error: &str) -> Result<(), WriteError> {
+    pub async fn update_error(&self, message_id: u64, error: &str) -> Result<(), WriteError> {
         let statement = Statement {
             sql: "UPDATE dead_letter SET time = ?, error = ? WHERE push = ? AND message = ?",
             values: vec![self.now(), Value::Text(error.into()), int(self.push_id), int(message_id)],
@@ -214,14 +214,14 @@ impl DeadLetters {
     }
 
     /// Deletes an entry. Returns false if it does not exist.
-    pub(crate) async fn delete(&self, message_id: u64) -> Result<bool, WriteError> {
+    pub async fn delete(&self, message_id: u64) -> Result<bool, WriteError> {
         let _guard = self.change_lock.lock().await;
         self.store.writer.delete_rows(vec![self.delete_statement(message_id)]).await?;
         Ok(self.index.lock().sizes.remove(&message_id).is_some())
     }
 
     /// Deletes all entries and resets the count of dropped ones. Returns the number of deleted entries.
-    pub(crate) async fn clear(&self) -> Result<usize, WriteError> {
+    pub async fn clear(&self) -> Result<usize, WriteError> {
         let _guard = self.change_lock.lock().await;
         let statements =
             ["DELETE FROM dead_letter WHERE push = ?", "UPDATE push SET dropped_dead_letters = 0 WHERE id = ?"];

@@ -61,19 +61,19 @@ pub(super) enum PushExit {
 
 /// The delivery loop of one consumer.
 pub(super) struct PushSender<'a> {
-    pub connection: ConsumerConnection,
-    pub bodies: &'a BodyCache,
-    pub writer: &'a Writer,
+    pub(crate) connection: ConsumerConnection,
+    pub(crate) bodies: &'a BodyCache,
+    pub(crate) writer: &'a Writer,
     /// Renders the messages and provides the transport.
-    pub notifier: Arc<dyn PushNotifier>,
+    pub(crate) notifier: Arc<dyn PushNotifier>,
     /// Updated after each attempt.
-    pub status: &'a PushStatus,
+    pub(crate) status: &'a PushStatus,
     /// For the timestamps of failures.
-    pub clock: &'a Clock,
+    pub(crate) clock: &'a Clock,
     /// Upper bound on the backoff, unless the endpoint requests a longer delay.
-    pub max_backoff: Duration,
+    pub(crate) max_backoff: Duration,
     /// Cancelled when the gateway stops.
-    pub stopping: &'a CancellationToken,
+    pub(crate) stopping: &'a CancellationToken,
 }
 
 /// A message's id and its stored form.

@@ -29,14 +29,14 @@ const RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// An input, as long as its settings stay the same.
 #[derive(Clone)]
-pub(crate) struct InputRef {
+pub struct InputRef {
     pub name: Arc<str>,
     /// The filter of the input's current settings. It is dropped when the input is changed or deleted.
     pub filter: Weak<str>,
 }
 
 /// The outputs and inputs through which an object has descended from an original message.
-pub(crate) struct Trail {
+pub struct Trail {
     /// The source of the original message.
     first_source: u64,
     /// Each output's id, with the input that received its message.
@@ -103,7 +103,7 @@ fn is_loopback(endpoint: &PushEndpoint) -> bool {
 }
 
 /// What all outputs and inputs share.
-pub(crate) struct LoopDetector {
+pub struct LoopDetector {
     hasher: foldhash::quality::RandomState,
     /// Outputs remember nothing until an input has received a message.
     has_inputs: AtomicBool,
@@ -122,14 +122,14 @@ impl LoopDetector {
     }
 
     /// Call this for each batch of an input. Returns false if no output has sent anything that it could receive.
-    pub(crate) fn watch_input(&self) -> bool {
+    pub fn watch_input(&self) -> bool {
         self.has_inputs.store(true, Ordering::Relaxed);
         self.sent.is_used()
     }
 
     /// Returns the trail of a message that `input` has received, if an output has sent it. `broker` is the other broker
     /// that the input reads. The `topic` of a webhook is the input's name.
-    pub(crate) fn find_trail(
+    pub fn find_trail(
         &self,
         tenant: &Tenant,
         input: &InputRef,
@@ -149,7 +149,7 @@ impl LoopDetector {
     }
 
     /// Remembers an object that was decoded from a message with this trail. Call this before the object is published.
-    pub(crate) fn record_object(&self, trail: &Arc<Trail>, source: u64, type_and_time: Option<(&str, i64)>) {
+    pub fn record_object(&self, trail: &Arc<Trail>, source: u64, type_and_time: Option<(&str, i64)>) {
         if type_and_time.is_some() {
             self.decoded.insert(self.key((source, type_and_time)), trail.clone());
         }
@@ -178,7 +178,7 @@ impl LoopDetector {
 
 /// A loop that an output is part of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FeedbackLoop {
+pub struct FeedbackLoop {
     /// The name and the filter of each input in the loop, starting with the one that receives the output's messages.
     pub inputs: Vec<(Arc<str>, Arc<str>)>,
     /// How many messages the output has skipped because of it.

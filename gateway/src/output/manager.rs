@@ -131,7 +131,7 @@ impl PushManager {
     }
 
     /// Sets what creates Cumulocity uplinks. Call this before any push consumer is resumed or created.
-    pub(crate) fn set_uplink_factory(&self, factory: Arc<dyn UplinkFactory>) {
+    pub fn set_uplink_factory(&self, factory: Arc<dyn UplinkFactory>) {
         self.0.services.uplinks.get_or_init(|| factory);
     }
 
@@ -249,7 +249,7 @@ impl PushManager {
     }
 
     /// The estimated disk space of all dead letters.
-    pub(crate) fn dead_letter_disk_bytes(&self) -> u64 {
+    pub fn dead_letter_disk_bytes(&self) -> u64 {
         self.consumers().values().map(|push| push.dead_letters.disk_bytes()).sum()
     }
 
@@ -351,7 +351,7 @@ impl PushManager {
     ///
     /// # Errors
     /// Fails if the consumer cannot be attached.
-    pub(crate) async fn spawn_with_notifier(
+    pub async fn spawn_with_notifier(
         &self,
         topic: &Arc<TopicKey>,
         consumer: &str,
@@ -380,34 +380,34 @@ impl PushManager {
     ///
     /// # Errors
     /// The error names the setting that would allow the endpoint.
-    pub(crate) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
+    pub fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
         self.0.services.connector.check(endpoint)
     }
 
     /// Inputs report to it what they make of the messages of outputs.
-    pub(crate) fn loops(&self) -> &LoopDetector {
+    pub fn loops(&self) -> &LoopDetector {
         &self.0.loops
     }
 
     /// Opens connections according to the `push` settings.
-    pub(crate) fn connector(&self) -> &PushConnector {
+    pub fn connector(&self) -> &PushConnector {
         &self.0.services.connector
     }
 
     /// Creates a client that shares the outputs' connections and address rules.
-    pub(crate) fn http_client(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
+    pub fn http_client(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
         self.0.services.http.client_for(endpoint, options)
     }
 
     /// Creates a transport to an HTTP endpoint, with an optional response timeout.
-    pub(crate) fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn PushTransport> {
+    pub fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn PushTransport> {
         let options = RequestOptions { timeout, ..RequestOptions::default() };
         let client = self.http_client(PushEndpoint::from_uri(&uri), options);
         Arc::new(HttpTransport { client, uri, gzip: false, blames_message_for_client_errors: true })
     }
 
     /// Creates a transport to a topic on an MQTT broker.
-    pub(crate) fn mqtt_transport(&self, address: MqttAddress) -> Arc<dyn PushTransport> {
+    pub fn mqtt_transport(&self, address: MqttAddress) -> Arc<dyn PushTransport> {
         self.0.services.brokers.transport(address, Vec::new())
     }
 

@@ -192,7 +192,7 @@ fn escape_for_url(value: &str, out: &mut String) {
 
 /// Besides separators and wildcards, this escapes `$`, which starts a broker's own topics, `&` and `=`, which separate
 /// the properties in Azure's topics, and the characters that make brokers close the connection.
-pub(crate) fn escape_for_topic(value: &str, out: &mut String) {
+pub fn escape_for_topic(value: &str, out: &mut String) {
     for char in value.chars() {
         if "/+#%$&=".contains(char) || is_disallowed(char) {
             out.extend(char.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));

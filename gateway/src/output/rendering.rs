@@ -27,12 +27,12 @@ const MAX_DESTINATION_BYTES: usize = 8 << 10;
 
 /// Renders the messages of one push consumer.
 pub(super) struct MessageRenderer<'a> {
-    pub target: &'a PushTarget,
-    pub topic: &'a TopicKey,
-    pub consumer: &'a str,
-    pub sources: &'a dyn SourceDirectory,
-    pub influx_points: &'a InfluxPoints,
-    pub loop_guard: &'a Arc<OutputLoopGuard>,
+    pub(crate) target: &'a PushTarget,
+    pub(crate) topic: &'a TopicKey,
+    pub(crate) consumer: &'a str,
+    pub(crate) sources: &'a dyn SourceDirectory,
+    pub(crate) influx_points: &'a InfluxPoints,
+    pub(crate) loop_guard: &'a Arc<OutputLoopGuard>,
 }
 
 impl MessageRenderer<'_> {

@@ -15,21 +15,21 @@ use crate::client::secret_filter::SecretFilter;
 
 /// The clients and connection pools that all outputs share.
 pub(super) struct OutputServices {
-    pub connector: PushConnector,
-    pub http: HttpPushClient,
-    pub brokers: BrokerPool,
-    pub streams: Arc<dyn StreamSink>,
-    pub kafka: Arc<dyn KafkaSink>,
-    pub uplinks: OnceLock<Arc<dyn UplinkFactory>>,
+    pub(crate) connector: PushConnector,
+    pub(crate) http: HttpPushClient,
+    pub(crate) brokers: BrokerPool,
+    pub(crate) streams: Arc<dyn StreamSink>,
+    pub(crate) kafka: Arc<dyn KafkaSink>,
+    pub(crate) uplinks: OnceLock<Arc<dyn UplinkFactory>>,
 }
 
 /// The output for which a transport is created.
 pub(super) struct TransportContext<'a> {
-    pub services: &'a OutputServices,
-    pub push_id: u64,
-    pub tenant: &'a Tenant,
-    pub consumer: &'a str,
-    pub headers: &'a [(Box<str>, HeaderValue)],
+    pub(crate) services: &'a OutputServices,
+    pub(crate) push_id: u64,
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) consumer: &'a str,
+    pub(crate) headers: &'a [(Box<str>, HeaderValue)],
     /// Removes the output's secrets from the errors of its endpoint.
-    pub secrets: SecretFilter,
+    pub(crate) secrets: SecretFilter,
 }

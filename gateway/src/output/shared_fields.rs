@@ -16,19 +16,19 @@ pub(super) struct SharedFields {
     /// `Transfer-Encoding`, and names that begin with `Content-`, `Proxy-` or `Tidegate-` are not allowed.
     #[serde(default)]
     #[schemars(extend("maxProperties" = MAX_HEADERS, "additionalProperties" = {"type": "string", "writeOnly": true}))]
-    pub headers: BTreeMap<String, String>,
+    pub(crate) headers: BTreeMap<String, String>,
     /// Whether a message that the destination refuses permanently is set aside as a dead letter, so that later messages
     /// continue. Default: `true` if `format` or `batch` is given, otherwise `false`. The console and
     /// `tidegate output create` set it to `true`.
-    pub dead_letters: Option<bool>,
+    pub(crate) dead_letters: Option<bool>,
     /// The limit on requests or published messages per second. They are spaced evenly, without bursts. Default: no
     /// limit.
     #[schemars(range(min = 1, max = 1_000_000))]
-    pub max_per_second: Option<u32>,
+    pub(crate) max_per_second: Option<u32>,
     /// A message with a larger body or MQTT payload is not sent, and counts as refused. Without dead letters, it blocks
     /// the output. Default: no limit.
     #[schemars(range(min = 1, max = 268_435_456))]
-    pub max_message_bytes: Option<usize>,
+    pub(crate) max_message_bytes: Option<usize>,
 }
 
 /// The field of outputs that send further messages before the first is acknowledged.
@@ -37,5 +37,5 @@ pub(super) struct SharedFields {
 pub(super) struct InFlightLimit {
     /// The limit on this output's messages that are sent but not yet acknowledged. Default: 256.
     #[schemars(range(min = 1, max = 256))]
-    pub max_in_flight: Option<usize>,
+    pub(crate) max_in_flight: Option<usize>,
 }

@@ -127,7 +127,7 @@ impl PushTarget {
     }
 
     /// The endpoint that the target connects to.
-    pub(crate) fn endpoint(&self) -> PushEndpoint {
+    pub fn endpoint(&self) -> PushEndpoint {
         self.destination.endpoint()
     }
 

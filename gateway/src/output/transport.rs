@@ -29,18 +29,18 @@ pub(super) const TEST_API: &str = "test";
 
 /// A message to push, independent of the protocol.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OutgoingMessage {
+pub struct OutgoingMessage {
     /// Metadata, sent as HTTP or Kafka headers, or inside the MQTT payload.
     pub headers: Vec<(Cow<'static, str>, String)>,
     /// The media type of the body.
     pub media_type: Cow<'static, str>,
     pub body: Bytes,
     /// The topic, or the URL's path and query, if the target has placeholders.
-    pub destination: Option<String>,
+    pub(crate) destination: Option<String>,
     /// Whether the payload for a broker or a stream is the body alone, without the metadata around it.
-    pub is_raw: bool,
+    pub(crate) is_raw: bool,
     /// The transport passes it the bytes that it sends.
-    pub trace: LoopTrace,
+    pub(crate) trace: LoopTrace,
 }
 
 impl OutgoingMessage {
@@ -54,22 +54,22 @@ impl OutgoingMessage {
     }
 
     /// The message's API and source. Both are empty if it has no [`NOTIFICATION_HEADER`].
-    pub(crate) fn notification_path(&self) -> NotificationPath<'_> {
+    pub fn notification_path(&self) -> NotificationPath<'_> {
         NotificationPath::parse(self.header(NOTIFICATION_HEADER))
     }
 
     /// The message's id in its topic, as digits.
-    pub(crate) fn message_id(&self) -> &str {
+    pub fn message_id(&self) -> &str {
         self.header(MESSAGE_ID_HEADER)
     }
 
     /// `CREATE`, `UPDATE` or `DELETE`.
-    pub(crate) fn action(&self) -> &str {
+    pub fn action(&self) -> &str {
         self.header(ACTION_HEADER)
     }
 
     /// Whether a user sent the message to test the consumer.
-    pub(crate) fn is_test(&self) -> bool {
+    pub fn is_test(&self) -> bool {
         self.notification_path().api == TEST_API
     }
 
@@ -80,7 +80,7 @@ impl OutgoingMessage {
 
 /// The parts of a path such as `/edge/measurements/1001` that follow the tenant.
 #[derive(Clone, Copy)]
-pub(crate) struct NotificationPath<'a> {
+pub struct NotificationPath<'a> {
     pub api: &'a str,
     pub source: &'a str,
 }
@@ -99,25 +99,25 @@ pub(super) fn text_headers(headers: &[(Box<str>, HeaderValue)]) -> impl Iterator
 
 /// The current settings for delivering to an endpoint.
 #[derive(Clone)]
-pub(crate) struct DeliveryOptions {
+pub struct DeliveryOptions {
     /// Sends the messages.
-    pub transport: Transport,
+    pub(crate) transport: Transport,
     /// For logs.
-    pub endpoint: PushEndpoint,
+    pub(crate) endpoint: PushEndpoint,
     /// Minimum delay after a failure.
     pub cooldown: Duration,
     pub on_refusal: RefusalPolicy,
     /// Limit on messages in flight, besides the transport's own.
-    pub max_in_flight: usize,
+    pub(crate) max_in_flight: usize,
     /// Spaces out publications and requests.
-    pub pacer: Option<Arc<Pacer>>,
+    pub(crate) pacer: Option<Arc<Pacer>>,
     /// Cancelled when other options have replaced these. No further message is sent with them.
-    pub replaced: CancellationToken,
+    pub(crate) replaced: CancellationToken,
 }
 
 impl DeliveryOptions {
     /// Creates options without limits of their own, which retry every message until it is accepted.
-    pub(crate) fn new(transport: Transport, endpoint: PushEndpoint) -> Self {
+    pub fn new(transport: Transport, endpoint: PushEndpoint) -> Self {
         Self {
             transport,
             endpoint,
@@ -147,7 +147,7 @@ impl DeliveryOptions {
 
 /// What happens to a message that the endpoint refuses; see [`PushFailure::is_message_specific`].
 #[derive(Clone)]
-pub(crate) enum RefusalPolicy {
+pub enum RefusalPolicy {
     /// The message is retried, and blocks the later ones.
     Retry,
     /// The message is dropped after this many refusals.
@@ -157,7 +157,7 @@ pub(crate) enum RefusalPolicy {
 }
 
 /// Renders the messages of one consumer, and is informed of each attempt's result.
-pub(crate) trait PushNotifier: Send + Sync {
+pub trait PushNotifier: Send + Sync {
     /// The current options, read again for each attempt. `None` pauses delivery until they change.
     fn options(&self) -> Option<DeliveryOptions>;
 
@@ -183,7 +183,7 @@ pub(crate) trait PushNotifier: Send + Sync {
 
 /// Sends one consumer's messages to its endpoint.
 #[derive(Clone)]
-pub(crate) enum Transport {
+pub enum Transport {
     /// One message per request or publication.
     Single(Arc<dyn PushTransport>),
     /// Several messages per request.
@@ -216,7 +216,7 @@ impl Transport {
 }
 
 /// Sends messages separately, possibly with several in flight.
-pub(crate) trait PushTransport: Send + Sync {
+pub trait PushTransport: Send + Sync {
     /// Limit on messages in flight.
     fn window(&self) -> usize;
 
@@ -231,7 +231,7 @@ pub(crate) trait PushTransport: Send + Sync {
 }
 
 /// Sends several messages in one request. A consumer has one request in flight.
-pub(crate) trait BatchTransport: Send + Sync {
+pub trait BatchTransport: Send + Sync {
     /// Chooses the messages for the next request from `waiting`, which is in topic order and not empty. Returns
     /// ascending indices that begin with 0. The caller may send only a prefix of them, and offers the rest again.
     fn select_batch(&self, waiting: &[OutgoingMessage]) -> Vec<usize>;
@@ -258,10 +258,10 @@ pub(crate) trait BatchTransport: Send + Sync {
 
 /// When a batch is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BatchLimits {
-    pub max_messages: usize,
+pub struct BatchLimits {
+    pub(crate) max_messages: usize,
     /// Limit on the total size of the bodies. A single message may exceed it.
-    pub max_bytes: usize,
+    pub(crate) max_bytes: usize,
     /// How long the first message waits for further ones.
-    pub max_delay: Duration,
+    pub(crate) max_delay: Duration,
 }

@@ -79,7 +79,7 @@ impl PluginInstance {
     }
 
     /// Whether the plugin could not be loaded or configured.
-    pub(crate) fn is_unavailable(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         matches!(self.plugin().load_fault(), Some(PluginFault::Unavailable(_)))
     }
 

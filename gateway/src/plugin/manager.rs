@@ -27,7 +27,7 @@ use super::{
 use crate::base::message::{Message, Tenant};
 
 /// The limit on the text of a script.
-pub(crate) const MAX_SCRIPT_BYTES: usize = 256 << 10;
+pub const MAX_SCRIPT_BYTES: usize = 256 << 10;
 /// Replaces [`PluginLimits::settings_bytes`] for drivers, whose settings contain register maps.
 const MAX_DRIVER_SETTINGS_BYTES: usize = 512 << 10;
 /// How many times to try to acquire a permit for a stateful instance, and the delay between attempts. A subscription
@@ -161,14 +161,14 @@ impl Plugins {
 
     /// Loads a script for trials only, without checking it. Nothing of it is cached or counted, and the lines that it
     /// logs stay out of the gateway's log.
-    pub(crate) async fn load_draft(&self, tenant: &Tenant, world: World, text: &str) -> Result<Plugin, PluginError> {
+    pub async fn load_draft(&self, tenant: &Tenant, world: World, text: &str) -> Result<Plugin, PluginError> {
         // No upload has the version 0.
         let id = PluginId { tenant: Some(tenant.clone()), name: "draft".into(), version: 0 };
         self.0.loader.link_script(id, world, text, 0).await
     }
 
     /// Compiles a script without settings, so that errors are reported at upload and not at first use.
-    pub(crate) async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
+    pub async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
         let tenant = plugin.id().tenant.clone().unwrap_or_else(|| "edge".into());
         let reason = match self.run_trials(&tenant, &plugin, "", Vec::new()).await {
             Ok(_) => return Ok(plugin),
@@ -327,7 +327,7 @@ impl Plugins {
 
     /// Calls filters, bypassing the verdict cache. Returns a verdict for each message of each batch, in order; `true`
     /// passes the message. The instances must be filters.
-    pub async fn filter_uncached(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<bool>> {
+    pub(crate) async fn filter_uncached(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<bool>> {
         self.0.pool.run::<FilterCall>(batches).await
     }
 
@@ -461,7 +461,7 @@ impl Plugins {
 
     /// How many components had to be compiled.
     #[must_use]
-    pub fn compiled_count(&self) -> usize {
+    pub(crate) fn compiled_count(&self) -> usize {
         self.0.loader.compiled_count()
     }
 

@@ -60,7 +60,7 @@ const FILES: [(&str, &str); 43] = files![
     "0044_pinned_charts",
 ];
 
-pub(crate) static MIGRATIONS: LazyLock<Migrator> =
+pub static MIGRATIONS: LazyLock<Migrator> =
     LazyLock::new(|| Migrator::with_migrations(FILES.into_iter().map(parse_migration).collect()));
 
 fn parse_migration((name, sql): (&'static str, &'static str)) -> Migration {

@@ -9,7 +9,7 @@ const ROW_OVERHEAD_BYTES: u64 = 64;
 const MAX_INLINE_BYTES: u64 = 1_000;
 
 /// For an ordinary table. The result is an upper bound if the rows have similar sizes.
-pub(crate) fn estimate_table_bytes(rows: u64, bytes: u64) -> u64 {
+pub fn estimate_table_bytes(rows: u64, bytes: u64) -> u64 {
     const HALF_PAGE: u64 = PAGE_BYTES / 2;
     let Some(average) = bytes.checked_div(rows) else { return 0 };
     // The end of a page stays unused if the next row does not fit. Larger rows leave more, and fewer of them share it.
@@ -18,7 +18,7 @@ pub(crate) fn estimate_table_bytes(rows: u64, bytes: u64) -> u64 {
 }
 
 /// For a table `WITHOUT ROWID`, where a row of little more than a kilobyte takes a whole overflow page.
-pub(crate) fn estimate_table_bytes_without_rowid(rows: u64, bytes: u64) -> u64 {
+pub fn estimate_table_bytes_without_rowid(rows: u64, bytes: u64) -> u64 {
     let Some(average) = bytes.checked_div(rows) else { return 0 };
     let row_bytes = average + ROW_OVERHEAD_BYTES;
     let overflow_bytes = row_bytes.saturating_sub(MAX_INLINE_BYTES).next_multiple_of(PAGE_BYTES);

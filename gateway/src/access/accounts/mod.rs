@@ -8,8 +8,17 @@
 mod tenants;
 mod users;
 
-pub use tenants::{RemovedTenant, TenantRow, TenantTable, check_name as check_tenant_name, pending_tenant_cleanups};
-pub use users::{Account, LOCKED_OUT, UserFields, UserTable, device_user_name, load as load_users};
+pub use tenants::RemovedTenant;
+pub use tenants::TenantRow;
+pub use tenants::TenantTable;
+pub use tenants::check_name as check_tenant_name;
+pub use tenants::pending_tenant_cleanups;
+pub use users::Account;
+pub use users::LOCKED_OUT;
+pub use users::UserFields;
+pub use users::UserTable;
+pub use users::device_user_name;
+pub use users::load as load_users;
 
 use crate::base::json::InvalidInput;
 use crate::store::StoreError;

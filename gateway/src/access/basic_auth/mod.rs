@@ -126,7 +126,7 @@ impl Authenticator {
     /// # Errors
     /// [`AuthError::Missing`], [`AuthError::BadCredentials`], or [`AuthError::Busy`] if 64 verifications are already
     /// queued or the client disconnects while its login is throttled.
-    pub async fn verify_basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
+    pub(crate) async fn verify_basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
         let principal = self.verify_header(header.ok_or(AuthError::Missing)?, peer).await?;
         // An MQTT-only user has no roles, so most requests need no lookup.
         if principal.roles == Roles::NONE && self.is_mqtt_only(&principal.tenant, &principal.user) {
@@ -208,12 +208,12 @@ impl Authenticator {
     }
 
     /// Whether the user exists, and can log in only over MQTT.
-    pub(crate) fn is_mqtt_only(&self, tenant: &Tenant, name: &str) -> bool {
+    pub fn is_mqtt_only(&self, tenant: &Tenant, name: &str) -> bool {
         self.user(tenant, name).is_some_and(|user| user.is_mqtt_only)
     }
 
     /// The guest user for an MQTT client with this login, if the gateway admits such clients.
-    pub(crate) fn guest(&self, login: Option<&str>) -> Option<Principal> {
+    pub fn guest(&self, login: Option<&str>) -> Option<Principal> {
         let name = match login.map(|login| self.resolve_login(login)) {
             None => ANONYMOUS_USER,
             Some((tenant, user)) if self.user(&tenant.into(), user).is_none() => UNKNOWN_USER,
@@ -291,7 +291,7 @@ impl Authenticator {
     }
 
     /// Like [`Self::hash_new_password`], but the password of an MQTT-only user has no minimum length.
-    pub(crate) async fn hash_user_password(&self, password: String, is_mqtt_only: bool) -> Result<String, AuthError> {
+    pub async fn hash_user_password(&self, password: String, is_mqtt_only: bool) -> Result<String, AuthError> {
         let _queue_permit = self.0.queue_permits.try_acquire().map_err(|_| AuthError::Busy)?;
         let _argon2_permit = self.0.argon2_permit.acquire().await.expect("invariant: never closed");
         tokio::task::spawn_blocking(move || hash_user_password(&password, is_mqtt_only))
@@ -301,7 +301,7 @@ impl Authenticator {
 
     /// The number of password verifications so far.
     #[must_use]
-    pub fn verification_count(&self) -> u64 {
+    pub(crate) fn verification_count(&self) -> u64 {
         self.0.verification_count.load(Ordering::Relaxed)
     }
 }

@@ -6,19 +6,27 @@
 mod buffer_budget;
 mod connection_handle;
 mod holders;
-mod offenders;
+pub mod offenders;
 mod packet_budget;
 mod pipeline_budget;
 mod slots;
 
 use std::sync::Arc;
 
-pub(crate) use self::buffer_budget::{BufferBudget, BufferCharge, FREE_BUFFER_BYTES};
+pub(crate) use self::buffer_budget::BufferBudget;
+pub(crate) use self::buffer_budget::BufferCharge;
+pub(crate) use self::buffer_budget::FREE_BUFFER_BYTES;
 pub(crate) use self::connection_handle::ConnectionHandle;
-pub(crate) use self::offenders::{ConnectionLimit, ConnectionOwner, Offender, offenders};
-pub(crate) use self::packet_budget::{PacketBudget, PacketReservation};
-pub(crate) use self::pipeline_budget::{PipelineBudget, PipelineShare};
-pub(crate) use self::slots::{ConnectionSlot, ConnectionSlots};
+pub use self::offenders::ConnectionLimit;
+pub use self::offenders::ConnectionOwner;
+pub use self::offenders::Offender;
+pub(crate) use self::offenders::offenders;
+pub(crate) use self::packet_budget::PacketBudget;
+pub(crate) use self::packet_budget::PacketReservation;
+pub(crate) use self::pipeline_budget::PipelineBudget;
+pub(crate) use self::pipeline_budget::PipelineShare;
+pub(crate) use self::slots::ConnectionSlot;
+pub(crate) use self::slots::ConnectionSlots;
 
 /// The memory budgets that the connections of all listeners share. Cheap to clone.
 #[derive(Clone)]

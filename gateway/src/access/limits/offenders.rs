@@ -21,7 +21,7 @@ static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(1
 
 /// The party that a connection counts against.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum ConnectionOwner {
+pub enum ConnectionOwner {
     /// The clients at this address that have not logged in.
     Address(IpAddr),
     User(Tenant, Arc<str>),
@@ -32,7 +32,7 @@ pub(crate) enum ConnectionOwner {
 }
 
 impl ConnectionOwner {
-    pub(crate) fn tenant(&self) -> Option<&Tenant> {
+    pub fn tenant(&self) -> Option<&Tenant> {
         match self {
             Self::User(tenant, _) | Self::Consumers(tenant, _) => Some(tenant),
             Self::Address(_) | Self::ApiClient(_) => None,
@@ -53,7 +53,7 @@ impl fmt::Display for ConnectionOwner {
 
 /// The limit at which a connection was closed or refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum ConnectionLimit {
+pub enum ConnectionLimit {
     Connections,
     PacketMemory,
     BufferMemory,
@@ -62,7 +62,7 @@ pub(crate) enum ConnectionLimit {
 
 impl ConnectionLimit {
     /// The value of the metric's `reason` label.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Connections => "connections",
             Self::PacketMemory => "packet_memory",
@@ -71,7 +71,7 @@ impl ConnectionLimit {
         }
     }
 
-    pub(crate) fn description(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::Connections => "the listener has reached limits.connections",
             Self::PacketMemory => "unfinished packets have used up their share of mqtt.memory_bytes",
@@ -83,11 +83,11 @@ impl ConnectionLimit {
 
 /// The connections that one owner has lost at one limit.
 #[derive(Clone, Debug)]
-pub(crate) struct Offender {
-    pub(crate) owner: ConnectionOwner,
-    pub(crate) limit: ConnectionLimit,
-    pub(crate) count: u64,
-    pub(crate) latest_at: Instant,
+pub struct Offender {
+    pub owner: ConnectionOwner,
+    pub limit: ConnectionLimit,
+    pub count: u64,
+    pub latest_at: Instant,
 }
 
 /// Counts a connection of `owner` that was closed or refused.
@@ -105,6 +105,6 @@ pub(super) fn record_offender(owner: ConnectionOwner, limit: ConnectionLimit) {
 }
 
 /// The latest offenders, the most recent first.
-pub(crate) fn offenders() -> Vec<Offender> {
+pub fn offenders() -> Vec<Offender> {
     OFFENDERS.lock().iter().map(|(_, offender)| offender.clone()).collect()
 }

@@ -23,7 +23,7 @@ use crate::http::routes::{HttpRoute, route};
 use crate::http::shared_state::SharedState;
 use crate::store::{Statement, StoreError, Value};
 
-pub(crate) const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";
+pub const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";
 pub(crate) const MAX_DESTINATIONS: usize = 1_000;
 const ROLE: Role = Role::TidegateOperator;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ pub(crate) fn allowed(app: &SharedState) -> &AllowedDestinations {
 }
 
 /// Activates the stored destinations. Call this before outputs, inputs and bridges start.
-pub(crate) async fn load(app: &SharedState) -> Result<(), StoreError> {
+pub async fn load(app: &SharedState) -> Result<(), StoreError> {
     let query = sqlx::query_scalar::<_, String>("SELECT destination FROM allowed_destination");
     for text in query.fetch_all(&app.store).await? {
         match text.parse() {

@@ -28,7 +28,7 @@ const ROLE: Role = Role::TenantManagementAdmin;
 const PATH: &str = "/tidegate/v1/tenants";
 
 /// The name of a tenant's first administrator if the request specifies none.
-pub(crate) const DEFAULT_ADMIN_NAME: &str = "admin";
+pub const DEFAULT_ADMIN_NAME: &str = "admin";
 
 /// POST `{"id", "adminName", "adminPassword"}`: creates a tenant. Only `id` is required. If there is no password, one
 /// is generated and shown only in this response.

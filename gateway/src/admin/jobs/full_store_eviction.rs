@@ -34,7 +34,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The background task that evicts history.
-pub(crate) struct Eviction {
+pub struct Eviction {
     app: Arc<AdminState>,
     old_history: OldHistory,
     next_search_at: Instant,
@@ -43,7 +43,7 @@ pub(crate) struct Eviction {
 }
 
 impl Eviction {
-    pub(crate) fn new(app: Arc<AdminState>) -> Self {
+    pub fn new(app: Arc<AdminState>) -> Self {
         Self {
             app,
             old_history: OldHistory::default(),
@@ -54,7 +54,7 @@ impl Eviction {
     }
 
     /// Runs until `stop` is cancelled.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    pub async fn run(mut self, stop: CancellationToken) {
         let checks = async {
             loop {
                 match self.check().await {

@@ -34,7 +34,7 @@ const CLEAR_FREE_PERCENT: u64 = 20;
 const ALARM_TYPE_PREFIX: &str = "tidegate_BacklogQuota_";
 
 /// Runs until the gateway stops. `base_url` is the prefix of links in the objects that it creates.
-pub(crate) async fn run(app: Arc<App>, base_url: String) {
+pub async fn run(app: Arc<App>, base_url: String) {
     let states = load_open_alarms(&app.store).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to load the open alarms of full topics; they will not be cleared");
         HashMap::new()

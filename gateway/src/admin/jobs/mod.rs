@@ -1,7 +1,7 @@
 //! Background jobs.
 
-pub(crate) mod full_store_eviction;
-pub(crate) mod full_topic_alarms;
-pub(crate) mod retention;
-pub(crate) mod store_growth;
+pub mod full_store_eviction;
+pub mod full_topic_alarms;
+pub mod retention;
+pub mod store_growth;
 pub mod tenant_cleanup;

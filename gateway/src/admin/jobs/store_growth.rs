@@ -75,7 +75,7 @@ impl PartialHour {
 }
 
 /// Records the growth of each hour until the gateway stops.
-pub(crate) async fn record_growth(app: Arc<App>) {
+pub async fn record_growth(app: Arc<App>) {
     let record_hours = async {
         let mut partial = PartialHour::load(&app.store).await.unwrap_or_default();
         let mut previous_bytes = long_lived_bytes(&app).await;

@@ -3,6 +3,6 @@
 pub(crate) mod endpoint_health;
 pub(crate) mod health;
 pub(crate) mod metrics;
-pub(crate) mod restore_check;
-pub(crate) mod status;
+pub mod restore_check;
+pub mod status;
 pub(crate) mod store_forecast;

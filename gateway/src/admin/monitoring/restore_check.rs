@@ -20,7 +20,7 @@ use crate::store::{Installation, StoreError};
 const REPORT_MS: i64 = 7 * 86_400_000;
 
 /// Describes the gateway that is starting.
-pub(crate) fn describe(
+pub fn describe(
     config: &Config,
     data_dir: &Path,
     config_file: Option<&Path>,
@@ -41,7 +41,7 @@ pub(crate) fn describe(
 }
 
 /// The comparison of this start with the record in the database.
-pub(crate) struct RestoreCheck {
+pub struct RestoreCheck {
     /// The settings of the backup that have their default now.
     missing: BTreeMap<String, String>,
     /// The first start from the backup, if settings are missing.
@@ -52,7 +52,7 @@ pub(crate) struct RestoreCheck {
 
 impl RestoreCheck {
     /// Compares `current` with the stored record, and logs what is missing.
-    pub(crate) async fn run(store: &SqlitePool, mut current: Installation, clock: &Clock) -> Result<Self, StoreError> {
+    pub async fn run(store: &SqlitePool, mut current: Installation, clock: &Clock) -> Result<Self, StoreError> {
         let stored = Installation::load(store).await?;
         let stored_marker = Installation::restored_ms(store).await?;
         let restored_ms = stored_marker.map(|ms| if ms == 0 { clock.now_ms() } else { ms });
@@ -73,7 +73,7 @@ impl RestoreCheck {
     }
 
     /// Raises the retention times of `config` to those of the backup, where their settings are missing.
-    pub(crate) fn keep_restored_data(&self, config: &mut Config) {
+    pub fn keep_restored_data(&self, config: &mut Config) {
         let recorded = |key: &str| self.missing.get(key).and_then(|value| value.parse::<u64>().ok());
         if let Some(days) = recorded(RETENTION_KEY).filter(|days| *days > GUARANTEED_DAYS) {
             config.retention.measurements_days = Some(days);
@@ -96,7 +96,7 @@ impl RestoreCheck {
     }
 
     /// Stores the record of this start. A failure does not stop the gateway, and the next start tries again.
-    pub(crate) async fn store(&mut self, writer: &Writer) {
+    pub async fn store(&mut self, writer: &Writer) {
         let Some(installation) = self.update.take() else { return };
         if let Err(error) = writer.commit_bookkeeping(installation.statements(self.restored_ms)).await {
             tracing::warn!(%error, "cannot record the settings for backups");

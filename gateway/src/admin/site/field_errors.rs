@@ -19,7 +19,7 @@ pub(crate) type Fields = Map<String, Value>;
 
 /// An error or a warning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FieldError {
+pub struct FieldError {
     /// The names and array indices that lead to the field. It may be a missing field.
     pub path: Vec<String>,
     pub message: String,

@@ -30,13 +30,13 @@ pub(crate) mod queue_policy;
 mod reference_page;
 mod retention;
 mod rules;
-pub(crate) mod schema;
+pub mod schema;
 mod secrets;
 mod settings;
 mod streams;
 mod subscription_source;
 mod subscriptions;
-pub(crate) mod toml_writer;
+pub mod toml_writer;
 mod topics;
 
 use std::sync::Arc;
@@ -45,18 +45,18 @@ use serde_json::Value;
 
 use self::apply::ApplyOptions;
 use self::field_errors::DocumentError;
-pub(crate) use self::field_errors::FieldError;
+pub use self::field_errors::FieldError;
 use crate::access::{DEFAULT_TENANT, Roles};
 use crate::admin::AdminState;
 use crate::base::message::Tenant;
 use crate::http::caller::Caller;
 
 /// The field that carries a plugin's file in the JSON form.
-pub(crate) const PLUGIN_CONTENT: &str = "contentBase64";
+pub const PLUGIN_CONTENT: &str = "contentBase64";
 
 /// Why a site could not be applied at startup.
 #[derive(Debug)]
-pub(crate) enum SiteError {
+pub enum SiteError {
     /// Nothing was changed.
     Invalid(Vec<FieldError>),
     /// The text says what was changed, if anything.
@@ -64,7 +64,7 @@ pub(crate) enum SiteError {
 }
 
 /// Applies a site to the default tenant, with all roles and without pruning. Returns the body of the PUT response.
-pub(crate) async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<Value, SiteError> {
+pub async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<Value, SiteError> {
     let tenant = Tenant::from(DEFAULT_TENANT);
     let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
     caller.principal.roles = Roles::all_for_tenant(&tenant);

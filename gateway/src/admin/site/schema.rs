@@ -18,7 +18,7 @@ use crate::rules::spec::RuleSpec;
 use crate::{input, output};
 
 /// Returns the schema. It keeps to draft 7, which editors support best.
-pub(crate) fn schema() -> Value {
+pub fn schema() -> Value {
     let api = openapi::schemas();
     let mut site = table(json!({}));
     for kind in ItemKind::ALL {

@@ -70,7 +70,7 @@ const RULE_FIELD_ORDER: &[&str] = &[
 ///
 /// # Errors
 /// Fails if the JSON does not have the structure of a site.
-pub(crate) fn format_site(site: &Value) -> anyhow::Result<String> {
+pub fn format_site(site: &Value) -> anyhow::Result<String> {
     let mut blocks = Vec::new();
     let variables = secret_variables(site);
     if !variables.is_empty() {
@@ -94,7 +94,7 @@ pub(crate) fn format_site(site: &Value) -> anyhow::Result<String> {
 }
 
 /// The environment variables that the site refers to.
-pub(crate) fn secret_variables(value: &Value) -> BTreeSet<&str> {
+pub fn secret_variables(value: &Value) -> BTreeSet<&str> {
     match value {
         Value::Object(fields) => match variable_name(fields) {
             Some(name) => [name].into(),
@@ -176,7 +176,7 @@ fn format_inline(value: &Value, order: &[&str]) -> String {
     }
 }
 
-pub(crate) fn format_key(key: &str) -> String {
+pub fn format_key(key: &str) -> String {
     let is_bare = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if is_bare { key.to_owned() } else { format_string(key) }
 }

@@ -222,7 +222,7 @@ pub(super) fn rule_for(key: &str) -> Option<&'static ValueRule> {
 }
 
 /// The range of a numeric key, for code that accepts the same setting from another source.
-pub(crate) fn allowed_range(key: &str) -> RangeInclusive<u64> {
+pub fn allowed_range(key: &str) -> RangeInclusive<u64> {
     match rule_for(key) {
         Some(ValueRule::Number(range)) => range.clone(),
         _ => unreachable!("{key} is not a number"),

@@ -47,7 +47,7 @@ pub struct KafkaConfig {
     /// the lag.
     pub discovery_seconds: u64,
     /// The replication factor of Kafka topics that the gateway creates. 0 uses the cluster's default.
-    pub replication_factor: u16,
+    pub(crate) replication_factor: u16,
 }
 
 /// How the gateway logs in to Kafka.

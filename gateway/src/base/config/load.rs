@@ -83,7 +83,7 @@ impl Config {
     }
 
     /// Like [`Config::load`], but skips invalid keys and returns their errors, so that the caller can look for more.
-    pub(crate) fn load_valid_keys(
+    pub fn load_valid_keys(
         file: Option<&Path>,
         env: impl Iterator<Item = (String, String)>,
     ) -> Result<(Self, Vec<ConfigError>), ConfigError> {

@@ -15,13 +15,16 @@ mod rules;
 mod secret;
 mod settings;
 
-pub(crate) use allowed_values::allowed_range;
-pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
-pub use load::ConfigError;
+pub use allowed_values::allowed_range;
+pub use kafka::KafkaAcknowledgement;
+pub use kafka::KafkaConfig;
+pub use kafka::SaslMechanism;
+pub(crate) use load::ConfigError;
 pub use profile::Profile;
-pub use rules::{CommandsConfig, RulesConfig};
-pub use secret::Secret;
-pub use settings::*;
+pub(crate) use rules::CommandsConfig;
+pub(crate) use rules::RulesConfig;
+pub(crate) use secret::Secret;
+pub(crate) use settings::*;
 
 #[cfg(test)]
 mod tests {

@@ -22,7 +22,7 @@ pub enum Profile {
 impl Config {
     /// The defaults of a profile.
     #[must_use]
-    pub fn for_profile(profile: Profile) -> Self {
+    pub(crate) fn for_profile(profile: Profile) -> Self {
         match profile {
             Profile::Standard => Self::default(),
             Profile::Small => Self::small(),

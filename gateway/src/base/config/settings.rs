@@ -16,7 +16,7 @@ use super::{CommandsConfig, KafkaConfig, Profile, RulesConfig};
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// See [Open the gateway to the network](../guide/operation.md#open-the-gateway-to-the-network).
-    pub network: NetworkConfig,
+    pub(crate) network: NetworkConfig,
     /// The HTTP listeners. See also [TLS](access.md#tls) and [Reverse proxies](#reverse-proxies).
     pub http: HttpConfig,
     /// These keys configure the [MQTT listeners](mqtt-clients.md) and the [broker](broker.md). MQTT over WebSocket uses
@@ -65,11 +65,11 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub struct NetworkConfig {
+pub(crate) struct NetworkConfig {
     /// Opens MQTT, the console and the API to the network without encryption, like `serve --lan`. The default of
     /// `http.addr` becomes `0.0.0.0:8080`, that of `mqtt.addr` becomes `0.0.0.0:1883`, and `allow_plain` defaults to
     /// `true` in both sections.
-    pub lan: bool,
+    pub(crate) lan: bool,
 }
 
 /// The `http` section.
@@ -125,7 +125,7 @@ pub struct MqttConfig {
     /// Memory for the sessions, filters and queues (three quarters) and the unfinished packets (one quarter) of all
     /// clients together. At the [limit](broker.md#limits-that-all-clients-share), the user that takes the most is
     /// refused or loses data.
-    pub memory_bytes: usize,
+    pub(crate) memory_bytes: usize,
     /// Memory for the retained messages of each tenant. At the [limit](broker.md#limits-that-all-clients-share), only
     /// users with less than an equal share can add topics.
     pub retained_bytes: usize,
@@ -670,16 +670,16 @@ pub struct MetricsConfig {
 #[serde(deny_unknown_fields)]
 pub struct LogConfig {
     /// The log level, or a level for each module.
-    pub filter: String,
+    pub(crate) filter: String,
     /// The log format: plain text, or one JSON object per line.
-    pub format: LogFormat,
+    pub(crate) format: LogFormat,
 }
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     /// Human-readable text.
     Text,
     /// One JSON object per line.

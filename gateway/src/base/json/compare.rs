@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 ///
 /// A leading `+`, leading zeros, and a point without digits on one side are accepted too, as query languages allow
 /// them. The order of texts that are not numbers is unspecified.
-pub(crate) fn compare_numbers(a: &str, b: &str) -> Ordering {
+pub fn compare_numbers(a: &str, b: &str) -> Ordering {
     let (a, b) = (Decimal::parse(a), Decimal::parse(b));
     if a.sign != b.sign || a.sign == 0 {
         return a.sign.cmp(&b.sign);

@@ -23,14 +23,29 @@ use std::borrow::Cow;
 
 use memchr::memchr;
 
-pub(crate) use self::compare::compare_numbers;
-pub use self::fields::{JsonField, JsonFieldReader, JsonFields, for_each_element, for_each_field, for_each_object};
-pub use self::numbers::{NumberToken, find_numbers};
-pub(crate) use self::scan::{literal_len, scalar_len};
-pub(crate) use self::syntax_errors::explain_syntax_error;
-pub use self::trees::{TreeBudget, TreeError};
-pub(crate) use self::trees::{count_plain_fields, parse, parse_pruned, parse_tree};
-pub use self::write::{write_escaped, write_field, write_one_line, write_string, write_string_field};
+pub use self::compare::compare_numbers;
+pub use self::fields::JsonField;
+pub(crate) use self::fields::JsonFieldReader;
+pub use self::fields::JsonFields;
+pub use self::fields::for_each_element;
+pub use self::fields::for_each_field;
+pub use self::fields::for_each_object;
+pub use self::numbers::NumberToken;
+pub use self::numbers::find_numbers;
+pub use self::scan::literal_len;
+pub use self::scan::scalar_len;
+pub use self::syntax_errors::explain_syntax_error;
+pub use self::trees::TreeBudget;
+pub use self::trees::TreeError;
+pub use self::trees::count_plain_fields;
+pub use self::trees::parse;
+pub use self::trees::parse_pruned;
+pub use self::trees::parse_tree;
+pub use self::write::write_escaped;
+pub use self::write::write_field;
+pub use self::write::write_one_line;
+pub use self::write::write_string;
+pub use self::write::write_string_field;
 use super::net::allowed_destinations::Destination;
 
 /// What is wrong with a client's input, and where. Safe to show to the client.
@@ -128,7 +143,7 @@ pub fn string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInpu
 pub const MAX_NAME_CHARS: usize = 256;
 
 /// Reads a raw JSON value as a string of at most [`MAX_NAME_CHARS`].
-pub(crate) fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
+pub fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = string(raw, field)?;
     if is_too_long(&text) {
         return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
@@ -136,7 +151,7 @@ pub(crate) fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>
     Ok(text)
 }
 
-pub(crate) fn is_too_long(text: &str) -> bool {
+pub fn is_too_long(text: &str) -> bool {
     text.len() > MAX_NAME_CHARS && text.chars().nth(MAX_NAME_CHARS).is_some()
 }
 

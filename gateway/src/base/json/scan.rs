@@ -107,7 +107,7 @@ pub(super) fn skip_whitespace(bytes: &[u8], mut offset: usize) -> usize {
 
 /// Length of the string literal at the start of the text, both quotes included.
 #[inline]
-pub(crate) fn literal_len(bytes: &[u8]) -> usize {
+pub fn literal_len(bytes: &[u8]) -> usize {
     let mut offset = 1;
     while let Some(distance) = bytes.get(offset..).and_then(first_quote_or_backslash) {
         offset += distance;
@@ -149,7 +149,7 @@ pub(super) fn container_len(bytes: &[u8]) -> usize {
 }
 
 /// Length of the number, boolean or null at the start of the text. At least 1, so that a scan always makes progress.
-pub(crate) fn scalar_len(bytes: &[u8]) -> usize {
+pub fn scalar_len(bytes: &[u8]) -> usize {
     bytes.iter().position(|byte| has_class(*byte, COMMA | CLOSING | WHITESPACE)).unwrap_or(bytes.len()).max(1)
 }
 

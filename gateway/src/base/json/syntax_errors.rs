@@ -11,7 +11,7 @@ pub(super) fn not_an_object(text: &str, error: &InvalidInput) -> InvalidInput {
 }
 
 /// Converts the parser's error, which includes line and column numbers, and appends the likely cause.
-pub(crate) fn explain_syntax_error(text: &str, error: &serde_json::Error) -> InvalidInput {
+pub fn explain_syntax_error(text: &str, error: &serde_json::Error) -> InvalidInput {
     let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let offset = (line_start + error.column()).saturating_sub(1);
     match likely_cause(text.as_bytes(), offset).filter(|_| error.is_syntax()) {

@@ -38,7 +38,7 @@ fn count_nodes(text: &[u8]) -> usize {
 }
 
 /// Counts the fields at any depth whose value is not an object, except those named in `ignored`.
-pub(crate) fn count_plain_fields(text: &[u8], ignored: &[&str]) -> usize {
+pub fn count_plain_fields(text: &[u8], ignored: &[&str]) -> usize {
     let is_plain_field = |offset: usize| {
         let (literal, rest) = text[offset..].split_at(literal_len(&text[offset..]));
         let Some(value) = rest.trim_ascii_start().strip_prefix(b":") else { return false };
@@ -49,12 +49,12 @@ pub(crate) fn count_plain_fields(text: &[u8], ignored: &[&str]) -> usize {
 }
 
 /// Parses JSON text. A syntax error names its position and its likely cause.
-pub(crate) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, InvalidInput> {
+pub fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, InvalidInput> {
     serde_json::from_slice(text).map_err(|error| explain_syntax_error(&String::from_utf8_lossy(text), &error))
 }
 
 /// Builds a tree of at most `max_nodes`. Use it for JSON inside a string, which [`TreeBudget`] does not see.
-pub(crate) fn parse_tree(text: &str, max_nodes: usize) -> Result<Value, InvalidInput> {
+pub fn parse_tree(text: &str, max_nodes: usize) -> Result<Value, InvalidInput> {
     if count_nodes(text.as_bytes()) > max_nodes {
         return Err(InvalidInput::new("", format!("has more than {max_nodes} JSON values")));
     }
@@ -63,7 +63,7 @@ pub(crate) fn parse_tree(text: &str, max_nodes: usize) -> Result<Value, InvalidI
 
 /// Builds a tree of a stored object, without the fields that would take it beyond `max_nodes`. Returns null for any
 /// other text.
-pub(crate) fn parse_pruned(object: &str, max_nodes: usize) -> Value {
+pub fn parse_pruned(object: &str, max_nodes: usize) -> Value {
     if count_nodes(object.as_bytes()) <= max_nodes {
         return serde_json::from_str(object).unwrap_or_default();
     }
@@ -116,12 +116,12 @@ impl TreeBudget {
 
     /// Waits until a tree may be built from `body`. The returned body holds its share of the budget, so keep it for as
     /// long as the tree.
-    pub(crate) async fn admit(&self, body: Bytes) -> Result<Bytes, TreeError> {
+    pub async fn admit(&self, body: Bytes) -> Result<Bytes, TreeError> {
         self.admit_with(body, 0).await
     }
 
     /// Like [`TreeBudget::admit`], for a caller that builds `extra_nodes` more than the JSON has.
-    pub(crate) async fn admit_with(&self, body: Bytes, extra_nodes: usize) -> Result<Bytes, TreeError> {
+    pub async fn admit_with(&self, body: Bytes, extra_nodes: usize) -> Result<Bytes, TreeError> {
         let nodes = count_nodes(&body).saturating_add(extra_nodes);
         let permits = u32::try_from(nodes).ok().filter(|_| nodes <= self.limit);
         let permits = permits.ok_or(TreeError::TooLarge { nodes, limit: self.limit })?;

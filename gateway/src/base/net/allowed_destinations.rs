@@ -23,13 +23,13 @@ const MAX_HOST_BYTES: usize = 253;
 /// A host and a port. All spellings of an address, or of a name in upper and lower case, are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    pub host: String,
+    pub port: u16,
 }
 
 impl Destination {
     /// `host` is a name, or an IP address without brackets.
-    pub(crate) fn new(host: &str, port: u16) -> Self {
+    pub fn new(host: &str, port: u16) -> Self {
         let host = match host.parse::<IpAddr>() {
             Ok(address) => address.to_canonical().to_string(),
             Err(_) => host.to_ascii_lowercase(),
@@ -38,7 +38,7 @@ impl Destination {
     }
 
     /// Whether the host is a private address, or a name that could resolve to one.
-    pub(crate) fn may_be_private(&self) -> bool {
+    pub fn may_be_private(&self) -> bool {
         self.host.parse().map_or_else(|_| is_host_name(&self.host), is_private)
     }
 }
@@ -73,30 +73,30 @@ impl fmt::Display for Destination {
 
 /// The allowed destinations of all tenants.
 #[derive(Default)]
-pub(crate) struct AllowedDestinations {
+pub struct AllowedDestinations {
     grants: Mutex<BTreeMap<Destination, DestinationGrant>>,
     /// Keeps concurrent changes in the same order on disk and in memory.
-    pub(crate) update_lock: tokio::sync::Mutex<()>,
+    pub update_lock: tokio::sync::Mutex<()>,
 }
 
 impl AllowedDestinations {
-    pub(crate) fn get(&self, destination: &Destination) -> Option<DestinationGrant> {
+    pub fn get(&self, destination: &Destination) -> Option<DestinationGrant> {
         self.grants.lock().get(destination).cloned()
     }
 
-    pub(crate) fn list(&self) -> Vec<Destination> {
+    pub fn list(&self) -> Vec<Destination> {
         self.grants.lock().keys().cloned().collect()
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.grants.lock().len()
     }
 
-    pub(crate) fn insert(&self, destination: Destination) {
+    pub fn insert(&self, destination: Destination) {
         self.grants.lock().entry(destination).or_default();
     }
 
-    pub(crate) fn remove(&self, destination: &Destination) {
+    pub fn remove(&self, destination: &Destination) {
         if let Some(grant) = self.grants.lock().remove(destination) {
             grant.revoked.cancel();
         }
@@ -105,13 +105,13 @@ impl AllowedDestinations {
 
 /// The permission to connect to one destination.
 #[derive(Clone, Default)]
-pub(crate) struct DestinationGrant {
+pub struct DestinationGrant {
     revoked: CancellationToken,
 }
 
 impl DestinationGrant {
     /// Makes every read and write of `stream` fail once the destination is removed.
-    pub(crate) fn guard(self, stream: Box<dyn OutgoingStream>) -> Box<dyn OutgoingStream> {
+    pub fn guard(self, stream: Box<dyn OutgoingStream>) -> Box<dyn OutgoingStream> {
         Box::new(RevocableStream { stream, grant: self })
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A delay that grows with each consecutive failure, up to a limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ExponentialBackoff {
+pub struct ExponentialBackoff {
     initial: Duration,
     max: Duration,
     factor: f64,
@@ -14,22 +14,22 @@ pub(crate) struct ExponentialBackoff {
 
 impl ExponentialBackoff {
     /// A delay that starts at `initial` and doubles. It never exceeds `max`, even if `initial` does.
-    pub(crate) const fn new(initial: Duration, max: Duration) -> Self {
+    pub const fn new(initial: Duration, max: Duration) -> Self {
         Self { initial, max, factor: 2.0, steps: 0 }
     }
 
     /// Multiplies the delay by `factor` instead of doubling it.
-    pub(crate) const fn with_factor(self, factor: f64) -> Self {
+    pub const fn with_factor(self, factor: f64) -> Self {
         Self { factor, ..self }
     }
 
     /// The current delay.
-    pub(crate) fn delay(&self) -> Duration {
+    pub fn delay(&self) -> Duration {
         self.delay_after(self.steps)
     }
 
     /// The delay once it has grown `steps` times, for callers that count the failures themselves.
-    pub(crate) fn delay_after(&self, steps: u32) -> Duration {
+    pub fn delay_after(&self, steps: u32) -> Duration {
         let exponent = i32::try_from(steps).unwrap_or(i32::MAX);
         let seconds = self.initial.as_secs_f64() * self.factor.powi(exponent);
         // After many failures, the product is too large for a `Duration`.
@@ -37,24 +37,24 @@ impl ExponentialBackoff {
     }
 
     /// Makes the delay one step longer.
-    pub(crate) fn grow(&mut self) {
+    pub fn grow(&mut self) {
         self.steps = self.steps.saturating_add(1);
     }
 
     /// Whether the delay has grown since the start or the last reset.
-    pub(crate) fn has_grown(&self) -> bool {
+    pub fn has_grown(&self) -> bool {
         self.steps > 0
     }
 
     /// Returns to the initial delay.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.steps = 0;
     }
 }
 
 /// Returns between half of `delay` and all of it, so that parties that failed together do not retry together. `jitter`
 /// is a random number from 0 to 1.
-pub(crate) fn equal_jitter(delay: Duration, jitter: f64) -> Duration {
+pub fn equal_jitter(delay: Duration, jitter: f64) -> Duration {
     delay.mul_f64(0.5 + jitter / 2.0)
 }
 

@@ -10,7 +10,7 @@ use crate::base::tls::is_ca_used_as_end_entity;
 
 /// A common configuration mistake that makes a connection fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Misconfiguration {
+pub enum Misconfiguration {
     #[error("the port does not speak TLS; is it a plain HTTP port?")]
     NoTls,
     #[error("the port does not speak plain HTTP; is it an HTTPS port?")]
@@ -25,7 +25,7 @@ pub(crate) enum Misconfiguration {
 
 impl Misconfiguration {
     /// Returns the misconfiguration that caused `error`, if it is a known one.
-    pub(crate) fn detect(error: &(dyn Error + 'static)) -> Option<Self> {
+    pub fn detect(error: &(dyn Error + 'static)) -> Option<Self> {
         let Some(tls_error) = find_cause::<rustls::Error>(error) else {
             return is_not_http(error).then_some(Self::NoPlainHttp);
         };
@@ -48,12 +48,12 @@ fn is_not_http(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Whether `error` or any error in its chain has the type `E`.
-pub(crate) fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
+pub fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
     find_cause::<E>(error).is_some()
 }
 
 /// Describes the innermost cause of `error`, since the outer errors of an HTTP client only say that something failed.
-pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
+pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     match Misconfiguration::detect(error) {
         Some(misconfiguration) => misconfiguration.to_string(),
         None => causes(error).last().unwrap_or(error).to_string(),
@@ -61,7 +61,7 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 }
 
 /// The outermost error of type `E` in the chain of `error`.
-pub(crate) fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
+pub fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
     causes(error).find_map(<dyn Error>::downcast_ref)
 }
 

@@ -13,7 +13,7 @@ const HTTP_VERSION_PREFIX: &[u8] = b"HTTP/1.";
 
 /// The address of a proxy, and the login for it.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct HttpProxy {
+pub struct HttpProxy {
     /// A host name or an IP address, without brackets.
     pub host: String,
     pub port: u16,
@@ -30,7 +30,7 @@ impl fmt::Debug for HttpProxy {
 
 /// Why no tunnel could be opened.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProxyError {
+pub enum ProxyError {
     #[error("the proxy's address {0} may not be reached")]
     Forbidden(std::net::IpAddr),
     #[error("the connection to the proxy failed: {0}")]

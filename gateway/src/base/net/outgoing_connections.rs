@@ -123,7 +123,7 @@ fn is_public(address: IpAddr) -> bool {
 
 /// Whether an address is on loopback or in a private network, including the shared range that VPNs use (RFC 6598).
 /// Clouds hand out credentials at their metadata addresses. Most are link-local, and the known others are excluded.
-pub(crate) fn is_private(address: IpAddr) -> bool {
+pub fn is_private(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
             let is_shared = matches!(address.octets(), [100, 64..=127, ..]);
@@ -168,7 +168,7 @@ impl RemoteHost {
     ///
     /// # Errors
     /// The error may also wrap a [`ProxyError`].
-    pub(crate) async fn connect_through(
+    pub async fn connect_through(
         &self,
         policy: &AddressPolicy,
         proxy: &HttpProxy,
@@ -204,7 +204,7 @@ impl RemoteHost {
 }
 
 /// The addresses of `host` that `policy` allows. Fails with [`ForbiddenAddress`] if it allows none of them.
-pub(crate) async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Result<Vec<SocketAddr>> {
+pub async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Result<Vec<SocketAddr>> {
     let mut addresses = lookup(host, port).await?;
     let mut forbidden = None;
     addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());
@@ -214,7 +214,7 @@ pub(crate) async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy
     }
 }
 
-pub(crate) async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }

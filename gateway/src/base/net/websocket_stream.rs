@@ -14,14 +14,14 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 const MAX_OUTGOING_MESSAGE_BYTES: usize = 16 << 10;
 
 /// Reads and writes the bytes in the binary messages of a WebSocket.
-pub(crate) struct WebSocketByteStream<S> {
+pub struct WebSocketByteStream<S> {
     socket: WebSocketStream<S>,
     /// The unread rest of the last message.
     unread: Bytes,
 }
 
 impl<S> WebSocketByteStream<S> {
-    pub(crate) fn new(socket: WebSocketStream<S>) -> Self {
+    pub fn new(socket: WebSocketStream<S>) -> Self {
         Self { socket, unread: Bytes::new() }
     }
 }

@@ -9,13 +9,13 @@ use anyhow::Context as _;
 use nix::unistd::geteuid;
 
 /// The default data directory.
-pub(crate) const DEFAULT_DATA_DIR: &str = "tidegate-data";
+pub const DEFAULT_DATA_DIR: &str = "tidegate-data";
 /// The subdirectory with the keys that sign tokens.
-pub(crate) const KEYS_DIR: &str = "keys";
+pub const KEYS_DIR: &str = "keys";
 
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
 /// lock.
-pub(crate) fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
+pub fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
     create_private_dir(data_dir).with_context(|| format!("cannot create {}", describe_data_dir(data_dir)))?;
     // Only warn: an error would break containers, whose volumes often belong to another user.
     if let Ok(Some(problem)) = permission_problem(data_dir) {
@@ -39,7 +39,7 @@ pub(crate) fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
 /// Creates a directory and its missing parents with mode 700, since they hold messages, password hashes and keys. The
 /// parent of each new directory is synced; otherwise a power cut could lose the directory, including data that was
 /// flushed inside it.
-pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing_count = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -54,7 +54,7 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
 
 /// Describes why someone other than this user and root can write to `path`, such as "belongs to the user 1000". Returns
 /// `None` if nobody else can.
-pub(crate) fn permission_problem(path: &Path) -> io::Result<Option<String>> {
+pub fn permission_problem(path: &Path) -> io::Result<Option<String>> {
     let metadata = fs::metadata(path)?;
     let (owner, mode) = (metadata.uid(), metadata.mode() & 0o7777);
     Ok(if owner != geteuid().as_raw() && owner != 0 {
@@ -66,7 +66,7 @@ pub(crate) fn permission_problem(path: &Path) -> io::Result<Option<String>> {
     })
 }
 
-pub(crate) fn describe_data_dir(data_dir: &Path) -> String {
+pub fn describe_data_dir(data_dir: &Path) -> String {
     format!("the data directory {}", data_dir.display())
 }
 

@@ -11,7 +11,7 @@ const ENABLED: bool = cfg!(debug_assertions);
 /// With `TIDEGATE_FAULT_SWITCHES=DIRECTORY`, the thread first waits here for as long as the file `hold-<name>` exists
 /// in that directory. It writes to the file to show that it has arrived.
 #[inline]
-pub(crate) fn point(name: &str) {
+pub fn point(name: &str) {
     if ENABLED {
         while injected::arrive_at_hold(name) {
             std::thread::sleep(injected::HOLD_POLL_INTERVAL);
@@ -21,7 +21,7 @@ pub(crate) fn point(name: &str) {
 }
 
 /// Like [`point`], but a hold suspends only the calling future.
-pub(crate) async fn async_point(name: &str) {
+pub async fn async_point(name: &str) {
     if ENABLED {
         while injected::arrive_at_hold(name) {
             tokio::time::sleep(injected::HOLD_POLL_INTERVAL).await;
@@ -30,7 +30,10 @@ pub(crate) async fn async_point(name: &str) {
     }
 }
 
-pub(crate) use injected::{answer_before_commit, clock_offset_ms, commits_fail, stopped_clock};
+pub use injected::answer_before_commit;
+pub(crate) use injected::clock_offset_ms;
+pub use injected::commits_fail;
+pub(crate) use injected::stopped_clock;
 
 mod injected {
     use std::fs::OpenOptions;
@@ -59,7 +62,7 @@ mod injected {
     }
 
     /// Whether the file `fail-commits` exists in the directory `TIDEGATE_FAULT_SWITCHES`.
-    pub(crate) fn commits_fail() -> bool {
+    pub fn commits_fail() -> bool {
         super::ENABLED && SWITCHES.as_ref().is_some_and(|directory| directory.join("fail-commits").exists())
     }
 
@@ -93,7 +96,7 @@ mod injected {
     /// then loses messages when it is killed, which the crash test must detect. To make most kills fall between reply
     /// and commit, batches with messages are delayed for longer than a commit takes on a slow machine, and other
     /// batches are not delayed.
-    pub(crate) async fn answer_before_commit<I>(
+    pub async fn answer_before_commit<I>(
         batch: Vec<I>,
         has_messages: fn(&I) -> bool,
         reply: impl Fn(I) -> I,

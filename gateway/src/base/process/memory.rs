@@ -16,13 +16,13 @@ unsafe extern "C" {
 
 /// Keeps freed memory for reuse under load. Requesting memory from the system for every batch costs 10 % of the CPU
 /// time.
-pub(crate) fn retain_freed() {
+pub fn retain_freed() {
     mi_option_set(PURGE_DELAY, 100);
 }
 
 /// Releases all freed memory, and disables the purge delay. mimalloc runs a delayed purge only during a later
 /// allocation, which an idle gateway may never make.
-pub(crate) fn release_while_idle() {
+pub fn release_while_idle() {
     // Purge first: once the delay is zero, mimalloc ignores the purges that it has already postponed.
     purge();
     mi_option_set(PURGE_DELAY, 0);
@@ -30,12 +30,12 @@ pub(crate) fn release_while_idle() {
 }
 
 /// Releases the memory that Rust code has freed.
-pub(crate) fn purge() {
+pub fn purge() {
     mi_collect(true);
 }
 
 /// Releases the memory that SQLite, which uses the C allocator, has freed.
-pub(crate) fn trim() {
+pub fn trim() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "no crate wraps malloc_trim")]
     // SAFETY: the function takes a plain value and may be called at any time.

@@ -1,7 +1,7 @@
 //! The running process: its environment, data directory, memory and tasks.
 
-pub(crate) mod current_process;
-pub(crate) mod data_dir;
-pub(crate) mod fault_points;
-pub(crate) mod memory;
-pub(crate) mod supervisor;
+pub mod current_process;
+pub mod data_dir;
+pub mod fault_points;
+pub mod memory;
+pub mod supervisor;

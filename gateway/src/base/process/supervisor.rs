@@ -9,12 +9,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use futures_util::FutureExt as _;
 
 /// Wraps a long-running task. `name` identifies it in the log.
-pub(crate) async fn supervised<T>(name: &'static str, task: impl Future<Output = T>) -> T {
+pub async fn supervised<T>(name: &'static str, task: impl Future<Output = T>) -> T {
     AssertUnwindSafe(task).catch_unwind().await.unwrap_or_else(|_| exit(name))
 }
 
 /// Like [`supervised`], for the body of a thread.
-pub(crate) fn supervised_thread<T>(name: &'static str, body: impl FnOnce() -> T) -> T {
+pub fn supervised_thread<T>(name: &'static str, body: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|_| exit(name))
 }
 

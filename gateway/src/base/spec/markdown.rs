@@ -6,7 +6,7 @@ use super::check::{allowed_values, describe_range};
 use super::field_names;
 
 /// One table row for each field that users can set, required ones first. Nested fields follow their parent.
-pub(crate) fn rows(schema: &Value, prefix: &str) -> Vec<String> {
+pub fn rows(schema: &Value, prefix: &str) -> Vec<String> {
     let is_required = |name: &str| schema["required"].as_array().is_some_and(|names| names.contains(&name.into()));
     let mut names = field_names(schema);
     names.retain(|name| schema["properties"][name]["readOnly"] != true);
@@ -25,7 +25,7 @@ pub(crate) fn rows(schema: &Value, prefix: &str) -> Vec<String> {
 }
 
 /// Puts [`rows`] below their header.
-pub(crate) fn table(rows: &[String]) -> String {
+pub fn table(rows: &[String]) -> String {
     format!("| Field | Value | Meaning |\n|---|---|---|\n{}\n", rows.join("\n"))
 }
 

@@ -21,7 +21,7 @@
 //! With `"x-suggest" = true` on a struct, the message for an unknown field also names a similar one.
 
 mod check;
-pub(crate) mod markdown;
+pub mod markdown;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +39,7 @@ use serde_json::{Map, Value};
 use super::json::InvalidInput;
 
 /// Parses `text`, which must be well-formed JSON, such as a part of a body that `JsonFields::parse` has accepted.
-pub(crate) fn parse<T: DeserializeOwned + JsonSchema + 'static>(text: &str) -> Result<T, InvalidInput> {
+pub fn parse<T: DeserializeOwned + JsonSchema + 'static>(text: &str) -> Result<T, InvalidInput> {
     // Deriving a schema takes much longer than parsing, and a site can have thousands of items.
     static SCHEMAS: Mutex<BTreeMap<TypeId, Arc<Value>>> = Mutex::new(BTreeMap::new());
     let schema = SCHEMAS.lock().entry(TypeId::of::<T>()).or_insert_with(|| Arc::new(schema::<T>())).clone();
@@ -48,7 +48,7 @@ pub(crate) fn parse<T: DeserializeOwned + JsonSchema + 'static>(text: &str) -> R
 }
 
 /// The schema of `T`, without references. Optional fields do not list null as a type, because TOML has no null.
-pub(crate) fn schema<T: JsonSchema>() -> Value {
+pub fn schema<T: JsonSchema>() -> Value {
     let mut settings = SchemaSettings::draft2020_12();
     settings.inline_subschemas = true;
     settings.meta_schema = None;
@@ -58,12 +58,12 @@ pub(crate) fn schema<T: JsonSchema>() -> Value {
 }
 
 /// The names of the fields in the schema of a struct, sorted.
-pub(crate) fn field_names(schema: &Value) -> Vec<&str> {
+pub fn field_names(schema: &Value) -> Vec<&str> {
     schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect()
 }
 
 /// Calls `change` with the keywords of `schema`, and then with those of each schema in it.
-pub(crate) fn transform(schema: &mut Value, mut change: impl FnMut(&mut Map<String, Value>)) {
+pub fn transform(schema: &mut Value, mut change: impl FnMut(&mut Map<String, Value>)) {
     let Ok(schema) = <&mut Schema>::try_from(schema) else { return };
     let change_object = |schema: &mut Schema| {
         if let Some(keywords) = schema.as_object_mut() {
@@ -74,7 +74,7 @@ pub(crate) fn transform(schema: &mut Value, mut change: impl FnMut(&mut Map<Stri
 }
 
 /// Removes the keywords for error messages, which only [`parse`] understands.
-pub(crate) fn remove_messages(keywords: &mut Map<String, Value>) {
+pub fn remove_messages(keywords: &mut Map<String, Value>) {
     keywords.retain(|keyword, _| !keyword.starts_with("x-"));
 }
 
@@ -94,7 +94,7 @@ fn simplify(keywords: &mut Map<String, Value>) {
 }
 
 /// Turns the schema of an `Option<T>` into that of `T`.
-pub(crate) fn remove_null(keywords: &mut Map<String, Value>) {
+pub fn remove_null(keywords: &mut Map<String, Value>) {
     if let Some(Value::Array(alternatives)) = keywords.get_mut("anyOf") {
         alternatives.retain(|alternative| alternative["type"] != "null");
         if let [Value::Object(only)] = alternatives.as_mut_slice() {

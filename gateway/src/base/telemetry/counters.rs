@@ -14,7 +14,7 @@ use super::refused_publications::RefusalReason;
 
 const IGNORED_ACK_REASONS: [&str; 3] = ["unknown", "garbage", "binary"];
 /// The reason for dropping a stored message that cannot be read.
-pub(crate) const CORRUPT_REASON: &str = "corrupt";
+pub const CORRUPT_REASON: &str = "corrupt";
 const DROP_REASONS: [&str; 12] = [
     "expired",
     "evicted",
@@ -56,11 +56,11 @@ const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 // The status and the overview show these values, and the recorder's counters cannot be read back.
 static OBJECTS_STORED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
 static OBJECTS_EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
-pub(crate) static MESSAGES_DROPPED: CountersByReason = CountersByReason::new();
-pub(crate) static REQUESTS_REFUSED: CountersByReason = CountersByReason::new();
+pub static MESSAGES_DROPPED: CountersByReason = CountersByReason::new();
+pub static REQUESTS_REFUSED: CountersByReason = CountersByReason::new();
 
 /// The series of a counter with the label `reason`.
-pub(crate) struct CountersByReason(Mutex<BTreeMap<&'static str, Arc<AtomicU64>>>);
+pub struct CountersByReason(Mutex<BTreeMap<&'static str, Arc<AtomicU64>>>);
 
 impl CountersByReason {
     const fn new() -> Self {
@@ -72,7 +72,7 @@ impl CountersByReason {
     }
 
     /// Each reason with its count since startup.
-    pub(crate) fn counts(&self) -> Vec<(&'static str, u64)> {
+    pub fn counts(&self) -> Vec<(&'static str, u64)> {
         self.0.lock().iter().map(|(reason, count)| (*reason, count.load(Ordering::Relaxed))).collect()
     }
 }
@@ -92,35 +92,35 @@ static HOT_PATH_METRICS: LazyLock<HotPathMetrics> = LazyLock::new(|| HotPathMetr
 });
 
 /// Cached handles for the metrics of frequent events.
-pub(crate) struct HotPathMetrics {
-    pub(crate) messages_appended: Counter,
-    pub(crate) messages_delivered: Counter,
-    pub(crate) messages_redelivered: Counter,
-    pub(crate) messages_acknowledged: Counter,
+pub struct HotPathMetrics {
+    pub messages_appended: Counter,
+    pub messages_delivered: Counter,
+    pub messages_redelivered: Counter,
+    pub messages_acknowledged: Counter,
     /// Measurements and events.
-    pub(crate) objects_stored: Counter,
+    pub objects_stored: Counter,
     /// Measurements and events that were deleted early to free space.
-    pub(crate) objects_evicted: Counter,
+    pub objects_evicted: Counter,
     /// Records appended to stream logs.
-    pub(crate) records_stored: Counter,
-    pub(crate) commit_seconds: Histogram,
-    pub(crate) commit_commands: Histogram,
+    pub records_stored: Counter,
+    pub commit_seconds: Histogram,
+    pub commit_commands: Histogram,
     /// Indexed by the first digit of the status, minus 1.
     responses: [Counter; 5],
 }
 
 /// The cached handles for frequent events.
-pub(crate) fn counters() -> &'static HotPathMetrics {
+pub fn counters() -> &'static HotPathMetrics {
     &HOT_PATH_METRICS
 }
 
 /// The value of [`HotPathMetrics::objects_evicted`].
-pub(crate) fn objects_evicted() -> u64 {
+pub fn objects_evicted() -> u64 {
     OBJECTS_EVICTED.load(Ordering::Relaxed)
 }
 
 /// The value of [`HotPathMetrics::objects_stored`].
-pub(crate) fn objects_stored() -> u64 {
+pub fn objects_stored() -> u64 {
     OBJECTS_STORED.load(Ordering::Relaxed)
 }
 
@@ -138,7 +138,7 @@ pub(super) fn observe() {
 
 impl HotPathMetrics {
     /// Counts an HTTP response by its status class.
-    pub(crate) fn count_response(&self, status: StatusCode) {
+    pub fn count_response(&self, status: StatusCode) {
         if let Some(counter) = self.responses.get(usize::from(status.as_u16() / 100).wrapping_sub(1)) {
             counter.increment(1);
         }
@@ -171,73 +171,73 @@ pub(super) fn register() {
 }
 
 /// Creates the counter's series for each label value, so that it is exported as 0.
-pub(crate) fn register_at_zero(counter: impl Fn(&'static str) -> Counter, values: &[&'static str]) {
+pub fn register_at_zero(counter: impl Fn(&'static str) -> Counter, values: &[&'static str]) {
     for value in values {
         counter(value).increment(0);
     }
 }
 
 /// Frames from a consumer that do not acknowledge any message.
-pub(crate) fn acknowledgements_ignored(reason: &'static str) -> Counter {
+pub fn acknowledgements_ignored(reason: &'static str) -> Counter {
     counter!("tidegate_acks_ignored_total", "reason" => reason)
 }
 
 /// Messages that a consumer should have received but never will, counted once per consumer.
-pub(crate) fn messages_dropped(reason: &'static str) -> Counter {
+pub fn messages_dropped(reason: &'static str) -> Counter {
     MESSAGES_DROPPED.counter(reason)
 }
 
-pub(crate) fn logins_refused(reason: &'static str) -> Counter {
+pub fn logins_refused(reason: &'static str) -> Counter {
     counter!("tidegate_logins_refused_total", "reason" => reason)
 }
 
 /// Connections that were closed or refused at a limit on all connections together.
-pub(crate) fn connections_limited(reason: &'static str) -> Counter {
+pub fn connections_limited(reason: &'static str) -> Counter {
     counter!("tidegate_connections_limited_total", "reason" => reason)
 }
 
 /// Producers' requests that were refused, by reason.
-pub(crate) fn requests_refused(reason: &'static str) -> Counter {
+pub fn requests_refused(reason: &'static str) -> Counter {
     REQUESTS_REFUSED.counter(reason)
 }
 
-pub(crate) fn commits_failed(reason: &'static str) -> Counter {
+pub fn commits_failed(reason: &'static str) -> Counter {
     counter!("tidegate_commit_failures_total", "reason" => reason)
 }
 
 /// Requests to endpoints of push consumers.
-pub(crate) fn push_requests(outcome: &'static str) -> Counter {
+pub fn push_requests(outcome: &'static str) -> Counter {
     counter!("tidegate_push_requests_total", "outcome" => outcome)
 }
 
 /// Canaries that were rolled back because they failed too often.
-pub(crate) fn canaries_rolled_back() -> Counter {
+pub fn canaries_rolled_back() -> Counter {
     counter!("tidegate_canaries_rolled_back_total")
 }
 
-pub(crate) fn rule_firings() -> Counter {
+pub fn rule_firings() -> Counter {
     counter!("tidegate_rule_firings_total")
 }
 
-pub(crate) fn rule_faults(reason: &'static str) -> Counter {
+pub fn rule_faults(reason: &'static str) -> Counter {
     counter!("tidegate_rule_faults_total", "reason" => reason)
 }
 
-pub(crate) fn commands_finished(result: &'static str) -> Counter {
+pub fn commands_finished(result: &'static str) -> Counter {
     counter!("tidegate_commands_finished_total", "result" => result)
 }
 
-pub(crate) fn tls_handshakes_failed() -> Counter {
+pub fn tls_handshakes_failed() -> Counter {
     counter!("tidegate_tls_handshakes_failed_total")
 }
 
 /// Responses that were dropped or cut short because this client or others read too slowly.
-pub(crate) fn responses_lost(reason: &'static str) -> Counter {
+pub fn responses_lost(reason: &'static str) -> Counter {
     counter!("tidegate_answers_lost_total", "reason" => reason)
 }
 
 /// Records from services that are invalid and so are not delivered to clients.
-pub(crate) fn invalid_records(reason: &'static str) -> Counter {
+pub fn invalid_records(reason: &'static str) -> Counter {
     counter!("tidegate_stream_records_invalid_total", "reason" => reason)
 }
 
@@ -246,10 +246,10 @@ fn unsent_bytes() -> Gauge {
 }
 
 /// Adds the size of a large response to the gauge until it is dropped.
-pub(crate) struct UnsentBytesGuard(f64);
+pub struct UnsentBytesGuard(f64);
 
 impl UnsentBytesGuard {
-    pub(crate) fn new(bytes: usize) -> Self {
+    pub fn new(bytes: usize) -> Self {
         let bytes = bytes as f64;
         unsent_bytes().increment(bytes);
         Self(bytes)
@@ -267,10 +267,10 @@ fn connections(kind: &'static str) -> Gauge {
 }
 
 /// Counts a connection in the gauge until it is dropped.
-pub(crate) struct ConnectionGuard(Gauge);
+pub struct ConnectionGuard(Gauge);
 
 impl ConnectionGuard {
-    pub(crate) fn new(kind: &'static str) -> Self {
+    pub fn new(kind: &'static str) -> Self {
         let gauge = connections(kind);
         gauge.increment(1.0);
         Self(gauge)

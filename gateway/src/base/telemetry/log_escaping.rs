@@ -18,7 +18,7 @@ fn needs_escape(c: char) -> bool {
 }
 
 /// Makes text safe to print on one line. The escapes are also valid inside a JSON string.
-pub(crate) fn escape(text: &str) -> Cow<'_, str> {
+pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(needs_escape) {
         return text.into();
     }

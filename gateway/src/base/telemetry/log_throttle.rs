@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// Allows a fixed number of log lines per time window, and counts the suppressed ones.
-pub(crate) struct LogThrottle {
+pub struct LogThrottle {
     max_lines: u32,
     window: Duration,
     state: Mutex<ThrottleWindow>,
@@ -18,18 +18,18 @@ struct ThrottleWindow {
 }
 
 impl LogThrottle {
-    pub(crate) fn new(lines_per_second: u32) -> Self {
+    pub fn new(lines_per_second: u32) -> Self {
         Self::with_window(lines_per_second, Duration::from_secs(1))
     }
 
-    pub(crate) fn with_window(max_lines: u32, window: Duration) -> Self {
+    pub fn with_window(max_lines: u32, window: Duration) -> Self {
         let state = ThrottleWindow { started_at: Instant::now(), passed_count: 0, suppressed_count: 0 };
         Self { max_lines, window, state: Mutex::new(state) }
     }
 
     /// Returns `None` if this line must be suppressed. Otherwise returns how many lines were suppressed since the last
     /// allowed one.
-    pub(crate) fn try_pass(&self, now: Instant) -> Option<u64> {
+    pub fn try_pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock();
         if now.saturating_duration_since(state.started_at) >= self.window {
             (state.started_at, state.passed_count) = (now, 0);

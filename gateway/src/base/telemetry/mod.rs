@@ -9,7 +9,7 @@
 //! Every metric needs an entry in `catalog.rs`.
 
 mod catalog;
-mod counters;
+pub mod counters;
 mod log_escaping;
 mod log_throttle;
 mod process;
@@ -20,23 +20,42 @@ mod refused_publications;
 use std::time::Duration;
 
 use anyhow::Context as _;
-pub(crate) use counters::{
-    CORRUPT_REASON, ConnectionGuard, MESSAGES_DROPPED, REQUESTS_REFUSED, UnsentBytesGuard, acknowledgements_ignored,
-    canaries_rolled_back, commands_finished, commits_failed, connections_limited, counters, invalid_records,
-    logins_refused, messages_dropped, objects_evicted, objects_stored, push_requests, register_at_zero,
-    requests_refused, responses_lost, rule_faults, rule_firings, tls_handshakes_failed,
-};
-pub(crate) use log_throttle::LogThrottle;
+pub use counters::CORRUPT_REASON;
+pub use counters::ConnectionGuard;
+pub use counters::MESSAGES_DROPPED;
+pub use counters::REQUESTS_REFUSED;
+pub use counters::UnsentBytesGuard;
+pub use counters::acknowledgements_ignored;
+pub use counters::canaries_rolled_back;
+pub use counters::commands_finished;
+pub use counters::commits_failed;
+pub use counters::connections_limited;
+pub(crate) use counters::counters;
+pub use counters::invalid_records;
+pub use counters::logins_refused;
+pub use counters::messages_dropped;
+pub use counters::objects_evicted;
+pub use counters::objects_stored;
+pub use counters::push_requests;
+pub use counters::register_at_zero;
+pub use counters::requests_refused;
+pub use counters::responses_lost;
+pub use counters::rule_faults;
+pub use counters::rule_firings;
+pub use counters::tls_handshakes_failed;
+pub use log_throttle::LogThrottle;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-pub(crate) use refused_publications::{
-    EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries,
-};
+pub use refused_publications::EXAMPLE_BYTES;
+pub use refused_publications::RefusalReason;
+pub use refused_publications::RefusalSummary;
+pub use refused_publications::RefusedPublication;
+pub use refused_publications::refusal_summaries;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::catalog::{MetricKind, all_metrics};
-pub(crate) use self::log_escaping::escape as escape_controls;
+pub use self::log_escaping::escape as escape_controls;
 use self::log_escaping::{EscapedFields, EscapedJson};
 use super::config::{LogConfig, LogFormat};
 
@@ -106,7 +125,7 @@ impl MetricsExporter {
 }
 
 /// Renders the process metrics and the metrics that `observe` sets, using a temporary recorder.
-pub(crate) fn render_snapshot(observe: impl FnOnce()) -> String {
+pub fn render_snapshot(observe: impl FnOnce()) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
         describe_metrics();
@@ -119,7 +138,7 @@ pub(crate) fn render_snapshot(observe: impl FnOnce()) -> String {
 
 /// Prepares a user-supplied name for use as a label value. Backslashes are doubled, because the exporter would
 /// otherwise treat a backslash before a quote or another backslash as an existing escape.
-pub(crate) fn escape_label(name: &str) -> String {
+pub fn escape_label(name: &str) -> String {
     name.replace('\\', r"\\")
 }
 

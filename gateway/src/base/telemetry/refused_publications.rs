@@ -16,7 +16,7 @@ use crate::base::message::Tenant;
 /// Maximum length of a client id, topic or payload in an example.
 const MAX_EXAMPLE_CHARS: usize = 64;
 /// How much of a payload is needed for an example, including enough to recognise a secret that starts near its end.
-pub(crate) const EXAMPLE_BYTES: usize = 96;
+pub const EXAMPLE_BYTES: usize = 96;
 const MAX_EXPLANATION_CHARS: usize = 400;
 /// A secret may follow one of these strings, matched case-insensitively. `eyj` starts a JSON Web Token.
 const SECRET_MARKERS: [&str; 11] =
@@ -30,7 +30,7 @@ static SUMMARIES: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 
 /// The values of the metric's `reason` label. `docs/reference/mqtt-clients.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum RefusalReason {
+pub enum RefusalReason {
     InvalidRow,
     InvalidJson,
     TooLarge,
@@ -55,7 +55,7 @@ impl RefusalReason {
         Self::RowWarning,
     ];
 
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::InvalidRow => "invalid_row",
             Self::InvalidJson => "invalid_json",
@@ -75,31 +75,31 @@ impl RefusalReason {
 }
 
 /// A publication, or one row of it, that was not processed as its sender intended.
-pub(crate) struct RefusedPublication<'a> {
-    pub(crate) reason: RefusalReason,
+pub struct RefusedPublication<'a> {
+    pub reason: RefusalReason,
     /// `None` for stream clients, which belong to no tenant.
-    pub(crate) tenant: Option<&'a Tenant>,
-    pub(crate) client: &'a str,
-    pub(crate) topic: &'a str,
+    pub tenant: Option<&'a Tenant>,
+    pub client: &'a str,
+    pub topic: &'a str,
     /// Empty if the payload is not known.
-    pub(crate) payload: &'a [u8],
-    pub(crate) explanation: &'a str,
+    pub payload: &'a [u8],
+    pub explanation: &'a str,
 }
 
 /// The refusals of one tenant for one reason since startup.
 #[derive(Clone, Debug)]
-pub(crate) struct RefusalSummary {
-    pub(crate) tenant: Option<Tenant>,
-    pub(crate) reason: RefusalReason,
-    pub(crate) count: u64,
-    pub(crate) latest_at: Instant,
+pub struct RefusalSummary {
+    pub tenant: Option<Tenant>,
+    pub reason: RefusalReason,
+    pub count: u64,
+    pub latest_at: Instant,
     /// A description of the latest refusal: one line, escaped and without secrets. It still contains the tenant's data.
-    pub(crate) example: String,
+    pub example: String,
 }
 
 impl RefusedPublication<'_> {
     /// Counts `count` refusals, with this one as their example.
-    pub(crate) fn record(&self, count: u64) {
+    pub fn record(&self, count: u64) {
         let (tenant, reason, example) = (self.tenant.cloned(), self.reason, self.example());
         reason.counter().increment(count);
         let mut summaries = SUMMARIES.lock();
@@ -129,7 +129,7 @@ impl RefusedPublication<'_> {
 }
 
 /// All refusal summaries since startup, in no particular order.
-pub(crate) fn refusal_summaries() -> Vec<RefusalSummary> {
+pub fn refusal_summaries() -> Vec<RefusalSummary> {
     SUMMARIES.lock().values().cloned().collect()
 }
 

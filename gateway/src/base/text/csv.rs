@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 /// Appends a text cell. An apostrophe keeps a spreadsheet from evaluating text that a device has chosen.
-pub(crate) fn push_field(text: &str, csv: &mut String) {
+pub fn push_field(text: &str, csv: &mut String) {
     let prefix = if starts_like_formula(text) { "'" } else { "" };
     if text.contains([',', '"', '\n', '\r']) {
         let _ = write!(csv, "\"{prefix}{}\"", text.replace('"', "\"\""));

@@ -1,12 +1,12 @@
 //! Formats text for messages, logs and the status.
 
-pub(crate) mod csv;
+pub mod csv;
 pub mod text_encoding;
 
 use std::borrow::Cow;
 
 /// Returns the first `max_chars` characters of `text`, followed by `…` if there are more.
-pub(crate) fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
+pub fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
     if text.len() <= max_chars {
         return Cow::Borrowed(text);
     }
@@ -17,7 +17,7 @@ pub(crate) fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
 }
 
 /// Lists the alternatives for an error message, as in `a, b or c`.
-pub(crate) fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
+pub fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
     match names.collect::<Vec<_>>().as_slice() {
         [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
         only => only.concat(),
@@ -25,7 +25,7 @@ pub(crate) fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The end of an error message about a misspelled `word`, as in `; did you mean 'when'?`. Empty if nothing is similar.
-pub(crate) fn suggestion<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub fn suggestion<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
     let max_distance = (word.len() / 3).clamp(1, 3);
     let of_similar_length = known.into_iter().filter(|name| name.len().abs_diff(word.len()) <= max_distance);

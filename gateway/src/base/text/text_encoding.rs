@@ -6,7 +6,7 @@ use std::path::Path;
 use std::string::FromUtf8Error;
 
 /// Maximum size of a file that [`read_small_file`] accepts.
-pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
+pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads a file with settings or certificates. The limit keeps a wrong path from filling the memory.
 pub(crate) fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -26,17 +26,17 @@ fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Like [`read_small_file`], followed by [`decode`].
-pub(crate) fn read_small_text(path: &Path) -> io::Result<String> {
+pub fn read_small_text(path: &Path) -> io::Result<String> {
     read_text(path, MAX_FILE_BYTES)
 }
 
 /// Like [`read_small_text`], with another limit.
-pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
 }
 
 /// Like [`read_text`], but reads other bytes as Windows-1252, in which Excel saves CSV files. Lines end in `\n`.
-pub(crate) fn read_spreadsheet_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+pub fn read_spreadsheet_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     let text = decode(read_file(path, max_bytes)?).unwrap_or_else(|error| decode_windows_1252(error.as_bytes()));
     if text.contains('\0') {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not text; save it as CSV in UTF-8"));

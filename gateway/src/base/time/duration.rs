@@ -9,7 +9,7 @@ const MAX_DAYS: i64 = 400;
 const UNITS: [(i64, &str); 5] = [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
 
 /// Parses a positive duration into milliseconds. A day has 24 hours.
-pub(crate) fn parse_ms(text: &str) -> Result<i64, String> {
+pub fn parse_ms(text: &str) -> Result<i64, String> {
     let span: Result<Span, _> = text.trim().parse();
     let Ok(duration) = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours())) else {
         return Err(format!(
@@ -24,7 +24,7 @@ pub(crate) fn parse_ms(text: &str) -> Result<i64, String> {
 }
 
 /// The inverse of [`parse_ms`].
-pub(crate) fn format_ms(milliseconds: i64) -> String {
+pub fn format_ms(milliseconds: i64) -> String {
     let mut text = String::new();
     let mut rest = milliseconds;
     for (unit_ms, name) in UNITS {

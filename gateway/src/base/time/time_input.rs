@@ -18,7 +18,7 @@ const MAX_ECHO_CHARS: usize = 40;
 
 /// Parses ISO 8601, or Unix time in seconds to nanoseconds. A time without an offset is local. When the clocks go
 /// back, a local time occurs twice: it means the first occurrence, unless `previous_ms` is already past that.
-pub(crate) fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Result<i64, String> {
+pub fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Result<i64, String> {
     let parsed = match text.parse::<f64>() {
         Ok(number) => {
             let candidates_ms = [number * 1e3, number, number / 1e3, number / 1e6];
@@ -39,7 +39,7 @@ pub(crate) fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Resul
 }
 
 /// Whether [`parse_time`] needs the time zone to read this valid time.
-pub(crate) fn is_local_time(text: &str) -> bool {
+pub fn is_local_time(text: &str) -> bool {
     text.parse::<f64>().is_err() && timestamps::parse(text).is_err()
 }
 
@@ -55,7 +55,7 @@ fn parse_local(text: &str, zone: &TimeZone, previous_ms: i64) -> Option<i64> {
 
 /// Parses the start or the end of a period: what [`parse_time`] or [`parse_relative`] accept, a month, a year, `today` or
 /// `yesterday`.
-pub(crate) fn parse_bound(text: &str, zone: &TimeZone, now_ms: i64) -> Result<i64, String> {
+pub fn parse_bound(text: &str, zone: &TimeZone, now_ms: i64) -> Result<i64, String> {
     let text = text.trim();
     let midnight = |days_ago: i64| {
         let today = zone.to_datetime(Timestamp::from_millisecond(now_ms).ok()?).date();
@@ -89,7 +89,7 @@ fn parse_absolute(text: &str, zone: &TimeZone) -> Option<i64> {
 }
 
 /// Parses `now`, or a duration before it: `7d`, `-7d`, `now-7d` or `7 days ago`.
-pub(crate) fn parse_relative(text: &str, zone: &TimeZone, now_ms: i64) -> Option<i64> {
+pub fn parse_relative(text: &str, zone: &TimeZone, now_ms: i64) -> Option<i64> {
     if text.eq_ignore_ascii_case("now") {
         return Some(now_ms);
     }
@@ -100,7 +100,7 @@ pub(crate) fn parse_relative(text: &str, zone: &TimeZone, now_ms: i64) -> Option
 
 /// Parses a duration that may have months and years. Case only matters in Grafana's `1M` and pandas' `1MS`, which are
 /// a month.
-pub(crate) fn parse_span(text: &str) -> Option<Span> {
+pub fn parse_span(text: &str) -> Option<Span> {
     // Otherwise the time 14:30:00 would be a duration, and `+1h` would mean the past.
     if text.contains([':', '+']) {
         return None;

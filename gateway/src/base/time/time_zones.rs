@@ -10,7 +10,7 @@ use crate::base::text::shorten;
 const MAX_NAME_CHARS: usize = 64;
 
 /// Ignores case. The error suggests the most similar name.
-pub(crate) fn find(name: &str) -> Result<TimeZone, String> {
+pub fn find(name: &str) -> Result<TimeZone, String> {
     match TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)) {
         Ok(zone) if !zone.is_unknown() => Ok(zone),
         _ => {

@@ -24,7 +24,7 @@ pub enum TimeError {
 }
 
 /// 2262-01-01T00:00:00Z. Later times overflow the nanosecond timestamps of many clients.
-pub(crate) const END_MS: i64 = 9_214_646_400_000;
+pub const END_MS: i64 = 9_214_646_400_000;
 const MAX_TEXT_BYTES: usize = 64;
 const PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(3));
 const WRITE_SUCCEEDS: &str = "invariant: writing to memory succeeds";
@@ -142,7 +142,7 @@ pub fn write(ms: i64, out: &mut Vec<u8>) {
 }
 
 /// Appends `ms` with the offset of a zone, as in `2021-09-03T14:29:01.664+02:00`, or with `Z` if that is zero.
-pub(crate) fn write_local(ms: i64, zone: &TimeZone, out: &mut Vec<u8>) {
+pub fn write_local(ms: i64, zone: &TimeZone, out: &mut Vec<u8>) {
     let time = Timestamp::from_millisecond(ms).unwrap_or_default();
     let offset = zone.to_offset(time);
     if offset == Offset::UTC {

@@ -113,7 +113,7 @@ pub fn connector(option: &str, ca: Option<&Path>) -> anyhow::Result<TlsConnector
 }
 
 /// Like [`connector`], with the trusted certificates given as PEM text.
-pub(crate) fn connector_trusting(ca: &str) -> anyhow::Result<TlsConnector> {
+pub fn connector_trusting(ca: &str) -> anyhow::Result<TlsConnector> {
     let (roots, certificates) = to_roots(pem::parse_certificates(ca, PEM_FIELD_SUBJECT)?)?;
     Ok(connector_with_verifier(ServerCaVerifier::new(roots, certificates)?))
 }
@@ -122,7 +122,7 @@ pub(crate) fn connector_trusting(ca: &str) -> anyhow::Result<TlsConnector> {
 ///
 /// # Errors
 /// The error names the field `certificate` or `key`, and never quotes the key.
-pub(crate) fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, InvalidInput> {
+pub fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, InvalidInput> {
     let invalid_certificate = |reason: String| InvalidInput::new("certificate", reason);
     let chain = pem::parse_certificates(certificate, PEM_FIELD_SUBJECT)
         .and_then(|chain| reject_damaged(&chain).map(|()| chain))

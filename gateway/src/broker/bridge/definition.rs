@@ -94,28 +94,28 @@ impl BridgeSpec {
 }
 
 /// A valid bridge.
-pub(crate) struct BridgeDefinition {
-    pub(crate) name: String,
+pub struct BridgeDefinition {
+    pub name: String,
     /// As the user gave them, with their secrets.
-    pub(crate) fields: Value,
-    pub(crate) queue_bytes: usize,
+    pub fields: Value,
+    pub queue_bytes: usize,
     pub(super) login: BrokerLogin,
     /// In the order in which to try them. Never empty.
     pub(super) dialects: Vec<Dialect>,
     pub(super) routes: Routes,
     pub(super) queues_qos_0: bool,
-    pub(crate) is_enabled: bool,
+    pub is_enabled: bool,
     pub(super) has_clean_session: bool,
 }
 
 impl BridgeDefinition {
-    pub(crate) fn schema() -> &'static Value {
+    pub fn schema() -> &'static Value {
         static SCHEMA: LazyLock<Value> = LazyLock::new(spec::schema::<BridgeSpec>);
         &SCHEMA
     }
 
     /// A secret that is given as `***` is taken from `previous`.
-    pub(crate) fn parse(name: &str, mut fields: Value, previous: Option<&Self>) -> Result<Self, InvalidInput> {
+    pub fn parse(name: &str, mut fields: Value, previous: Option<&Self>) -> Result<Self, InvalidInput> {
         check_name(name)?;
         let stored = previous.map_or(&Value::Null, |previous| &previous.fields);
         let restored_field = target_secrets::restore(&mut fields, stored, Self::schema())?;
@@ -148,12 +148,12 @@ impl BridgeDefinition {
         &self.login.endpoint
     }
 
-    pub(crate) fn redacted_fields(&self) -> Value {
+    pub fn redacted_fields(&self) -> Value {
         target_secrets::redact(self.fields.clone(), Self::schema())
     }
 
     /// Checks that the bridge fits with the tenant's `bridges`, where it replaces the one of its name.
-    pub(crate) fn check_among(&self, bridges: &[Arc<Self>]) -> Result<(), InvalidInput> {
+    pub fn check_among(&self, bridges: &[Arc<Self>]) -> Result<(), InvalidInput> {
         let others = || bridges.iter().filter(|other| other.name != self.name);
         if others().count() >= MAX_BRIDGES_PER_TENANT {
             let reason = format!("a tenant can have at most {MAX_BRIDGES_PER_TENANT} bridges; delete one first");

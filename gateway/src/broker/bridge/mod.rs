@@ -33,6 +33,7 @@ mod status;
 mod suspects;
 mod task;
 
-pub(crate) use self::definition::BridgeDefinition;
-pub(crate) use self::registry::Bridges;
-pub(crate) use self::status::{BridgeState, BridgeSummary};
+pub use self::definition::BridgeDefinition;
+pub use self::registry::Bridges;
+pub use self::status::BridgeState;
+pub use self::status::BridgeSummary;

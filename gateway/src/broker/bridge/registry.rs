@@ -71,7 +71,7 @@ impl RunningBridge {
 }
 
 /// Changes must run to completion, under the tenant's account lock.
-pub(crate) struct Bridges {
+pub struct Bridges {
     broker: Arc<Broker>,
     services: Arc<BridgeServices>,
     running: Mutex<BTreeMap<(Tenant, String), Arc<RunningBridge>>>,
@@ -80,7 +80,7 @@ pub(crate) struct Bridges {
 
 impl Bridges {
     /// Starts the stored bridges. Call it once the inputs have subscribed, and before anything is published.
-    pub(crate) async fn load(shared: &SharedState, broker: &Arc<Broker>) -> Result<Arc<Self>, StoreError> {
+    pub async fn load(shared: &SharedState, broker: &Arc<Broker>) -> Result<Arc<Self>, StoreError> {
         let services = Arc::new(BridgeServices {
             connector: shared.push_manager.connector().clone(),
             settings: shared.config.push.clone(),
@@ -146,25 +146,25 @@ impl Bridges {
         running.values().filter(|bridge| tenant.is_none_or(|tenant| bridge.local.tenant == *tenant)).cloned().collect()
     }
 
-    pub(crate) fn definition(&self, tenant: &Tenant, name: &str) -> Option<Arc<BridgeDefinition>> {
+    pub fn definition(&self, tenant: &Tenant, name: &str) -> Option<Arc<BridgeDefinition>> {
         self.find(tenant, name).map(|bridge| bridge.definition.clone())
     }
 
-    pub(crate) fn definitions(&self, tenant: &Tenant) -> Vec<Arc<BridgeDefinition>> {
+    pub fn definitions(&self, tenant: &Tenant) -> Vec<Arc<BridgeDefinition>> {
         self.select(Some(tenant)).iter().map(|bridge| bridge.definition.clone()).collect()
     }
 
-    pub(crate) fn summary(&self, tenant: &Tenant, name: &str) -> Option<BridgeSummary> {
+    pub fn summary(&self, tenant: &Tenant, name: &str) -> Option<BridgeSummary> {
         self.find(tenant, name).map(|bridge| bridge.summary())
     }
 
     /// The bridges of one tenant or of all, sorted by tenant and name.
-    pub(crate) fn summaries(&self, tenant: Option<&Tenant>) -> Vec<BridgeSummary> {
+    pub fn summaries(&self, tenant: Option<&Tenant>) -> Vec<BridgeSummary> {
         self.select(tenant).iter().map(|bridge| bridge.summary()).collect()
     }
 
     /// Checks the limits, and conflicts with the tenant's other bridges.
-    pub(crate) fn check(&self, tenant: &Tenant, definition: &BridgeDefinition) -> Result<(), InvalidInput> {
+    pub fn check(&self, tenant: &Tenant, definition: &BridgeDefinition) -> Result<(), InvalidInput> {
         definition.check_among(&self.definitions(tenant))?;
         if self.find(tenant, &definition.name).is_none() && self.running.lock().len() >= MAX_BRIDGES {
             let reason = format!("all tenants together can have at most {MAX_BRIDGES} bridges; delete one first");
@@ -174,12 +174,12 @@ impl Bridges {
     }
 
     /// Rejects a broker or proxy that is certain to be forbidden. Each connection checks the address again.
-    pub(crate) fn check_address(&self, definition: &BridgeDefinition) -> Result<(), InvalidInput> {
+    pub fn check_address(&self, definition: &BridgeDefinition) -> Result<(), InvalidInput> {
         definition.login.connector(&self.services.connector).check(definition.endpoint())
     }
 
     /// Creates or replaces a bridge that has passed [`Bridges::check`]. It keeps its queue, and reconnects.
-    pub(crate) async fn put(&self, tenant: &Tenant, definition: Arc<BridgeDefinition>) -> Result<(), WriteError> {
+    pub async fn put(&self, tenant: &Tenant, definition: Arc<BridgeDefinition>) -> Result<(), WriteError> {
         let previous = self.find(tenant, &definition.name);
         let record = match &previous {
             Some(previous) => previous.record.after_edit(&previous.definition, &definition),
@@ -200,7 +200,7 @@ impl Bridges {
     }
 
     /// Deletes a bridge and its queue. Returns whether it existed.
-    pub(crate) async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, WriteError> {
+    pub async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, WriteError> {
         let Some(bridge) = self.find(tenant, name) else { return Ok(false) };
         let sql = "DELETE FROM mqtt_bridge WHERE tenant = ? AND name = ?";
         let values = vec![Value::Text(tenant.to_string()), Value::Text(name.to_owned())];
@@ -210,7 +210,7 @@ impl Bridges {
     }
 
     /// Ends the bridges of a tenant whose rows have been deleted.
-    pub(crate) async fn remove_tenant(&self, tenant: &Tenant) {
+    pub async fn remove_tenant(&self, tenant: &Tenant) {
         let bridges = self.select(Some(tenant));
         let removals: Vec<_> = bridges.iter().map(|bridge| self.remove(bridge)).collect();
         join_all(removals).await;
@@ -224,7 +224,7 @@ impl Bridges {
     }
 
     /// Disconnects all bridges. Call it at shutdown, while the inputs and the broker still commit.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.stopping.cancel();
         for bridge in self.select(None) {
             bridge.stop().await;

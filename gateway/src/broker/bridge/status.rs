@@ -12,7 +12,7 @@ use crate::broker::permissions::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum BridgeState {
+pub enum BridgeState {
     #[default]
     Connecting,
     Connected,
@@ -23,14 +23,14 @@ pub(crate) enum BridgeState {
 /// The counters start with the gateway.
 #[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct BridgeStatus {
+pub struct BridgeStatus {
     pub state: BridgeState,
     /// Why the bridge is not connected, or does only part of its work.
     pub error: Option<String>,
-    pub protocol: Option<&'static str>,
-    pub client_id: String,
+    pub(crate) protocol: Option<&'static str>,
+    pub(crate) client_id: String,
     /// Whether the other broker has answered all subscriptions on this connection.
-    pub subscribed: bool,
+    pub(crate) subscribed: bool,
     /// Outgoing messages that wait or are in flight.
     pub queued: usize,
     pub queued_bytes: usize,
@@ -69,7 +69,7 @@ impl BridgeStatus {
     }
 }
 
-pub(crate) struct BridgeSummary {
+pub struct BridgeSummary {
     pub tenant: Tenant,
     pub definition: Arc<BridgeDefinition>,
     pub status: BridgeStatus,

@@ -15,7 +15,7 @@ use crate::mqtt::session::{DeliveryTag, SendQuota, Session, SessionEvent, Subscr
 
 const EXPLANATION: &str = "the topic is reserved for another API, which an MQTT-only user or a bridge cannot use";
 
-pub(crate) struct RefusingSession {
+pub struct RefusingSession {
     tenant: Tenant,
     client_id: String,
     /// The connection limits their number.
@@ -23,7 +23,7 @@ pub(crate) struct RefusingSession {
 }
 
 impl RefusingSession {
-    pub(crate) fn new(tenant: Tenant, client_id: String) -> Self {
+    pub fn new(tenant: Tenant, client_id: String) -> Self {
         Self { tenant, client_id, refusals: Vec::new() }
     }
 }

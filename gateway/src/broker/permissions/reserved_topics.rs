@@ -23,7 +23,7 @@ pub fn is_reserved(name: &str) -> bool {
 }
 
 /// Checks a topic that the gateway is about to publish to.
-pub(crate) fn check_ordinary_topic(topic: &str) -> Result<(), String> {
+pub fn check_ordinary_topic(topic: &str) -> Result<(), String> {
     check_name(topic).map_err(|reason| format!("the topic is invalid: {reason}"))?;
     let reason = if topic.is_empty() || topic.contains(['+', '#']) {
         "must not be empty, or have the wildcards + and #"

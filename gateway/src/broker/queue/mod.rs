@@ -7,11 +7,15 @@ mod waiting;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub(super) use self::tail::{PENDING_ENTRY_BYTES, RowOutcome};
+pub(super) use self::tail::PENDING_ENTRY_BYTES;
+pub(super) use self::tail::RowOutcome;
 use self::tail::{QueueTail, position_if_consecutive};
-pub(super) use self::usage::{ENTRY_MEMORY_BYTES, message_memory_bytes};
+pub(super) use self::usage::ENTRY_MEMORY_BYTES;
+pub(super) use self::usage::message_memory_bytes;
 use self::waiting::{QueuedMessage, SPANS_PER_LIMIT, WaitingEntry};
-pub(super) use self::waiting::{Span, SpanRow, WaitingMessages};
+pub(super) use self::waiting::Span;
+pub(super) use self::waiting::SpanRow;
+pub(super) use self::waiting::WaitingMessages;
 use super::commit::released_rows::{RowSummary, StoredMessage};
 use crate::base::fast_hash::FastHashMap;
 use crate::mqtt::codec::{AckType, PacketAck, Reason};

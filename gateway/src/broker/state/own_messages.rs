@@ -15,7 +15,7 @@ use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::transmission::{Outbound, Ticket};
 
 /// The publisher that the list of recent messages shows.
-pub(crate) const OWN_CLIENT_ID: &str = "(gateway)";
+pub const OWN_CLIENT_ID: &str = "(gateway)";
 /// The ids of real sessions start at 1.
 pub(super) const NO_SESSION: SessionId = SessionId(0);
 

@@ -11,10 +11,10 @@ use super::uri::parse_uri;
 use crate::base::json::InvalidInput;
 use crate::client::field_checks::MAX_HEADER_BYTES;
 
-pub(crate) const TOKEN_PLACEHOLDER: &str = "{token}";
+pub const TOKEN_PLACEHOLDER: &str = "{token}";
 
 /// Parses `uri` with `token` in place of [`TOKEN_PLACEHOLDER`].
-pub(crate) fn uri_with_token(uri: &str, token: Option<&str>) -> Result<Uri, InvalidInput> {
+pub fn uri_with_token(uri: &str, token: Option<&str>) -> Result<Uri, InvalidInput> {
     let Some(token) = token else { return parse_uri(uri) };
     let reason = if !uri.contains(TOKEN_PLACEHOLDER) {
         "needs {token} in the uri; for a bearer token, use the header Authorization"
@@ -29,7 +29,7 @@ pub(crate) fn uri_with_token(uri: &str, token: Option<&str>) -> Result<Uri, Inva
 }
 
 /// The value of `Authorization`, if there is a user.
-pub(crate) fn basic_auth(
+pub fn basic_auth(
     user: Option<&str>,
     password: Option<&str>,
     headers: &BTreeMap<String, String>,

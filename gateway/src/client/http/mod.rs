@@ -2,9 +2,9 @@
 //!
 //! Consumers with the same endpoint share a limited number of connections.
 
-pub(crate) mod credentials;
+pub mod credentials;
 pub(crate) mod status;
-pub(crate) mod uri;
+pub mod uri;
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -54,7 +54,7 @@ const USER_AGENT_VALUE: &str = concat!("Tidegate/", env!("CARGO_PKG_VERSION"));
 type ConnectionPool = legacy::Client<PoolConnector, Full<Bytes>>;
 
 /// Creates clients for HTTP endpoints, and fetches documents.
-pub(crate) struct HttpPushClient {
+pub struct HttpPushClient {
     /// For consumers without connection options.
     shared_pool: ConnectionPool,
     connector: PushConnector,
@@ -67,7 +67,7 @@ pub(crate) struct HttpPushClient {
 
 /// What one consumer adds to its requests.
 #[derive(Default)]
-pub(crate) struct RequestOptions {
+pub struct RequestOptions {
     pub headers: HeaderMap,
     pub connection: ConnectionOptions,
     pub secrets: SecretFilter,
@@ -77,11 +77,11 @@ pub(crate) struct RequestOptions {
 
 /// The extension of a request with several messages. It gets no extra time for its size, because it can be split.
 #[derive(Clone, Copy)]
-pub(crate) struct SplittableRequest;
+pub struct SplittableRequest;
 
 /// One consumer's client for its endpoint. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct EndpointClient(Arc<EndpointState>);
+pub struct EndpointClient(Arc<EndpointState>);
 
 struct EndpointState {
     pool: ConnectionPool,
@@ -97,7 +97,7 @@ struct EndpointState {
 
 impl HttpPushClient {
     /// Creates a client from the `push` settings.
-    pub(crate) fn new(settings: &config::PushConfig, connector: PushConnector, clock: Clock) -> Self {
+    pub fn new(settings: &config::PushConfig, connector: PushConnector, clock: Clock) -> Self {
         Self {
             shared_pool: create_pool(&connector, settings.connections_per_endpoint),
             connector,
@@ -108,7 +108,7 @@ impl HttpPushClient {
         }
     }
 
-    pub(crate) fn client_for(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
+    pub fn client_for(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
         let RequestOptions { headers, connection, secrets, timeout } = options;
         // A connection that was opened with one consumer's certificate or proxy must not serve another consumer.
         let (pool, connector) = if connection == ConnectionOptions::default() {
@@ -144,7 +144,7 @@ impl HttpPushClient {
     ///
     /// # Errors
     /// Returns the reason for the failure as text.
-    pub(crate) async fn get(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
+    pub async fn get(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
         let Self { shared_pool, connector, timeout: time_limit, .. } = self;
         let mut uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
         for _ in 0..=MAX_REDIRECTS {
@@ -182,7 +182,7 @@ impl EndpointClient {
     ///
     /// # Errors
     /// Fails if there is no complete response in time.
-    pub(crate) async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
+    pub async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
         let time_limit = self.0.timeout;
         let (response, _permit) = self.send(request).await?;
         let (parts, body) = response.into_parts();
@@ -198,18 +198,18 @@ impl EndpointClient {
     }
 
     /// Like [`EndpointClient::request`], for a caller that needs only the status. The body may be incomplete.
-    pub(crate) async fn request_status(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
+    pub async fn request_status(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
         let (response, _permit) = self.send(request).await?;
         Ok(drain_response(response).await)
     }
 
     /// Describes a response whose status is not 2xx. The failure is message-specific for 400, 409, 413 and 422.
-    pub(crate) fn failure(&self, response: &Response<Bytes>) -> PushFailure {
+    pub fn failure(&self, response: &Response<Bytes>) -> PushFailure {
         response_failure(response, &self.0.secrets, self.0.clock.now_ms())
     }
 
     /// Returns once the response's head has arrived. The caller keeps the permit while it reads the body.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         request: Request<Bytes>,
     ) -> Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure> {
@@ -236,7 +236,7 @@ impl EndpointClient {
 }
 
 /// Reads the start of a body, for an error text or so that the connection can be reused.
-pub(crate) async fn drain_response(response: Response<Incoming>) -> Response<Bytes> {
+pub async fn drain_response(response: Response<Incoming>) -> Response<Bytes> {
     let (parts, mut body) = response.into_parts();
     let mut received = BytesMut::new();
     let drain = async {

@@ -9,9 +9,9 @@ use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::{MAX_URI_BYTES, check_bytes};
 
 /// All but the unreserved characters of RFC 3986.
-pub(crate) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-pub(crate) fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
+pub fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
     let reject = |reason: &str| Err(InvalidInput::new("uri", reason));
     if text.split(['/', '?']).nth(2).is_some_and(|authority| authority.contains('{')) {
         return reject("can have placeholders only after the host");

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::login_options::{LoginFields, LoginOptions, check_mqtt_string};
-pub(crate) use super::strings::MAX_STRING_BYTES;
+pub use super::strings::MAX_STRING_BYTES;
 use super::strings::is_disallowed;
 use crate::base::json::InvalidInput;
 use crate::client::connector::PushConnector;
@@ -25,7 +25,7 @@ const MAX_AZURE_DEVICE_ID_BYTES: usize = 128;
 /// The MQTT version to use with a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("x-error" = "must be mqtt3.1.1 or mqtt5.0"))]
-pub(crate) enum BrokerProtocolVersion {
+pub enum BrokerProtocolVersion {
     #[serde(rename = "mqtt3.1.1")]
     V3,
     #[serde(rename = "mqtt5.0")]
@@ -34,28 +34,28 @@ pub(crate) enum BrokerProtocolVersion {
 
 impl BrokerProtocolVersion {
     /// The supported versions, with their names.
-    pub(crate) const ALL: [(&'static str, Self); 2] = [("mqtt3.1.1", Self::V3), ("mqtt5.0", Self::V5)];
+    pub const ALL: [(&'static str, Self); 2] = [("mqtt3.1.1", Self::V3), ("mqtt5.0", Self::V5)];
 
     /// The name used in `mqttVersion`.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         if self == Self::V3 { "mqtt3.1.1" } else { "mqtt5.0" }
     }
 }
 
 /// A broker with credentials and connection options. Consumers with the same login share a connection.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct BrokerLogin {
+pub struct BrokerLogin {
     /// The broker.
     pub endpoint: PushEndpoint,
     pub version: BrokerProtocolVersion,
-    pub user: Option<String>,
+    pub(crate) user: Option<String>,
     pub password: Option<String>,
-    pub(crate) options: Arc<LoginOptions>,
+    pub options: Arc<LoginOptions>,
 }
 
 impl BrokerLogin {
     /// Creates a login with the default options.
-    pub(crate) fn new(
+    pub fn new(
         endpoint: PushEndpoint,
         version: BrokerProtocolVersion,
         user: Option<String>,
@@ -68,21 +68,21 @@ impl BrokerLogin {
         self.options.keep_alive_seconds.unwrap_or(KEEP_ALIVE_SECONDS)
     }
 
-    pub(crate) fn client_id(&self) -> Option<&str> {
+    pub fn client_id(&self) -> Option<&str> {
         self.options.client_id.as_deref()
     }
 
-    pub(crate) fn has_sas_key(&self) -> bool {
+    pub fn has_sas_key(&self) -> bool {
         self.options.sas.is_some()
     }
 
     /// Adds the login's TLS options and proxy to the gateway's connector.
-    pub(crate) fn connector(&self, shared: &PushConnector) -> PushConnector {
+    pub fn connector(&self, shared: &PushConnector) -> PushConnector {
         shared.with_options(&self.options.connection)
     }
 
     /// Adds the other fields of an output or bridge to the login from its `uri`.
-    pub(crate) fn complete(
+    pub fn complete(
         &mut self,
         uri: &str,
         user_field: Option<&str>,
@@ -134,28 +134,28 @@ fn has_port(uri: &str) -> bool {
 
 /// The destination of an MQTT push consumer.
 #[derive(Clone)]
-pub(crate) struct MqttAddress {
+pub struct MqttAddress {
     /// The original URI.
     uri: Box<str>,
     pub login: BrokerLogin,
     pub topic: Box<str>,
     /// The quality of service: 0 to 2.
     pub qos: u8,
-    pub(crate) retained: bool,
+    pub retained: bool,
     /// Whether a message is suspected when the connection ends after it. NGSI-LD subscriptions drop refused messages, so
     /// for them a faulty network must never look like one.
-    pub(crate) blames_closes: bool,
+    pub blames_closes: bool,
 }
 
 impl MqttAddress {
     /// Whether `uri` starts with `mqtt://` or `mqtts://`.
-    pub(crate) fn matches_scheme(uri: &str) -> bool {
+    pub fn matches_scheme(uri: &str) -> bool {
         split_scheme(uri).is_some()
     }
 
     /// # Errors
     /// The error says what is wrong with the URI.
-    pub(crate) fn parse(uri: &str, version: BrokerProtocolVersion, qos: u8) -> Result<Self, InvalidInput> {
+    pub fn parse(uri: &str, version: BrokerProtocolVersion, qos: u8) -> Result<Self, InvalidInput> {
         let reject = |reason: &str| Err(InvalidInput::new("uri", reason));
         let Some((scheme, rest)) = split_scheme(uri) else { return reject("must begin with mqtt:// or mqtts://") };
         if !uri.bytes().all(|byte| byte.is_ascii_graphic()) || rest.contains(['?', '#']) {
@@ -195,7 +195,7 @@ impl MqttAddress {
     ///
     /// # Errors
     /// The error says what is wrong with the URI.
-    pub(crate) fn check(&self) -> Result<(), InvalidInput> {
+    pub fn check(&self) -> Result<(), InvalidInput> {
         let BrokerLogin { user, password, .. } = &self.login;
         let reason =
             if self.topic.contains(is_disallowed) || user.as_ref().is_some_and(|user| user.contains(is_disallowed)) {
@@ -211,7 +211,7 @@ impl MqttAddress {
     }
 
     /// The original URI, including the password.
-    pub(crate) fn unredacted(&self) -> &str {
+    pub fn unredacted(&self) -> &str {
         &self.uri
     }
 }
@@ -240,7 +240,7 @@ impl fmt::Debug for MqttAddress {
 }
 
 /// Parses `mqtt[s]://host[:port]`. `advice` says where a login or a topic belongs.
-pub(crate) fn parse_broker_url(url: &str, advice: &str) -> Result<PushEndpoint, String> {
+pub fn parse_broker_url(url: &str, advice: &str) -> Result<PushEndpoint, String> {
     let (scheme, rest) = split_scheme(url).ok_or("must begin with mqtt:// or mqtts://")?;
     let host_port = rest.strip_suffix('/').unwrap_or(rest);
     if host_port.contains(['@', '/', '?', '#']) {

@@ -28,9 +28,9 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Packets are queued in `encoder` and taken from `decoder`. [`MqttClient::exchange`] does the I/O.
-pub(crate) struct MqttClient {
-    pub(crate) encoder: RemotePacketEncoder,
-    pub(crate) decoder: RemotePacketDecoder,
+pub struct MqttClient {
+    pub encoder: RemotePacketEncoder,
+    pub decoder: RemotePacketDecoder,
     socket: Box<dyn OutgoingStream>,
     needs_flush: bool,
     /// Reported once the caller has seen the bytes that arrived before it.
@@ -48,7 +48,7 @@ pub(crate) struct MqttClient {
 
 impl MqttClient {
     /// Connects and logs in. Also returns whether the broker has resumed a session.
-    pub(crate) async fn connect(
+    pub async fn connect(
         connector: &PushConnector,
         login: &BrokerLogin,
         options: &ClientOptions,
@@ -67,7 +67,7 @@ impl MqttClient {
     }
 
     /// Opens the socket. Nothing is sent before [`MqttClient::log_in`]. The caller limits the time of both.
-    pub(crate) async fn open(
+    pub async fn open(
         connector: &PushConnector,
         login: &BrokerLogin,
         options: &ClientOptions,
@@ -100,7 +100,7 @@ impl MqttClient {
     }
 
     /// Returns whether the broker has resumed a session.
-    pub(crate) async fn log_in(&mut self) -> Result<bool, BrokerRefusal> {
+    pub async fn log_in(&mut self) -> Result<bool, BrokerRefusal> {
         loop {
             poll_fn(|context| self.poll_socket(context, true)).await?;
             match self.decoder.next_packet() {
@@ -125,13 +125,13 @@ impl MqttClient {
     }
 
     /// Whether all queued packets have been written to the socket.
-    pub(crate) fn is_flushed(&self) -> bool {
+    pub fn is_flushed(&self) -> bool {
         self.encoder.buffer.is_empty() && !self.needs_flush
     }
 
     /// Writes, reads and pings, until bytes have arrived or the queued packets are written. Without `may_read`, further
     /// messages stay at the broker, and the connection stays alive. Cancel safe.
-    pub(crate) async fn exchange(&mut self, may_read: bool) -> Result<(), PushFailure> {
+    pub async fn exchange(&mut self, may_read: bool) -> Result<(), PushFailure> {
         loop {
             self.ping_if_due();
             if !may_read {
@@ -219,7 +219,7 @@ impl MqttClient {
     }
 
     /// Sends the queued packets and a DISCONNECT, which makes the broker discard the will.
-    pub(crate) async fn close(mut self) {
+    pub async fn close(mut self) {
         self.encoder.buffer.extend_from_slice(&DISCONNECT);
         let closed = async {
             poll_fn(|context| self.poll_write(context)).await?;

@@ -17,7 +17,7 @@ const DUP: u8 = 0x08;
 const FIRST_ERROR_CODE: u8 = 0x80;
 const ACK_KINDS: [AckKind; 4] = [AckKind::Acknowledged, AckKind::Received, AckKind::Released, AckKind::Completed];
 
-pub(crate) struct RemotePacketDecoder {
+pub struct RemotePacketDecoder {
     pub(super) buffer: BytesMut,
     version: BrokerProtocolVersion,
     max_payload_bytes: usize,
@@ -33,7 +33,7 @@ impl RemotePacketDecoder {
     /// Returns `None` if more bytes are needed.
     ///
     /// A PUBLISH that is too large or malformed is no error, because the broker would repeat it after each reconnect.
-    pub(crate) fn next_packet(&mut self) -> Result<Option<RemotePacket>, PushFailure> {
+    pub fn next_packet(&mut self) -> Result<Option<RemotePacket>, PushFailure> {
         let skipped = self.skip_bytes.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skip_bytes -= skipped;

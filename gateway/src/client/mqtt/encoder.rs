@@ -19,8 +19,8 @@ const BRIDGE_FLAG: u8 = 0x80;
 const SESSION_EXPIRY_SECONDS: u32 = 30 * 24 * 3600;
 
 /// Queues packets for the broker. A packet that fails leaves nothing in the queue.
-pub(crate) struct RemotePacketEncoder {
-    pub(crate) limits: BrokerLimits,
+pub struct RemotePacketEncoder {
+    pub limits: BrokerLimits,
     pub(super) buffer: BytesMut,
     version: BrokerProtocolVersion,
     is_bridge: bool,
@@ -101,7 +101,7 @@ impl RemotePacketEncoder {
         self.append(|bytes| connect.write(&will, &auth, bytes))
     }
 
-    pub(crate) fn subscribe(&mut self, pkid: u16, request: RemoteFilter<'_>) -> Result<(), PushFailure> {
+    pub fn subscribe(&mut self, pkid: u16, request: RemoteFilter<'_>) -> Result<(), PushFailure> {
         let qos = to_qos(request.qos.min(self.limits.max_qos));
         if self.version == BrokerProtocolVersion::V3 {
             return self.append(|bytes| v3::Subscribe { pkid, ..v3::Subscribe::new(request.filter, qos) }.write(bytes));
@@ -116,7 +116,7 @@ impl RemotePacketEncoder {
         self.append(|bytes| v5::Subscribe { pkid, filters: vec![filter], properties: None }.write(bytes))
     }
 
-    pub(crate) fn unsubscribe(&mut self, pkid: u16, filters: Vec<String>) -> Result<(), PushFailure> {
+    pub fn unsubscribe(&mut self, pkid: u16, filters: Vec<String>) -> Result<(), PushFailure> {
         if self.version == BrokerProtocolVersion::V3 {
             return self.append(|bytes| v3::Unsubscribe { pkid, topics: filters }.write(bytes));
         }
@@ -124,7 +124,7 @@ impl RemotePacketEncoder {
     }
 
     /// Fails if the message cannot be encoded or is too large for the broker, which would close the connection.
-    pub(crate) fn publish(&mut self, message: RemoteMessage) -> Result<(), PushFailure> {
+    pub fn publish(&mut self, message: RemoteMessage) -> Result<(), PushFailure> {
         let RemoteMessage { topic, payload, qos, retain, packet_id, is_duplicate, properties } = message;
         if !(1..=MAX_STRING_BYTES).contains(&topic.len()) {
             let reason =
@@ -143,13 +143,13 @@ impl RemotePacketEncoder {
         appended.map_err(|failure| failure.with_message_specific(true))
     }
 
-    pub(crate) fn acknowledge(&mut self, RemoteAck { kind, packet_id }: RemoteAck) {
+    pub fn acknowledge(&mut self, RemoteAck { kind, packet_id }: RemoteAck) {
         let [high, low] = packet_id.to_be_bytes();
         self.buffer.extend_from_slice(&[kind as u8, 2, high, low]);
     }
 
     /// The size of the packets that have not been written yet.
-    pub(crate) fn queued_bytes(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.buffer.len()
     }
 

@@ -19,7 +19,7 @@ const DEFAULT_SAS_TOKEN_SECONDS: u64 = 3600;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct LoginFields {
+pub struct LoginFields {
     /// The client ID at the broker. Outputs with the same broker and client ID share one connection, and must have the
     /// same login and connection fields. Default: a random ID that begins with `tidegate`.
     client_id: Option<String>,
@@ -46,33 +46,33 @@ pub(crate) struct LoginFields {
 
 /// The options of a broker connection, besides the endpoint and the credentials.
 #[derive(Default, PartialEq, Eq, Hash)]
-pub(crate) struct LoginOptions {
-    pub connection: ConnectionOptions,
+pub struct LoginOptions {
+    pub(crate) connection: ConnectionOptions,
     /// `None` gives each connection a random id.
     pub client_id: Option<String>,
-    pub keep_alive_seconds: Option<u16>,
+    pub(crate) keep_alive_seconds: Option<u16>,
     pub will: Option<WillOptions>,
     /// The path and query for MQTT over WebSocket.
-    pub websocket_path: Option<String>,
+    pub(crate) websocket_path: Option<String>,
     pub sas: Option<SasSigner>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct WillOptions {
+pub struct WillOptions {
     /// The topic of the will, without wildcards or placeholders.
-    pub topic: String,
+    pub(crate) topic: String,
     /// The text of the will, of up to 65,535 bytes. Default: empty.
     #[serde(default)]
-    pub payload: String,
+    pub(crate) payload: String,
     /// The quality of service of the will. Default: 1.
     #[serde(default = "default_qos")]
     #[schemars(range(max = 2))]
-    pub qos: u8,
+    pub(crate) qos: u8,
     /// Whether the broker retains the will. The gateway publishes nothing when it connects, so a retained will stays
     /// until another message replaces it. Default: `false`.
     #[serde(default)]
-    pub retained: bool,
+    pub(crate) retained: bool,
 }
 
 impl LoginFields {
@@ -115,7 +115,7 @@ impl LoginFields {
 
 impl LoginOptions {
     /// Whether a second connection would do harm: it would take over the client id, or leave a second will.
-    pub(crate) fn needs_single_connection(&self) -> bool {
+    pub fn needs_single_connection(&self) -> bool {
         self.client_id.is_some() || self.will.is_some()
     }
 }

@@ -6,23 +6,30 @@
 //! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, skip an
 //! oversized packet, set Mosquitto's bridge flag, or continue the handshakes of an earlier process.
 
-pub(crate) mod broker_uri;
+pub mod broker_uri;
 mod connection;
 mod decoder;
 mod encoder;
-pub(crate) mod login_options;
+pub mod login_options;
 mod packets;
 mod reconnection;
 mod refusals;
 pub(crate) mod sas_token;
 mod socket;
-pub(crate) mod strings;
+pub mod strings;
 
-pub(crate) use rumqttc::{PublishProperties, RetainForwardRule};
+pub use rumqttc::PublishProperties;
+pub use rumqttc::RetainForwardRule;
 
-pub(crate) use self::connection::MqttClient;
-pub(crate) use self::packets::{
-    AckKind, BrokerLimits, ClientOptions, RemoteAck, RemoteFilter, RemoteMessage, RemotePacket, random_client_id,
-};
-pub(crate) use self::reconnection::Reconnection;
-pub(crate) use self::refusals::{BrokerRefusal, RefusalAdvice};
+pub use self::connection::MqttClient;
+pub use self::packets::AckKind;
+pub use self::packets::BrokerLimits;
+pub use self::packets::ClientOptions;
+pub use self::packets::RemoteAck;
+pub use self::packets::RemoteFilter;
+pub use self::packets::RemoteMessage;
+pub use self::packets::RemotePacket;
+pub use self::packets::random_client_id;
+pub use self::reconnection::Reconnection;
+pub use self::refusals::BrokerRefusal;
+pub use self::refusals::RefusalAdvice;

@@ -15,7 +15,7 @@ pub(super) const MAX_IN_FLIGHT: u16 = 1000;
 pub(super) const MAX_OVERHEAD_BYTES: usize = 128 << 10;
 
 /// The options of a connection that do not come from its login.
-pub(crate) struct ClientOptions {
+pub struct ClientOptions {
     /// The broker closes any older connection with the same id.
     pub client_id: String,
     /// Whether the broker keeps the session while the client is away.
@@ -29,18 +29,18 @@ pub(crate) struct ClientOptions {
 }
 
 /// MQTT 3.1.1 brokers are only required to accept client ids of up to 23 letters and digits.
-pub(crate) fn random_client_id() -> String {
+pub fn random_client_id() -> String {
     format!("tidegate{:014x}", u64::from_be_bytes(random()) >> 8)
 }
 
 /// The limits that a broker imposes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BrokerLimits {
-    pub max_packet_bytes: usize,
+pub struct BrokerLimits {
+    pub(crate) max_packet_bytes: usize,
     pub max_qos: u8,
     pub max_in_flight: usize,
     pub can_retain: bool,
-    pub keep_alive_seconds: Option<u16>,
+    pub(crate) keep_alive_seconds: Option<u16>,
 }
 
 impl BrokerLimits {
@@ -57,7 +57,7 @@ impl BrokerLimits {
 
 /// A PUBLISH packet.
 #[derive(Default)]
-pub(crate) struct RemoteMessage {
+pub struct RemoteMessage {
     pub topic: String,
     pub payload: Bytes,
     pub qos: u8,
@@ -71,7 +71,7 @@ pub(crate) struct RemoteMessage {
 
 impl RemoteMessage {
     /// The packet that acknowledges it. QoS 0 has none.
-    pub(crate) fn ack(&self) -> Option<RemoteAck> {
+    pub fn ack(&self) -> Option<RemoteAck> {
         let kind = if self.qos == 1 { AckKind::Acknowledged } else { AckKind::Received };
         (self.qos > 0).then_some(RemoteAck { kind, packet_id: self.packet_id })
     }
@@ -79,7 +79,7 @@ impl RemoteMessage {
 
 /// PUBACK, PUBREC, PUBREL and PUBCOMP. The values are their first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AckKind {
+pub enum AckKind {
     Acknowledged = 0x40,
     Received = 0x50,
     Released = 0x62,
@@ -87,13 +87,13 @@ pub(crate) enum AckKind {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct RemoteAck {
+pub struct RemoteAck {
     pub kind: AckKind,
     pub packet_id: u16,
 }
 
 /// The content of a SUBSCRIBE packet.
-pub(crate) struct RemoteFilter<'a> {
+pub struct RemoteFilter<'a> {
     pub filter: &'a str,
     pub qos: u8,
     /// With MQTT 3.1.1, the broker always sends the retained messages.
@@ -101,7 +101,7 @@ pub(crate) struct RemoteFilter<'a> {
 }
 
 /// A packet from the broker.
-pub(crate) enum RemotePacket {
+pub enum RemotePacket {
     Connected {
         has_session: bool,
         limits: BrokerLimits,

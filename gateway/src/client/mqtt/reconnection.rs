@@ -12,19 +12,19 @@ use crate::client::failure::PushFailure;
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// Counts consecutive failures.
-pub(crate) struct Reconnection {
+pub struct Reconnection {
     max_backoff: Duration,
     attempts: u32,
     last_reason: String,
 }
 
 impl Reconnection {
-    pub(crate) fn new(settings: &PushConfig) -> Self {
+    pub fn new(settings: &PushConfig) -> Self {
         Self { max_backoff: Duration::from_secs(settings.retry_seconds), attempts: 0, last_reason: String::new() }
     }
 
     /// Call this when a connection has ended.
-    pub(crate) fn record_connection(&mut self, opened_at: Instant) {
+    pub fn record_connection(&mut self, opened_at: Instant) {
         if opened_at.elapsed() >= STABLE_AFTER {
             self.attempts = 0;
             self.last_reason.clear();
@@ -32,12 +32,12 @@ impl Reconnection {
     }
 
     /// Whether the failure differs from the previous one, and so should be logged.
-    pub(crate) fn is_new(&self, failure: &PushFailure) -> bool {
+    pub fn is_new(&self, failure: &PushFailure) -> bool {
         self.last_reason != failure.reason
     }
 
     /// Returns the delay before the next attempt.
-    pub(crate) fn record_failure(&mut self, failure: &PushFailure) -> Duration {
+    pub fn record_failure(&mut self, failure: &PushFailure) -> Duration {
         self.attempts = self.attempts.saturating_add(1);
         self.last_reason.clone_from(&failure.reason);
         failure.backoff(self.attempts, self.max_backoff, random_fraction())

@@ -8,7 +8,7 @@ use crate::client::failure::{PushFailure, PushFailureKind};
 const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;
 
 /// A failure, and its likely cause. It never quotes the broker, which could repeat a secret.
-pub(crate) struct BrokerRefusal {
+pub struct BrokerRefusal {
     pub failure: PushFailure,
     pub advice: Option<RefusalAdvice>,
 }
@@ -21,7 +21,7 @@ impl From<PushFailure> for BrokerRefusal {
 
 impl BrokerRefusal {
     /// Appends the advice, which names the fields of an output, to the failure's reason.
-    pub(crate) fn with_advice(mut self) -> PushFailure {
+    pub fn with_advice(mut self) -> PushFailure {
         if let Some(advice) = self.advice {
             self.failure.reason = format!("{}; {}", self.failure.reason, advice.text());
         }
@@ -29,14 +29,14 @@ impl BrokerRefusal {
     }
 
     /// Whether a login has failed as it does at a broker that lacks the protocol version.
-    pub(crate) fn may_concern_version(&self) -> bool {
+    pub fn may_concern_version(&self) -> bool {
         matches!(self.advice, Some(RefusalAdvice::Version | RefusalAdvice::UnansweredLogin))
     }
 }
 
 /// The setting that a refusal most likely concerns.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RefusalAdvice {
+pub enum RefusalAdvice {
     Credentials,
     SasKey,
     ClientId,

@@ -14,10 +14,10 @@ const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
 
 /// Creates the tokens of one device.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct SasSigner {
+pub struct SasSigner {
     /// The decoded device key.
-    pub key: Vec<u8>,
-    pub lifetime: Duration,
+    pub(crate) key: Vec<u8>,
+    pub(crate) lifetime: Duration,
 }
 
 impl SasSigner {
@@ -31,7 +31,7 @@ impl SasSigner {
     }
 
     /// How long a connection is used before it is replaced by one with a new token.
-    pub(crate) fn renewal_interval(&self) -> Duration {
+    pub fn renewal_interval(&self) -> Duration {
         self.lifetime - RENEWAL_MARGIN.min(self.lifetime / 2)
     }
 }

@@ -24,9 +24,9 @@ use crate::core::fields::{check_name, push_decimal};
 use crate::http::caller::Caller;
 
 /// The names that the API uses for alarms.
-pub const NAMES: ApiNames = ApiNames { singular: "alarm", collection: "alarmcollection", plural: "alarms" };
+pub(crate) const NAMES: ApiNames = ApiNames { singular: "alarm", collection: "alarmcollection", plural: "alarms" };
 /// All alarm statuses.
-pub const STATUSES: [&str; 3] = ["ACTIVE", "ACKNOWLEDGED", CLEARED];
+pub(crate) const STATUSES: [&str; 3] = ["ACTIVE", "ACKNOWLEDGED", CLEARED];
 /// All severities, each with its key in the device's `c8y_ActiveAlarmsStatus` fragment.
 pub(super) const SEVERITIES: [(&str, &str); 4] =
     [("CRITICAL", "critical"), ("MAJOR", "major"), ("MINOR", "minor"), ("WARNING", "warning")];
@@ -55,7 +55,7 @@ pub struct NewAlarm {
 }
 
 impl NewAlarm {
-    pub(crate) fn is_cleared(&self) -> bool {
+    pub fn is_cleared(&self) -> bool {
         self.status == CLEARED
     }
 }
@@ -68,23 +68,23 @@ pub struct Alarm {
     /// The id of the source device.
     pub source: u64,
     /// `type`. It is also in the body, as are `time`, `status` and `severity`.
-    pub kind: Box<str>,
+    pub(crate) kind: Box<str>,
     /// `time` of the last occurrence, in milliseconds since 1970.
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
     /// `time` of the first occurrence.
-    pub first_occurrence_ms: i64,
+    pub(crate) first_occurrence_ms: i64,
     /// The number of occurrences.
-    pub count: i64,
+    pub(crate) count: i64,
     /// Creation time, in milliseconds since 1970.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// Time of the last change.
-    pub updated_ms: i64,
+    pub(crate) updated_ms: i64,
     /// One of [`STATUSES`].
-    pub status: Box<str>,
+    pub(crate) status: Box<str>,
     /// CRITICAL, MAJOR, MINOR or WARNING.
-    pub severity: Box<str>,
+    pub(crate) severity: Box<str>,
     /// The JSON fields, in the format of [`NewObject::body`].
-    pub body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 /// Parses one alarm. The status defaults to ACTIVE.
@@ -134,7 +134,7 @@ fn check_field(name: &str, raw: &str) -> Result<(), InvalidInput> {
     }
 }
 
-pub(crate) fn parse_status_value(raw: &str) -> Result<&'static str, InvalidInput> {
+pub fn parse_status_value(raw: &str) -> Result<&'static str, InvalidInput> {
     parse_enum(raw, "status", &STATUSES)
 }
 
@@ -174,7 +174,7 @@ impl Alarm {
     ///
     /// # Errors
     /// Only if the stored alarm is corrupt.
-    pub fn with_occurrence(&self, new: &NewObject, now_ms: i64) -> Result<Self, InvalidInput> {
+    pub(crate) fn with_occurrence(&self, new: &NewObject, now_ms: i64) -> Result<Self, InvalidInput> {
         let (first_occurrence_ms, count) = (self.first_occurrence_ms.min(new.time_ms), self.count.saturating_add(1));
         let after = Self { first_occurrence_ms, count, updated_ms: now_ms, ..self.clone() };
         if new.time_ms <= self.time_ms {
@@ -271,20 +271,20 @@ impl Alarm {
 
     /// Whether the alarm is ACTIVE or ACKNOWLEDGED.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         &*self.status != CLEARED
     }
 
     /// `time` as the client wrote it.
     #[must_use]
-    pub fn time(&self) -> Box<str> {
+    pub(crate) fn time(&self) -> Box<str> {
         object::stored_time(&self.body)
     }
 
     /// Appends the alarm as one line of JSON, as used in both responses and notifications.
     ///
     /// `name` is the device's name. `base_url` has no trailing slash.
-    pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
+    pub(crate) fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
         object::push_object_start(self.id, base_url, PATH, out);
         object::push_source(self.source, name, base_url, out);
         object::push_time("creationTime", self.created_ms, out);
@@ -303,7 +303,7 @@ impl Alarm {
 
     /// The alarm as a row for [`REPLACE_SQL`].
     #[must_use]
-    pub fn to_row(&self, tenant: &str) -> serde_json::Value {
+    pub(crate) fn to_row(&self, tenant: &str) -> serde_json::Value {
         serde_json::json!([
             self.id,
             tenant,
@@ -322,7 +322,7 @@ impl Alarm {
 }
 
 /// Inserts or updates alarms. Its only parameter is a JSON array of [`Alarm::to_row`] values.
-pub const REPLACE_SQL: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, \
+pub(crate) const REPLACE_SQL: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, \
      created, updated, status, severity, body)
      SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5, value->>6, value->>7, \
      value->>8, value->>9,

@@ -15,7 +15,7 @@ const MAX_CHUNK_ALARMS: u32 = 50;
 const MAX_CHUNK_BYTES: usize = 8 << 20;
 
 /// Iterates over the alarms that match a filter, in chunks. Alarms raised during the iteration are excluded.
-pub(crate) struct AlarmChunks<'a> {
+pub struct AlarmChunks<'a> {
     app: &'a App,
     tenant: &'a Tenant,
     filter: ObjectFilter,
@@ -26,13 +26,13 @@ pub(crate) struct AlarmChunks<'a> {
 }
 
 impl<'a> AlarmChunks<'a> {
-    pub(crate) async fn new(app: &'a App, tenant: &'a Tenant, filter: ObjectFilter) -> Result<Self, ApiError> {
+    pub async fn new(app: &'a App, tenant: &'a Tenant, filter: ObjectFilter) -> Result<Self, ApiError> {
         let end_id = app.ids.allocate(1, &app.writer).await?;
         Ok(Self { app, tenant, filter, remaining_ids: (0, end_id), locks: Vec::new() })
     }
 
     /// Returns the next chunk. Its devices stay locked until the next call.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Alarm>>, ApiError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<Alarm>>, ApiError> {
         self.locks.clear();
         let (store, tenant) = (&self.app.store, self.tenant.as_str());
         let ids_and_sources =

@@ -1,8 +1,8 @@
 //! Alarms: their fields, de-duplication and storage.
 
 pub mod alarm;
-pub(crate) mod chunks;
-pub mod open_counts;
-pub(crate) mod raising;
-pub(crate) mod transaction;
-pub(crate) mod unavailability;
+pub mod chunks;
+pub(crate) mod open_counts;
+pub mod raising;
+pub mod transaction;
+pub mod unavailability;

@@ -11,14 +11,14 @@ const STATUS_FRAGMENT: &str = "c8y_ActiveAlarmsStatus";
 
 /// The number of open alarms of a device, by severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OpenAlarmCounts([i64; SEVERITIES.len()]);
+pub(crate) struct OpenAlarmCounts([i64; SEVERITIES.len()]);
 
 impl OpenAlarmCounts {
     /// Counts the stored open alarms of a device.
     ///
     /// # Errors
     /// If the store fails.
-    pub async fn load(store: impl SqliteExecutor<'_>, source: u64) -> sqlx::Result<Self> {
+    pub(crate) async fn load(store: impl SqliteExecutor<'_>, source: u64) -> sqlx::Result<Self> {
         let rows = sqlx::query(
             "SELECT severity, count(*) FROM alarm WHERE source = ? AND status <> 'CLEARED' GROUP BY severity",
         )
@@ -33,7 +33,7 @@ impl OpenAlarmCounts {
     }
 
     /// Adjusts the counts for a changed alarm. `before` is `None` for a new alarm, `after` for a deleted one.
-    pub fn record_change(&mut self, before: Option<&Alarm>, after: Option<&Alarm>) {
+    pub(crate) fn record_change(&mut self, before: Option<&Alarm>, after: Option<&Alarm>) {
         for (alarm, delta) in [(before, -1), (after, 1)] {
             if let Some(alarm) = alarm.filter(|alarm| alarm.is_open()) {
                 self.add(&alarm.severity, delta);
@@ -43,7 +43,7 @@ impl OpenAlarmCounts {
 
     /// Adds two sets of counts.
     #[must_use]
-    pub fn plus(mut self, other: Self) -> Self {
+    pub(crate) fn plus(mut self, other: Self) -> Self {
         self.0.iter_mut().zip(other.0).for_each(|(count, other_count)| *count += other_count);
         self
     }
@@ -56,7 +56,7 @@ impl OpenAlarmCounts {
 
     /// Returns the patch for the device: `{"c8y_ActiveAlarmsStatus":{"critical":0,"major":1,"minor":0,"warning":0}}`.
     #[must_use]
-    pub fn to_patch(&self) -> String {
+    pub(crate) fn to_patch(&self) -> String {
         let counts: serde_json::Map<_, _> =
             SEVERITIES.iter().zip(self.0).map(|((_, name), count)| ((*name).to_owned(), count.into())).collect();
         serde_json::json!({STATUS_FRAGMENT: counts}).to_string()

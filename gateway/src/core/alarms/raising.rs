@@ -14,7 +14,7 @@ use crate::http::caller::Caller;
 
 /// Raises alarms atomically, for any protocol, and returns their resulting ids and bodies. Alarms of devices in
 /// maintenance are returned, but neither stored nor published.
-pub(crate) async fn raise_all(
+pub async fn raise_all(
     app: &Arc<App>,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -46,7 +46,7 @@ pub(crate) async fn raise_all(
 }
 
 /// Raises an alarm that originates in the gateway. Full topics are skipped.
-pub(crate) async fn raise_internal(
+pub async fn raise_internal(
     app: &Arc<App>,
     caller: &Caller,
     source: u64,
@@ -60,7 +60,7 @@ pub(crate) async fn raise_internal(
 }
 
 /// Clears an alarm that originated in the gateway, if it is open.
-pub(crate) async fn clear_internal(app: &Arc<App>, caller: &Caller, source: u64, kind: &str) -> Result<(), ApiError> {
+pub async fn clear_internal(app: &Arc<App>, caller: &Caller, source: u64, kind: &str) -> Result<(), ApiError> {
     let _lock = app.object_locks.lock(source).await;
     let mut transaction = AlarmTransaction::internal(app, caller);
     transaction.clear(source, kind).await?;

@@ -28,12 +28,12 @@ use crate::http::request::json_limits;
 use crate::store::{Statement, Value, WriteEffect};
 
 /// The changes to alarms and their devices that go into one commit. The caller holds the device locks.
-pub(crate) struct AlarmTransaction<'a> {
+pub struct AlarmTransaction<'a> {
     app: &'a Arc<App>,
     caller: &'a Caller,
     tenant: &'a Tenant,
     mode: ProcessingOptions,
-    pub(crate) now_ms: i64,
+    pub now_ms: i64,
     /// Open alarms by device and type, including the pending changes. `None` means that no such alarm is open.
     open_alarms: HashMap<(u64, Box<str>), Option<Alarm>>,
     /// The change in the counts of open alarms, by device.
@@ -53,7 +53,7 @@ pub(crate) struct AlarmTransaction<'a> {
 }
 
 impl<'a> AlarmTransaction<'a> {
-    pub(crate) fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: ProcessingOptions) -> Self {
+    pub fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: ProcessingOptions) -> Self {
         Self {
             app,
             caller,
@@ -133,7 +133,7 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Adds an alarm that a client has created or edited, and returns its body.
-    pub(crate) fn put(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
+    pub fn put(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
         let is_active = |alarm: &Alarm| &*alarm.status == alarm::STATUSES[0];
         if self.mode.stores() && before.is_some_and(is_active) && !is_active(&after) {
             self.acknowledged.push(after.kind.clone());
@@ -172,7 +172,7 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Deletes an alarm without a notification.
-    pub(crate) fn delete(&mut self, alarm: &Alarm) {
+    pub fn delete(&mut self, alarm: &Alarm) {
         self.adjust_counts(Some(alarm), None);
         self.deleted.push(alarm.id);
     }
@@ -184,7 +184,7 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Commits all changes.
-    pub(crate) async fn submit(self) -> Result<(), ApiError> {
+    pub async fn submit(self) -> Result<(), ApiError> {
         self.submit_after_updates(&BTreeMap::new()).await
     }
 

@@ -20,7 +20,7 @@ const ALARM_TYPE: &str = "c8y_UnavailabilityAlarm";
 const ALARM_TEXT: &str = "The device has been silent for longer than its c8y_RequiredAvailability allows.";
 
 /// Monitors device availability until the gateway stops. Links in the resulting objects start with `base_url`.
-pub(crate) async fn monitor_availability(app: Arc<App>, base_url: String) {
+pub async fn monitor_availability(app: Arc<App>, base_url: String) {
     let stopping = app.stopping.clone();
     let checks = async {
         let mut interval = CHECK_INTERVAL;

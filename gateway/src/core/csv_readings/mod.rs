@@ -25,38 +25,38 @@ const MAX_CELL_BYTES: usize = 1_024;
 
 /// One value at one time.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Sample {
-    pub(crate) time_ms: i64,
+pub struct Sample {
+    pub time_ms: i64,
     /// An index into the list of series that comes with the samples.
-    pub(crate) series: usize,
-    pub(crate) value: DeviceValue,
+    pub series: usize,
+    pub value: DeviceValue,
 }
 
 /// The content of a file. `S` names a series.
-pub(crate) struct CsvTable<S> {
-    pub(crate) series: Vec<S>,
+pub struct CsvTable<S> {
+    pub series: Vec<S>,
     /// Sorted by time, and never empty.
-    pub(crate) samples: Vec<Sample>,
-    pub(crate) warnings: Vec<String>,
+    pub samples: Vec<Sample>,
+    pub warnings: Vec<String>,
     /// The names of the columns that are neither the time nor selected.
-    pub(crate) ignored_columns: Vec<String>,
+    pub ignored_columns: Vec<String>,
     /// Whether any time depends on the caller's time zone.
-    pub(crate) has_local_times: bool,
+    pub has_local_times: bool,
 }
 
 /// Which columns to read, and how many values.
-pub(crate) struct ColumnSelection<'a, S> {
+pub struct ColumnSelection<'a, S> {
     /// Returns the series that a column's name means, or `None` to ignore the column.
-    pub(crate) series_named: &'a dyn Fn(&str) -> Option<S>,
+    pub series_named: &'a dyn Fn(&str) -> Option<S>,
     /// Completes the error "has no header".
-    pub(crate) expected_header: &'a str,
-    pub(crate) max_samples: usize,
+    pub expected_header: &'a str,
+    pub max_samples: usize,
     /// Tells the user where `max_samples` comes from.
-    pub(crate) limit_origin: &'static str,
+    pub limit_origin: &'static str,
 }
 
 /// Reads the selected columns. Times without an offset are in `zone`. An error after the header has a line number.
-pub(crate) fn parse<S: Clone + Ord + Display>(
+pub fn parse<S: Clone + Ord + Display>(
     text: &str,
     selection: &ColumnSelection<'_, S>,
     zone: &TimeZone,

@@ -17,7 +17,7 @@ use crate::store::WriteEffect;
 pub(crate) const ROWS_PER_DELETE: u32 = 1000;
 
 /// An object that clients can delete.
-pub(crate) trait DeletableObject {
+pub trait DeletableObject {
     /// Deletes one object and publishes its deletion, according to `mode`.
     fn delete_one(
         app: &App,

@@ -7,7 +7,7 @@ use crate::core::devices::relation::LinkKind;
 use crate::store::chunk::Position;
 
 /// An id that no object has. Malformed ids map to it, so they match nothing.
-pub(crate) const NO_OBJECT: u64 = 0;
+pub const NO_OBJECT: u64 = 0;
 
 /// Selects objects of a tenant. Each API parses only the parameters that it documents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,18 +55,18 @@ pub struct TimeRange {
 }
 
 impl TimeRange {
-    pub(crate) fn is_set(self) -> bool {
+    pub fn is_set(self) -> bool {
         self.from_ms.is_some() || self.to_ms.is_some()
     }
 }
 
 impl ObjectFilter {
-    pub(crate) fn match_nothing() -> Self {
+    pub fn match_nothing() -> Self {
         Self { source: Some(NO_OBJECT), ..Self::default() }
     }
 
     /// The devices that the filter names, if any.
-    pub(crate) fn sources(&self) -> impl Iterator<Item = u64> {
+    pub fn sources(&self) -> impl Iterator<Item = u64> {
         self.source.into_iter().chain(self.descendants.iter().copied())
     }
 
@@ -92,7 +92,7 @@ impl ObjectFilter {
     }
 
     /// Whether any of the time ranges is set.
-    pub(crate) fn has_range(&self) -> bool {
+    pub fn has_range(&self) -> bool {
         self.time.is_set() || self.created.is_set() || self.updated.is_set()
     }
 }

@@ -16,7 +16,7 @@ use crate::http::caller::Caller;
 use crate::store::ObjectRow;
 
 /// A request for the engine, with those of its values that rules must see first.
-pub(crate) struct IngestRequest {
+pub struct IngestRequest {
     pub(super) engine_request: PipelineRequest,
     pub(super) observed: Vec<ValueReport>,
 }
@@ -55,7 +55,7 @@ pub(super) async fn prepare_each<T: Ingestible>(
 }
 
 /// Builds the engine request for new objects, and returns it with their ids and bodies. Leaves default values in `new`.
-pub(crate) async fn prepare<T: Ingestible>(
+pub async fn prepare<T: Ingestible>(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,

@@ -7,7 +7,7 @@ use crate::engine::writer::Change;
 use crate::store::ObjectRow;
 
 /// An object type that is stored as it arrives and changes no other object.
-pub(crate) trait Ingestible: DeviceObject {
+pub trait Ingestible: DeviceObject {
     /// Parses one object.
     fn parse(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput>;
 

@@ -56,7 +56,7 @@ impl From<ListError> for ApiError {
 }
 
 /// An object that clients can read, however it is stored.
-pub(crate) trait ReadableObject: Sized + Send {
+pub trait ReadableObject: Sized + Send {
     /// Whether lists start with the newest object.
     const LISTS_NEWEST_FIRST: bool;
 
@@ -168,7 +168,7 @@ pub async fn count<T: StoredObject>(
 
 /// A cursor over the objects that match a filter, oldest first, for bulk deletes. Each step resumes where the last one
 /// ended, so rows that do not match are scanned only once.
-pub struct DeleteCursor {
+pub(crate) struct DeleteCursor {
     filter: ObjectFilter,
     after_id: u64,
     before_id: u64,
@@ -177,7 +177,7 @@ pub struct DeleteCursor {
 impl DeleteCursor {
     /// Creates a cursor over the objects with ids below `before_id`.
     #[must_use]
-    pub fn new<T: StoredObject>(filter: ObjectFilter, before_id: u64) -> Self {
+    pub(crate) fn new<T: StoredObject>(filter: ObjectFilter, before_id: u64) -> Self {
         Self { filter: ObjectFilter { revert: T::NEWEST_FIRST, ..filter }, after_id: 0, before_id }
     }
 
@@ -185,7 +185,7 @@ impl DeleteCursor {
     ///
     /// # Errors
     /// If the store fails.
-    pub async fn next<T: StoredObject>(
+    pub(crate) async fn next<T: StoredObject>(
         &mut self,
         store: impl SqliteExecutor<'_>,
         tenant: &str,
@@ -218,7 +218,7 @@ impl DeleteCursor {
 ///
 /// # Errors
 /// If the store fails.
-pub async fn ids_after<T: StoredObject>(
+pub(crate) async fn ids_after<T: StoredObject>(
     store: impl SqliteExecutor<'_>,
     tenant: &str,
     filter: &ObjectFilter,

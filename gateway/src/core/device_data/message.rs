@@ -11,7 +11,7 @@ use crate::core::api::Api;
 ///
 /// # Errors
 /// If the body is not a JSON object.
-pub(crate) fn message_from_body(
+pub fn message_from_body(
     tenant: &Tenant,
     api: Api,
     action: Action,
@@ -23,7 +23,7 @@ pub(crate) fn message_from_body(
     Ok(message_from_fields(tenant, api, action, text, &fields))
 }
 
-pub(crate) fn message_from_fields(
+pub fn message_from_fields(
     tenant: &Tenant,
     api: Api,
     action: Action,
@@ -52,7 +52,7 @@ pub(crate) fn message_from_fields(
 }
 
 /// Reads an id, which clients send as a string or as a number.
-pub(crate) fn id_text(raw: &str) -> Option<Cow<'_, str>> {
+pub fn id_text(raw: &str) -> Option<Cow<'_, str>> {
     let is_number = raw.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { Some(Cow::Borrowed(raw)) } else { json::string(raw, "").ok() }
 }

@@ -12,7 +12,7 @@ use crate::base::time::timestamps::TimeError;
 use crate::core::fields::{missing_fields_error, parse_id_value, push_decimal, push_self, push_text, scalar_text};
 
 /// Fields that the gateway sets. Values from clients are ignored.
-pub(crate) const SERVER_FIELDS: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
+pub const SERVER_FIELDS: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
 
 /// The names that an API uses for its objects.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ pub struct NewObject {
     /// A hash of a measurement's series names. 0 if the object has no series.
     pub series_hash: u64,
     /// Set for the measurements that commands and rules see.
-    pub arrival: Arrival,
+    pub(crate) arrival: Arrival,
 }
 
 /// How a message with values has reached the gateway.
@@ -152,14 +152,14 @@ pub(crate) fn stored_time(body: &[u8]) -> Box<str> {
 }
 
 /// Returns a string field of a stored object.
-pub(crate) fn stored_text(body: &[u8], key: &str) -> Option<Box<str>> {
+pub fn stored_text(body: &[u8], key: &str) -> Option<Box<str>> {
     let object = with_braces(body);
     let raw = raw_field(std::str::from_utf8(&object).ok()?, key)?;
     json::string(raw, key).ok().map(Box::from)
 }
 
 /// Returns the raw value of a field in JSON that was already validated.
-pub(crate) fn raw_field<'a>(object: &'a str, key: &str) -> Option<&'a str> {
+pub fn raw_field<'a>(object: &'a str, key: &str) -> Option<&'a str> {
     let mut found = None;
     let result = json::for_each_field(object, |name, raw| {
         if name == key {
@@ -171,7 +171,7 @@ pub(crate) fn raw_field<'a>(object: &'a str, key: &str) -> Option<&'a str> {
 }
 
 /// Appends `{"id":"…","self":"…"`, the start of every object.
-pub(crate) fn push_object_start(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
+pub fn push_object_start(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"id\":\"");
     push_decimal(id, out);
     out.extend_from_slice(b"\",");
@@ -193,7 +193,7 @@ pub(crate) fn push_source(source: u64, name: Option<&str>, base_url: &str, out: 
 }
 
 /// Appends `,"NAME":"2021-09-03T12:29:01.664Z"`.
-pub(crate) fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
+pub fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b"\":\"");
@@ -202,7 +202,7 @@ pub(crate) fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
 }
 
 /// Appends the fields in `rest` and the closing brace.
-pub(crate) fn push_object_end(rest: &[u8], out: &mut Vec<u8>) {
+pub fn push_object_end(rest: &[u8], out: &mut Vec<u8>) {
     if !rest.is_empty() {
         out.push(b',');
         out.extend_from_slice(rest);
@@ -211,6 +211,6 @@ pub(crate) fn push_object_end(rest: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Wraps JSON fields in braces.
-pub(crate) fn with_braces(fields: &[u8]) -> Vec<u8> {
+pub fn with_braces(fields: &[u8]) -> Vec<u8> {
     [b"{", fields, b"}"].concat()
 }

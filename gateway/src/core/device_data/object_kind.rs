@@ -18,11 +18,11 @@ use crate::http::caller::Caller;
 use crate::store::{Statement, Value};
 
 /// The description of one kind of object.
-pub(crate) struct ObjectKind {
-    pub(crate) api: Api,
-    pub(crate) names: ApiNames,
-    pub(crate) read_role: Role,
-    pub(crate) admin_role: Role,
+pub struct ObjectKind {
+    pub api: Api,
+    pub names: ApiNames,
+    pub read_role: Role,
+    pub admin_role: Role,
     /// The first part of the identifiers of its errors.
     pub(crate) error_prefix: &'static str,
     /// Deletes rows. Its only parameter is a JSON array of ids.
@@ -30,7 +30,7 @@ pub(crate) struct ObjectKind {
 }
 
 /// An object that belongs to a device.
-pub(crate) trait DeviceObject: ReadableObject + 'static {
+pub trait DeviceObject: ReadableObject + 'static {
     /// The description of its kind.
     const KIND: &'static ObjectKind;
 
@@ -58,12 +58,12 @@ impl ObjectKind {
     }
 
     /// Returns the id from the path, or 404 if it is malformed.
-    pub(crate) fn id(&self, id: Option<u64>) -> Result<u64, ApiError> {
+    pub fn id(&self, id: Option<u64>) -> Result<u64, ApiError> {
         id.ok_or_else(|| self.not_found(None))
     }
 
     /// Rejects objects whose device does not exist in the tenant. The error names the field.
-    pub(crate) fn check_sources(
+    pub fn check_sources(
         &self,
         app: &App,
         principal: &Principal,
@@ -98,7 +98,7 @@ impl ObjectKind {
     }
 
     /// Loads one object of the tenant, or fails with 404.
-    pub(crate) async fn load<T: ReadableObject>(
+    pub async fn load<T: ReadableObject>(
         &self,
         app: &App,
         tenant: &Tenant,
@@ -110,7 +110,7 @@ impl ObjectKind {
 
     /// Like [`ObjectKind::load`], but the user must have `role` or own the device. Other users cannot tell whether the
     /// object exists.
-    pub(crate) async fn load_authorized<T: ReadableObject>(
+    pub async fn load_authorized<T: ReadableObject>(
         &self,
         app: &App,
         caller: &Caller,
@@ -132,7 +132,7 @@ impl ObjectKind {
     }
 
     /// 422 with the identifier of this API.
-    pub(crate) fn unprocessable(&self, message: impl Into<Cow<'static, str>>) -> ApiError {
+    pub fn unprocessable(&self, message: impl Into<Cow<'static, str>>) -> ApiError {
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{}/Unprocessable Entity", self.error_prefix), message)
     }
 

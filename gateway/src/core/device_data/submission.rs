@@ -19,7 +19,7 @@ use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 
 /// Atomically stores and forwards new objects, according to the processing mode.
-pub(crate) async fn ingest<T: Ingestible>(
+pub async fn ingest<T: Ingestible>(
     app: &Arc<App>,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -30,7 +30,7 @@ pub(crate) async fn ingest<T: Ingestible>(
 }
 
 /// Commits a prepared request.
-pub(crate) async fn submit(app: &Arc<App>, caller: &Caller, request: IngestRequest) -> Result<(), ApiError> {
+pub async fn submit(app: &Arc<App>, caller: &Caller, request: IngestRequest) -> Result<(), ApiError> {
     if request.observed.is_empty() {
         return Ok(app.pipeline.submit(&caller.principal.tenant, request.engine_request).await?);
     }
@@ -41,7 +41,7 @@ pub(crate) async fn submit(app: &Arc<App>, caller: &Caller, request: IngestReque
 /// Like [`ingest`], but objects succeed or fail independently: an invalid object or a problem with its topics does not
 /// affect the others. Their order is fixed when this function returns. The returned future resolves once they are
 /// stored.
-pub(crate) async fn queue_each<T: Ingestible>(
+pub async fn queue_each<T: Ingestible>(
     app: &Arc<App>,
     caller: &Caller,
     mode: ProcessingOptions,

@@ -42,7 +42,7 @@ pub fn id_list<'a>(ids: impl IntoIterator<Item = &'a u64>) -> String {
 }
 
 /// Reads an id column, for [`StoredObject::from_row`].
-pub(crate) fn id_column(row: &SqliteRow, name: &str) -> sqlx::Result<u64> {
+pub fn id_column(row: &SqliteRow, name: &str) -> sqlx::Result<u64> {
     Ok(row.try_get::<i64, _>(name)?.cast_unsigned())
 }
 

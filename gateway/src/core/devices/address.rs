@@ -16,7 +16,7 @@ use crate::plugin::SourceDirectory as _;
 const MAX_CANDIDATES: i64 = 10;
 
 /// Returns the objects that an address can mean.
-pub(crate) async fn candidates(app: &App, tenant: &Tenant, address: &str) -> sqlx::Result<Vec<u64>> {
+pub async fn candidates(app: &App, tenant: &Tenant, address: &str) -> sqlx::Result<Vec<u64>> {
     if let Some(id) = address.strip_prefix("id:").and_then(parse_id) {
         return Ok(Vec::from_iter(app.inventory.exists(tenant, id).then_some(id)));
     }
@@ -38,7 +38,7 @@ pub(crate) async fn candidates(app: &App, tenant: &Tenant, address: &str) -> sql
 }
 
 /// Returns an address that means this device and no other.
-pub(crate) async fn address_of(app: &App, tenant: &Tenant, id: u64) -> sqlx::Result<String> {
+pub async fn address_of(app: &App, tenant: &Tenant, id: u64) -> sqlx::Result<String> {
     // Clients remove the path segments `.` and `..` from a URL.
     if let Some(external_id) = app.inventory.external_id(tenant, &id.to_string())
         && !matches!(external_id.as_str(), "." | "..")
@@ -50,24 +50,24 @@ pub(crate) async fn address_of(app: &App, tenant: &Tenant, id: u64) -> sqlx::Res
 }
 
 /// The reverse of [`split_value_address`]. A percent sign is escaped only where it would be misread.
-pub(crate) fn value_address(device: &str, name: &str) -> String {
+pub fn value_address(device: &str, name: &str) -> String {
     let name = name.replace("%25", "%2525").replace("%2F", "%252F").replace('/', "%2F");
     format!("{device}/{name}")
 }
 
 /// Splits `DEVICE/VALUE` at the last slash. In the value's name, `%2F` is a slash and `%25` a percent sign.
-pub(crate) fn split_value_address(text: &str) -> Option<(&str, String)> {
+pub fn split_value_address(text: &str) -> Option<(&str, String)> {
     let (device, name) = text.rsplit_once('/')?;
     Some((device, name.replace("%2F", "/").replace("%25", "%")))
 }
 
-pub(crate) fn no_such_device() -> ApiError {
+pub fn no_such_device() -> ApiError {
     let message = "There is no such device. Use the id in the first column of `tidegate device list --values`, which \
                    renaming does not change, or the device's number as in id:42.";
     ApiError::not_found("device", message)
 }
 
-pub(crate) fn ambiguous_address(candidates: &[u64]) -> ApiError {
+pub fn ambiguous_address(candidates: &[u64]) -> ApiError {
     let addresses: Vec<String> = candidates.iter().map(|id| format!("id:{id}")).collect();
     let message = format!("Several devices have this external id. Use one of: {}.", addresses.join(", "));
     ApiError::new(StatusCode::CONFLICT, "device/Ambiguous", message)

@@ -10,7 +10,7 @@ use crate::core::error::ApiError;
 use crate::store::Statement;
 
 /// Binds an external id to an object. Idempotent.
-pub(crate) async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
+pub async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
     let _object_lock = app.object_locks.lock(object_id).await;
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
     if !app.inventory.exists(tenant, object_id) {
@@ -34,7 +34,7 @@ pub(crate) async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &Extern
 
 /// Waits until these objects are in the in-memory index, which other requests consult. A new object is stored slightly
 /// before it is indexed. The request that creates it holds the locks of its external ids until then.
-pub(crate) async fn wait_until_indexed(
+pub async fn wait_until_indexed(
     app: &App,
     tenant: &Tenant,
     found: impl IntoIterator<Item = (&ExternalId, u64)>,
@@ -47,12 +47,12 @@ pub(crate) async fn wait_until_indexed(
 }
 
 /// The 404 error for an external id that is not bound.
-pub(crate) fn not_found() -> ApiError {
+pub fn not_found() -> ApiError {
     ApiError::not_found("identity", "External ID not found")
 }
 
 /// Unbinds an external id but keeps the object.
-pub(crate) async fn unbind(app: &App, tenant: &Tenant, id: &ExternalId) -> Result<(), ApiError> {
+pub async fn unbind(app: &App, tenant: &Tenant, id: &ExternalId) -> Result<(), ApiError> {
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
     external_id::find(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)?;
     let statement = Statement {

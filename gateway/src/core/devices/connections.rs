@@ -11,13 +11,13 @@ use crate::base::fast_hash::FastHashMap;
 pub struct DeviceConnections(Arc<Mutex<FastHashMap<u64, usize>>>);
 
 /// Counts as a connection of a device until it is dropped.
-pub(crate) struct DeviceConnectionGuard {
+pub struct DeviceConnectionGuard {
     connections: DeviceConnections,
     device: u64,
 }
 
 impl DeviceConnections {
-    pub(crate) fn add(&self, device: u64) -> DeviceConnectionGuard {
+    pub fn add(&self, device: u64) -> DeviceConnectionGuard {
         *self.0.lock().entry(device).or_default() += 1;
         DeviceConnectionGuard { connections: self.clone(), device }
     }

@@ -20,7 +20,7 @@ use crate::http::caller::Caller;
 use crate::store::Statement;
 
 /// Stores and publishes a new object according to `mode`. `extra_statements` adds statements to the commit.
-pub(crate) async fn create_object(
+pub async fn create_object(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -33,7 +33,7 @@ pub(crate) async fn create_object(
 }
 
 /// Like [`store_new_objects`], within the caller's share of the tenant's objects.
-pub(crate) async fn create_objects(
+pub async fn create_objects(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -63,7 +63,7 @@ pub(crate) async fn create_objects(
 
 /// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra_statements`
 /// gets the first id and adds statements to the commit.
-pub(crate) async fn store_new_objects(
+pub async fn store_new_objects(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -107,7 +107,7 @@ pub(crate) async fn store_new_objects(
 }
 
 /// Runs the checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.
-pub(crate) async fn check_new_object(app: &App, tenant: &Tenant, new: NewManagedObject) -> Result<(), ApiError> {
+pub async fn check_new_object(app: &App, tenant: &Tenant, new: NewManagedObject) -> Result<(), ApiError> {
     check_object_limit(app, tenant, 1)?;
     reserve_external_ids(app, tenant, &[new]).await.map(drop)
 }

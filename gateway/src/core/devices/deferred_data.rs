@@ -14,18 +14,18 @@ use crate::base::message::Tenant;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A component that keeps device data in memory while nobody waits for it.
-pub(crate) trait DeferredDataSource: Send + Sync {
+pub trait DeferredDataSource: Send + Sync {
     /// Commits that data now. The future may be dropped.
     fn commit_deferred(&self) -> BoxFuture<'_, ()>;
 }
 
 /// The [`DeferredDataSource`]s of all tenants.
 #[derive(Default)]
-pub(crate) struct DeferredData(Mutex<Vec<(Tenant, Weak<dyn DeferredDataSource>)>>);
+pub struct DeferredData(Mutex<Vec<(Tenant, Weak<dyn DeferredDataSource>)>>);
 
 impl DeferredData {
     /// Adds a source until it is dropped.
-    pub(crate) fn register(&self, tenant: &Tenant, source: &Arc<impl DeferredDataSource + 'static>) {
+    pub fn register(&self, tenant: &Tenant, source: &Arc<impl DeferredDataSource + 'static>) {
         let source = Arc::downgrade(source);
         let mut sources = self.0.lock();
         sources.retain(|(_, source)| source.strong_count() > 0);

@@ -25,16 +25,16 @@ const MAX_DELETE_ATTEMPTS: usize = 8;
 
 /// How much of the hierarchy a DELETE covers.
 #[derive(Clone, Copy)]
-pub(crate) struct CascadeOptions {
+pub struct CascadeOptions {
     /// `cascade`: all descendants, if the object is a device or a group.
-    pub(crate) cascade: bool,
+    pub cascade: bool,
     /// `forceCascade`: all descendants.
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 /// Deletes an object and the descendants that `options` selects, with their subscriptions, links and external ids, in
 /// one commit. Fails unless the caller may delete them all.
-pub(crate) async fn delete_with_descendants(
+pub async fn delete_with_descendants(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,

@@ -15,33 +15,33 @@ use crate::core::paging::check_value_bytes;
 use crate::store::{Statement, Value};
 
 /// For each device.
-pub(crate) const MAX_DESCRIBED_VALUES: usize = 1000;
+pub const MAX_DESCRIBED_VALUES: usize = 1000;
 
 /// How a value is shown. This is also its JSON, in the store and in the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ValueDescription {
+pub struct ValueDescription {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) label: Option<String>,
+    pub label: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) unit: Option<String>,
+    pub unit: Option<String>,
     /// Whether the value is about the device itself, such as its link quality or one of its settings.
     #[serde(rename = "diagnostic")]
-    pub(crate) is_diagnostic: bool,
+    pub is_diagnostic: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) decimals: Option<u8>,
+    pub decimals: Option<u8>,
 }
 
 #[derive(Default)]
-pub(crate) struct DeviceDescription {
-    pub(crate) model: Option<String>,
-    pub(crate) manufacturer: Option<String>,
+pub struct DeviceDescription {
+    pub model: Option<String>,
+    pub manufacturer: Option<String>,
     /// By the displayed name of the value.
-    pub(crate) values: BTreeMap<String, ValueDescription>,
+    pub values: BTreeMap<String, ValueDescription>,
 }
 
 /// Sets the description of a value. It writes nothing if that is unchanged, or if the device has been deleted or has
 /// [`MAX_DESCRIBED_VALUES`] others.
-pub(crate) fn describe_statement(device: u64, name: &str, description: &ValueDescription) -> Statement {
+pub fn describe_statement(device: u64, name: &str, description: &ValueDescription) -> Statement {
     let sql = "INSERT INTO value_description(device, name, body)
                SELECT * FROM (SELECT id, ? AS name, ? FROM managed_object WHERE id = ?) AS added
                WHERE (SELECT count(*) FROM value_description WHERE device = added.id AND name != added.name) < ?
@@ -57,7 +57,7 @@ pub(crate) fn describe_statement(device: u64, name: &str, description: &ValueDes
 }
 
 /// Deletes the description of a value. A trigger deletes its retained value.
-pub(crate) fn forget_statement(device: u64, name: &str) -> Statement {
+pub fn forget_statement(device: u64, name: &str) -> Statement {
     let sql = "DELETE FROM value_description WHERE device = ? AND name = ?";
     Statement { sql, values: vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())] }
 }

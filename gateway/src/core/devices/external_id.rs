@@ -82,7 +82,7 @@ pub(crate) fn limit_error(limit: usize) -> ApiError {
 
 impl ExternalId {
     /// Appends the percent-encoded URL path of this id.
-    pub(crate) fn push_path(&self, out: &mut Vec<u8>) {
+    pub fn push_path(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(EXTERNAL_IDS_PATH.as_bytes());
         push_segment(&self.kind, out);
         out.push(b'/');
@@ -90,7 +90,7 @@ impl ExternalId {
     }
 
     /// Validates a type and a value.
-    pub(crate) fn new(kind: &str, value: &str) -> Result<Self, InvalidInput> {
+    pub fn new(kind: &str, value: &str) -> Result<Self, InvalidInput> {
         Ok(Self {
             kind: check_text(kind, "the type of the external id")?,
             value: check_text(value, "the external id")?,
@@ -110,7 +110,7 @@ impl ExternalId {
     }
 
     /// Returns the statement that binds this id to an object.
-    pub(crate) fn bind_statement(&self, tenant: &Tenant, object_id: u64) -> Statement {
+    pub fn bind_statement(&self, tenant: &Tenant, object_id: u64) -> Statement {
         let mut values = self.key_values(tenant);
         values.push(Value::Int(object_id.cast_signed()));
         Statement { sql: "INSERT INTO external_id(tenant, type, value, object) VALUES (?, ?, ?, ?)", values }

@@ -54,7 +54,7 @@ pub struct InventoryCounts {
     /// The number of managed objects.
     pub objects: usize,
     /// The number of links between them.
-    pub links: usize,
+    pub(crate) links: usize,
 }
 
 /// A traversal reached more objects than its limit.
@@ -101,7 +101,7 @@ impl InventoryIndex {
     }
 
     /// How many objects each user has created.
-    pub(crate) fn shares(&self) -> &ObjectShares {
+    pub fn shares(&self) -> &ObjectShares {
         &self.shares
     }
 
@@ -142,14 +142,14 @@ impl InventoryIndex {
     }
 
     /// Removes an external id.
-    pub fn unbind_external_id(&self, tenant: &Tenant, kind: &str, value: &str) {
+    pub(crate) fn unbind_external_id(&self, tenant: &Tenant, kind: &str, value: &str) {
         let mut state = self.write();
         state.external_ids.unbind(tenant, kind, value);
         state.revision += 1;
     }
 
     /// Sets whether an object has a group type.
-    pub fn set_group(&self, id: u64, is_group: bool) {
+    pub(crate) fn set_group(&self, id: u64, is_group: bool) {
         if let Some(object) = self.write().by_id.get_mut(&id) {
             object.is_group = is_group;
         }
@@ -193,19 +193,19 @@ impl InventoryIndex {
     }
 
     /// Removes a link.
-    pub fn unlink(&self, kind: LinkKind, parent: u64, child: u64) {
+    pub(crate) fn unlink(&self, kind: LinkKind, parent: u64, child: u64) {
         self.write().unlink(kind, parent, child);
     }
 
     /// Whether `child` is a child of this kind.
     #[must_use]
-    pub fn is_child(&self, kind: LinkKind, parent: u64, child: u64) -> bool {
+    pub(crate) fn is_child(&self, kind: LinkKind, parent: u64, child: u64) -> bool {
         self.read().links(parent).is_some_and(|links| links.children.contains(&(kind, child)))
     }
 
     /// Returns the number of an object's children of all kinds.
     #[must_use]
-    pub fn child_count(&self, parent: u64) -> usize {
+    pub(crate) fn child_count(&self, parent: u64) -> usize {
         self.read().links(parent).map_or(0, |links| links.children.len())
     }
 

@@ -15,7 +15,7 @@ use crate::core::error::ApiError;
 use crate::store::{Statement, Value};
 
 /// Links existing objects to a parent.
-pub(crate) async fn add_links(
+pub async fn add_links(
     app: &App,
     tenant: &Tenant,
     kind: LinkKind,
@@ -51,7 +51,7 @@ pub(crate) async fn add_links(
 }
 
 /// Checks that the parent can take `additional` children. The caller holds the parent's lock.
-pub(crate) fn check_link_limits(app: &App, tenant: &Tenant, parent: u64, additional: usize) -> Result<(), ApiError> {
+pub fn check_link_limits(app: &App, tenant: &Tenant, parent: u64, additional: usize) -> Result<(), ApiError> {
     let limits = &app.config.limits;
     if app.inventory.child_count(parent) + additional > limits.children_per_object {
         let limit = limits.children_per_object;
@@ -71,7 +71,7 @@ pub(crate) fn check_link_limits(app: &App, tenant: &Tenant, parent: u64, additio
     Ok(())
 }
 
-pub(crate) fn insert_statement(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Statement {
+pub fn insert_statement(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Statement {
     Statement {
         sql: "INSERT INTO link(parent, kind, child) SELECT ?, ?, value FROM json_each(?)",
         values: link_values(kind, parent, children),
@@ -79,7 +79,7 @@ pub(crate) fn insert_statement(kind: LinkKind, parent: u64, children: &BTreeSet<
 }
 
 /// Adding or removing a link updates `lastUpdated` at both ends.
-pub(crate) fn touch_statement<'a>(objects: impl IntoIterator<Item = &'a u64>, now_ms: i64) -> Statement {
+pub fn touch_statement<'a>(objects: impl IntoIterator<Item = &'a u64>, now_ms: i64) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET updated = ? WHERE id IN (SELECT value FROM json_each(?))",
         values: vec![Value::Int(now_ms), Value::Text(id_list(objects))],
@@ -91,7 +91,7 @@ fn link_values(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Vec<Val
 }
 
 /// Removes links, which must all exist.
-pub(crate) async fn remove_links(
+pub async fn remove_links(
     app: &App,
     tenant: &Tenant,
     kind: LinkKind,
@@ -121,7 +121,7 @@ pub(crate) async fn remove_links(
 }
 
 /// Fails with 422, in Cumulocity's wording, if the link does not exist.
-pub(crate) fn require_child(app: &App, kind: LinkKind, parent: u64, child: u64) -> Result<(), ApiError> {
+pub fn require_child(app: &App, kind: LinkKind, parent: u64, child: u64) -> Result<(), ApiError> {
     if app.inventory.is_child(kind, parent, child) {
         return Ok(());
     }

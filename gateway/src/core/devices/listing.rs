@@ -33,9 +33,9 @@ macro_rules! device_query {
 }
 
 /// What the registry knows about a device.
-pub(crate) struct DeviceEntry {
-    pub(crate) id: u64,
-    pub(crate) name: Option<String>,
+pub struct DeviceEntry {
+    pub id: u64,
+    pub name: Option<String>,
     pub(crate) owner: Option<String>,
 }
 
@@ -47,7 +47,7 @@ impl FromRow<'_, SqliteRow> for DeviceEntry {
 }
 
 /// Returns a page of devices, sorted by name. An empty `search` matches all. They are only counted on request.
-pub(crate) async fn list(
+pub async fn list(
     app: &App,
     tenant: &Tenant,
     search: &str,
@@ -79,7 +79,7 @@ pub(crate) async fn list(
 
 /// Returns the device with this address, if the caller has `role` or owns it. Other callers do not learn whether it
 /// exists.
-pub(crate) async fn find(app: &App, caller: &Caller, role: Role, address: &str) -> Result<DeviceEntry, ApiError> {
+pub async fn find(app: &App, caller: &Caller, role: Role, address: &str) -> Result<DeviceEntry, ApiError> {
     let id = resolve(app, caller, role, address).await?;
     let query = sqlx::query_as(device_query!("id, name, owner", "AND key.id = ?4"));
     let query = query.bind(caller.principal.tenant.as_str()).bind("").bind(None::<&str>).bind(id.cast_signed());
@@ -87,7 +87,7 @@ pub(crate) async fn find(app: &App, caller: &Caller, role: Role, address: &str) 
 }
 
 /// Like [`find`], for any managed object. Child devices and assets can have values too.
-pub(crate) async fn find_object(
+pub async fn find_object(
     app: &App,
     caller: &Caller,
     role: Role,
@@ -100,7 +100,7 @@ pub(crate) async fn find_object(
 }
 
 /// Like [`find_object`], but returns only the id.
-pub(crate) async fn resolve(app: &App, caller: &Caller, role: Role, address: &str) -> Result<u64, ApiError> {
+pub async fn resolve(app: &App, caller: &Caller, role: Role, address: &str) -> Result<u64, ApiError> {
     let ids = candidates(app, &caller.principal.tenant, address).await?;
     ownership::require(app, caller, role, ids.clone()).await?;
     match ids[..] {

@@ -31,13 +31,13 @@ const MAX_TEXT_CHARS: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewManagedObject {
     /// `type`.
-    pub kind: Option<Box<str>>,
+    pub(crate) kind: Option<Box<str>>,
     /// `creationTime`, in milliseconds since 1970.
-    pub created_ms: Option<i64>,
+    pub(crate) created_ms: Option<i64>,
     /// `externalIds`. They are bound to the object, not stored in its body.
     pub external_ids: Vec<ExternalId>,
     /// See [`ManagedObject::body`].
-    pub body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 /// A stored managed object.
@@ -189,7 +189,7 @@ impl ManagedObject {
     /// Appends the object as one line of JSON for notifications. As in Cumulocity, the references are empty.
     ///
     /// `base_url` has no trailing slash.
-    pub fn render(&self, base_url: &str, out: &mut Vec<u8>) {
+    pub(crate) fn render(&self, base_url: &str, out: &mut Vec<u8>) {
         self.render_with(base_url, push_empty_references, out);
     }
 
@@ -224,19 +224,19 @@ impl ManagedObject {
 
     /// Whether the object is a group. Deleting a group also deletes its subgroups.
     #[must_use]
-    pub fn is_group(&self) -> bool {
+    pub(crate) fn is_group(&self) -> bool {
         self.is_group_by_type() || self.has_fragment("c8y_IsDeviceGroup")
     }
 
     /// Whether the object has a group type.
     #[must_use]
-    pub fn is_group_by_type(&self) -> bool {
+    pub(crate) fn is_group_by_type(&self) -> bool {
         self.kind.as_deref().is_some_and(is_group_type)
     }
 
     /// Whether the object has the fragment `c8y_IsDevice`.
     #[must_use]
-    pub fn is_device(&self) -> bool {
+    pub(crate) fn is_device(&self) -> bool {
         self.has_fragment("c8y_IsDevice")
     }
 
@@ -245,12 +245,12 @@ impl ManagedObject {
     }
 
     /// The body as a JSON object.
-    pub(crate) fn to_json(&self) -> String {
+    pub fn to_json(&self) -> String {
         format!("{{{}}}", String::from_utf8_lossy(&self.body))
     }
 
     /// Reads a row with all columns except the tenant.
-    pub(crate) fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
+    pub fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
         Ok(Self {
             id: row.try_get::<i64, _>("id")?.cast_unsigned(),
             kind: row.try_get::<Option<String>, _>("type")?.map(Box::from),

@@ -13,20 +13,20 @@ use crate::base::message::Tenant;
 use crate::store::{Statement, Value};
 
 /// The part of a limit that is reserved.
-pub(crate) fn reserve_of(limit: usize) -> usize {
+pub fn reserve_of(limit: usize) -> usize {
     limit / 10
 }
 
 /// Whether a user that has created `created` objects may create the next one, if `used` of `limit` exist. Each user
 /// can take at most half of what is left of the reserve.
-pub(crate) fn is_within_share(created: usize, used: usize, limit: usize) -> bool {
+pub fn is_within_share(created: usize, used: usize, limit: usize) -> bool {
     let free = limit.saturating_sub(used);
     free > reserve_of(limit) || created < free
 }
 
 /// How many objects each user has created.
 #[derive(Debug, Default)]
-pub(crate) struct ObjectShares(Mutex<HashMap<Tenant, HashMap<String, usize>>>);
+pub struct ObjectShares(Mutex<HashMap<Tenant, HashMap<String, usize>>>);
 
 impl ObjectShares {
     pub(super) async fn load(&self, store: &SqlitePool) -> sqlx::Result<()> {
@@ -38,18 +38,18 @@ impl ObjectShares {
         Ok(())
     }
 
-    pub(crate) fn created_by(&self, tenant: &Tenant, user: &str) -> usize {
+    pub fn created_by(&self, tenant: &Tenant, user: &str) -> usize {
         self.0.lock().get(tenant).and_then(|users| users.get(user)).copied().unwrap_or_default()
     }
 
     /// Call this once [`ObjectShares::add_statement`] is committed.
-    pub(crate) fn add(&self, tenant: &Tenant, user: &str, count: usize) {
+    pub fn add(&self, tenant: &Tenant, user: &str, count: usize) {
         let mut tenants = self.0.lock();
         let created = tenants.entry(tenant.clone()).or_default().entry(user.to_owned()).or_default();
         *created = created.saturating_add(count);
     }
 
-    pub(crate) fn add_statement(tenant: &Tenant, user: &str, count: usize) -> Statement {
+    pub fn add_statement(tenant: &Tenant, user: &str, count: usize) -> Statement {
         Statement {
             sql: "UPDATE user SET created_objects = created_objects + ? WHERE tenant = ? AND name = ?",
             values: vec![Value::Int(count as i64), Value::Text(tenant.to_string()), Value::Text(user.to_owned())],

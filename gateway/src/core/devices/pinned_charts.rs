@@ -17,7 +17,7 @@ use crate::core::error::ApiError;
 use crate::store::{Statement, Value};
 
 /// For each tenant. An open first page queries the history of each one.
-pub(crate) const MAX_CHARTS: usize = 12;
+pub const MAX_CHARTS: usize = 12;
 /// The console has this many colours.
 const MAX_VALUES: usize = 10;
 const MAX_NAME_CHARS: usize = 80;
@@ -28,7 +28,7 @@ const MAX_RANGE_DIGITS: usize = 4;
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("x-suggest" = true))]
-pub(crate) struct ChartSpec {
+pub struct ChartSpec {
     /// The values to draw as lines or steps, each as `DEVICE/VALUE`. Write a slash in a value's name as `%2F`.
     // Always stored, and first: `recover` recognizes the rows by it.
     #[serde(default)]
@@ -64,7 +64,7 @@ enum BarPeriod {
 
 impl ChartSpec {
     /// Parses well-formed JSON.
-    pub(crate) fn parse(text: &str) -> Result<Self, InvalidInput> {
+    pub fn parse(text: &str) -> Result<Self, InvalidInput> {
         let mut chart: Self = spec::parse(text)?;
         if !(1..=MAX_VALUES).contains(&(chart.values.len() + chart.consumption.len())) {
             let reason = format!("a chart needs 1 to {MAX_VALUES} values, including those of `consumption`");
@@ -122,7 +122,7 @@ fn check_values(field: &str, values: &[String]) -> Result<(), InvalidInput> {
     Ok(())
 }
 
-pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
+pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     // Clients remove the path segments `.` and `..` from a URL.
     let is_blank = name.trim_matches(['.', ' ']).is_empty();
     if is_blank || name.chars().count() > MAX_NAME_CHARS || name.contains(char::is_control) {
@@ -135,7 +135,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
 }
 
 /// The stored fields of each chart, by its name.
-pub(crate) async fn load(
+pub async fn load(
     app: &App,
     tenant: &Tenant,
 ) -> sqlx::Result<BTreeMap<String, serde_json::Map<String, serde_json::Value>>> {
@@ -145,14 +145,14 @@ pub(crate) async fn load(
     Ok(rows.into_iter().map(|(name, spec)| (name, serde_json::from_str(&spec).unwrap_or_default())).collect())
 }
 
-pub(crate) async fn store(app: &App, tenant: &Tenant, name: String, chart: ChartSpec) -> Result<(), ApiError> {
+pub async fn store(app: &App, tenant: &Tenant, name: String, chart: ChartSpec) -> Result<(), ApiError> {
     let sql = "INSERT OR REPLACE INTO pinned_chart(tenant, name, spec) VALUES (?, ?, ?)";
     let spec = serde_json::to_string(&chart).expect("invariant: all keys are text");
     let values = vec![Value::Text(tenant.as_str().to_owned()), Value::Text(name), Value::Text(spec)];
     Ok(app.writer.commit_rows(vec![Statement { sql, values }]).await?)
 }
 
-pub(crate) async fn remove(app: &App, tenant: &Tenant, name: String) -> Result<(), ApiError> {
+pub async fn remove(app: &App, tenant: &Tenant, name: String) -> Result<(), ApiError> {
     let sql = "DELETE FROM pinned_chart WHERE tenant = ? AND name = ?";
     let values = vec![Value::Text(tenant.as_str().to_owned()), Value::Text(name)];
     Ok(app.writer.delete_rows(vec![Statement { sql, values }]).await?)

@@ -6,18 +6,18 @@ use crate::base::message::Tenant;
 use crate::store::{Statement, Value};
 
 /// For each tenant.
-pub(crate) const MAX_PINS: usize = 100;
+pub const MAX_PINS: usize = 100;
 
 /// The id of a device, and the name of a value, which the device need not have reported yet.
-pub(crate) type PinnedValue = (u64, String);
+pub type PinnedValue = (u64, String);
 
-pub(crate) async fn load(store: &SqlitePool, tenant: &Tenant) -> sqlx::Result<Vec<PinnedValue>> {
+pub async fn load(store: &SqlitePool, tenant: &Tenant) -> sqlx::Result<Vec<PinnedValue>> {
     let sql = "SELECT device, name FROM pinned_value WHERE tenant = ? ORDER BY position";
     sqlx::query_as(sql).bind(tenant.as_str()).fetch_all(store).await
 }
 
 /// Replaces the list. A repeated pin keeps its first position.
-pub(crate) fn replace_statements(tenant: &Tenant, pins: Vec<PinnedValue>) -> Vec<Statement> {
+pub fn replace_statements(tenant: &Tenant, pins: Vec<PinnedValue>) -> Vec<Statement> {
     let values = vec![Value::Text(tenant.as_str().to_owned())];
     let mut statements = vec![Statement { sql: "DELETE FROM pinned_value WHERE tenant = ?", values }];
     for (position, (device, name)) in (0..).zip(pins) {

@@ -21,20 +21,20 @@ use crate::http::caller::Caller;
 /// Keeps each read short.
 const DEVICES_PER_READ: usize = 2000;
 
-pub(crate) struct DeviceStatus {
-    pub(crate) id: u64,
-    pub(crate) address: String,
-    pub(crate) name: Option<String>,
-    pub(crate) description: DeviceDescription,
+pub struct DeviceStatus {
+    pub id: u64,
+    pub address: String,
+    pub name: Option<String>,
+    pub description: DeviceDescription,
     /// Only known for a device that is connected, or whose availability is reported or monitored.
-    pub(crate) online: Option<bool>,
-    pub(crate) last_seen_ms: Option<i64>,
+    pub online: Option<bool>,
+    pub last_seen_ms: Option<i64>,
     /// `None` if the caller may not read the device's measurements.
-    pub(crate) values: Option<DeviceValues>,
+    pub values: Option<DeviceValues>,
 }
 
 /// Returns the status of each device, from the data that the caller may read.
-pub(crate) async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) -> Result<Vec<DeviceStatus>, ApiError> {
+pub async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) -> Result<Vec<DeviceStatus>, ApiError> {
     let principal = &caller.principal;
     let may_read =
         |entry: &DeviceEntry, role: Role| principal.allows(role) || entry.owner.as_deref() == Some(&*principal.user);
@@ -72,7 +72,7 @@ pub(crate) async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) 
 }
 
 /// Returns the managed objects of a tenant that are known to be offline.
-pub(crate) async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u64>> {
+pub async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u64>> {
     let query = sqlx::query_scalar("SELECT id FROM managed_object_key WHERE tenant = ?").bind(tenant.as_str());
     let ids: Vec<u64> = query.fetch_all(&mut *app.long_reads.begin_step().await?).await?;
     let mut offline = BTreeSet::new();
@@ -114,7 +114,7 @@ fn is_sign_of_life(value: &CurrentValue) -> bool {
 }
 
 /// Returns the values of all types of distinct devices, in the same order. The caller must check access to them.
-pub(crate) async fn current_values(app: &App, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
+pub async fn current_values(app: &App, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
     let mut all_values = app.current_values.read(app, devices).await?;
     let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
     let mut all_retained = retained_values::load(&app.store, devices).await?;

@@ -18,23 +18,23 @@ use crate::http::caller::Caller;
 use crate::store::{Statement, Value};
 
 /// Updates the in-memory index and the availability monitor after an object was stored.
-pub(crate) fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {
+pub fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {
     app.inventory.insert(tenant, object.id, object.name().as_deref());
     app.inventory.set_group(object.id, object.is_group_by_type());
     app.availability.on_stored(tenant, object.id, &object.body, &app.clock);
 }
 
-pub(crate) fn not_found() -> ApiError {
+pub fn not_found() -> ApiError {
     ApiError::not_found("inventory", "Finding device data from database failed")
 }
 
-pub(crate) async fn load(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<ManagedObject, ApiError> {
+pub async fn load(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<ManagedObject, ApiError> {
     let id = id.ok_or_else(not_found)?;
     managed_object::get(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)
 }
 
 /// Renders the object for notifications.
-pub(crate) fn render(object: &ManagedObject, caller: &Caller) -> Bytes {
+pub fn render(object: &ManagedObject, caller: &Caller) -> Bytes {
     let mut body = Vec::new();
     object.render(&caller.base_url, &mut body);
     body.into()
@@ -45,7 +45,7 @@ fn type_value(object: &ManagedObject) -> Value {
 }
 
 /// Builds the notification message for an object.
-pub(crate) fn build_message(tenant: &Tenant, object: &ManagedObject, action: Action, body: Bytes) -> Arc<Message> {
+pub fn build_message(tenant: &Tenant, object: &ManagedObject, action: Action, body: Bytes) -> Arc<Message> {
     Arc::new(Message {
         tenant: tenant.clone(),
         api: Api::ManagedObjects.into(),
@@ -57,7 +57,7 @@ pub(crate) fn build_message(tenant: &Tenant, object: &ManagedObject, action: Act
     })
 }
 
-pub(crate) fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> Statement {
+pub fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> Statement {
     Statement {
         sql: "INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (?, ?, ?, ?, ?, ?)",
         values: vec![
@@ -71,7 +71,7 @@ pub(crate) fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> State
     }
 }
 
-pub(crate) fn update_statement(object: &ManagedObject) -> Statement {
+pub fn update_statement(object: &ManagedObject) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET type = ?, updated = ?, body = ? WHERE id = ?",
         values: vec![
@@ -84,16 +84,16 @@ pub(crate) fn update_statement(object: &ManagedObject) -> Statement {
 }
 
 /// The outcome of a request that was not rejected entirely.
-pub(crate) struct SubmitOutcome {
+pub struct SubmitOutcome {
     /// The change is stored, so the in-memory state must be updated whatever the response is.
-    pub(crate) stored: bool,
+    pub stored: bool,
     /// Whether the messages were published. As in Cumulocity, a full backlog rejects the messages but not the stored
     /// change.
-    pub(crate) published: Result<(), ApiError>,
+    pub published: Result<(), ApiError>,
 }
 
 /// Stores and publishes changed objects according to `mode`.
-pub(crate) async fn submit(
+pub async fn submit(
     app: &App,
     tenant: &Tenant,
     mode: ProcessingOptions,

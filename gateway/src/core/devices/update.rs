@@ -11,14 +11,14 @@ use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 
 /// The object after an update.
-pub(crate) enum UpdateOutcome {
+pub enum UpdateOutcome {
     Changed(ManagedObject),
     /// The patch set no fields, and only counts as a sign of life.
     Heartbeat(ManagedObject),
 }
 
 /// Merges a JSON patch into an object, according to `mode`. The caller must check access to the object.
-pub(crate) async fn update_object(
+pub async fn update_object(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,

@@ -10,7 +10,7 @@ use crate::core::device_data::table_mapping::id_list;
 const MAX_NAMES: i64 = 10_000;
 
 /// The names of a device's values, each with whether the value is a text.
-pub(crate) async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sqlx::Result<Vec<(String, bool)>> {
+pub async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sqlx::Result<Vec<(String, bool)>> {
     let sql = "SELECT name, json_type(json) = 'text' FROM discrete_value WHERE source = ?1 UNION ALL
                SELECT iif(fragment = name, name, fragment || '.' || name), 0 FROM measurement_series WHERE source = ?1
                UNION SELECT name, json_type(json) = 'text' FROM retained_value WHERE device = ?1 LIMIT ?2";
@@ -18,7 +18,7 @@ pub(crate) async fn of_device(store: impl SqliteExecutor<'_>, device: u64) -> sq
 }
 
 /// The devices of all tenants that have a value with one of these names.
-pub(crate) async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sqlx::Result<Vec<u64>> {
+pub async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sqlx::Result<Vec<u64>> {
     let sql = "SELECT source FROM measurement_series
                WHERE iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?1))
                UNION SELECT device FROM retained_value WHERE name IN (SELECT value FROM json_each(?1))
@@ -27,7 +27,7 @@ pub(crate) async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str])
 }
 
 /// The on/off values that devices have announced. Their numbers, 1 and 0, are only copies for outputs.
-pub(crate) async fn announced_on_off(
+pub async fn announced_on_off(
     store: impl SqliteExecutor<'_>,
     devices: &[u64],
 ) -> sqlx::Result<BTreeSet<(u64, String)>> {

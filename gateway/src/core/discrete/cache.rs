@@ -25,26 +25,26 @@ use crate::store::Statement;
 const MAX_CACHE_BYTES: usize = 12 << 20;
 
 /// The discrete values that one message has for one device and time.
-pub(crate) struct DiscreteReport {
-    pub(crate) time_ms: i64,
-    pub(crate) values: NamedDiscreteValues,
+pub struct DiscreteReport {
+    pub time_ms: i64,
+    pub values: NamedDiscreteValues,
     /// Whether the message also gave measurements or other objects.
-    pub(crate) has_objects: bool,
-    pub(crate) arrival: Arrival,
+    pub has_objects: bool,
+    pub arrival: Arrival,
 }
 
 impl DiscreteReport {
     /// Whether it says only that the device is offline. Such a message comes from a broker or a bridge.
-    pub(crate) fn is_offline_report(&self) -> bool {
+    pub fn is_offline_report(&self) -> bool {
         matches!(&*self.values, [(name, DiscreteValue::OnOff(false))] if name == ONLINE)
     }
 }
 
 /// For each reason, the name of a value whose change a batch has not written.
 #[derive(Default)]
-pub(crate) struct UnwrittenValues<'a> {
-    pub(crate) volatile: Option<&'a str>,
-    pub(crate) refused: Option<&'a str>,
+pub struct UnwrittenValues<'a> {
+    pub volatile: Option<&'a str>,
+    pub refused: Option<&'a str>,
 }
 
 impl<'a> UnwrittenValues<'a> {

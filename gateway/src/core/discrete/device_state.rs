@@ -11,7 +11,7 @@ use crate::base::reading::{DiscreteValue, for_each_value};
 use crate::base::time::timestamps::DAY_MS;
 use crate::core::device_data::object::NewObject;
 
-pub(crate) const MAX_VALUES_PER_DEVICE: usize = 100;
+pub const MAX_VALUES_PER_DEVICE: usize = 100;
 /// At `MAX_VALUES_PER_DEVICE`, a new value replaces one that has not been reported for this long.
 const ABANDONED_AFTER_MS: i64 = 7 * DAY_MS;
 /// A text is volatile once it has changed this many times in a row, and never to the same text.

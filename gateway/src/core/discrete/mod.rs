@@ -5,9 +5,9 @@
 //!
 //! `migrations/0034_discrete_values.sql` describes the tables.
 
-pub(crate) mod cache;
-pub(crate) mod device_state;
-pub(crate) mod rows;
+pub mod cache;
+pub mod device_state;
+pub mod rows;
 
 /// The name of the on/off value with which a device reports its availability.
-pub(crate) const ONLINE: &str = "online";
+pub const ONLINE: &str = "online";

@@ -55,7 +55,7 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
 }
 
 /// Returns the times and values on one page of a value's history, newest first.
-pub(crate) async fn list_changes(
+pub async fn list_changes(
     app: &SharedState,
     device: u64,
     name: &str,

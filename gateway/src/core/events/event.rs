@@ -20,7 +20,7 @@ use crate::http::caller::Caller;
 use crate::store::ObjectRow;
 
 /// The names that the API uses for events.
-pub const NAMES: ApiNames = ApiNames { singular: "event", collection: "eventcollection", plural: "events" };
+pub(crate) const NAMES: ApiNames = ApiNames { singular: "event", collection: "eventcollection", plural: "events" };
 const PATH: &str = "/event/events/";
 /// Cumulocity OpenAPI: "Only its text description and custom fragments can be updated".
 const UPDATE_RULES: UpdateRules = UpdateRules {
@@ -36,15 +36,15 @@ pub struct Event {
     /// The event id.
     pub id: u64,
     /// The id of the source device.
-    pub source: u64,
+    pub(crate) source: u64,
     /// `type`. It is also in the body.
-    pub kind: Box<str>,
+    pub(crate) kind: Box<str>,
     /// `time` in milliseconds since 1970.
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
     /// Creation time, in milliseconds since 1970.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// Time of the last change.
-    pub updated_ms: i64,
+    pub(crate) updated_ms: i64,
     /// The JSON fields, in the format of [`NewObject::body`].
     pub body: Bytes,
 }
@@ -53,14 +53,14 @@ pub struct Event {
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
+pub(crate) fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
     object::parse(fields, &["source", "type", "text", "time"], |name, _| check_name(name))
 }
 
 impl Event {
     /// Creates the stored form of a new event.
     #[must_use]
-    pub fn new(id: u64, new: NewObject, now_ms: i64) -> Self {
+    pub(crate) fn new(id: u64, new: NewObject, now_ms: i64) -> Self {
         let NewObject { source, kind, time_ms, body, .. } = new;
         Self { id, source, kind, time_ms, created_ms: now_ms, updated_ms: now_ms, body }
     }
@@ -88,14 +88,14 @@ impl Event {
 
     /// `time` as the client wrote it.
     #[must_use]
-    pub fn time(&self) -> Box<str> {
+    pub(crate) fn time(&self) -> Box<str> {
         object::stored_time(&self.body)
     }
 
     /// Appends the event as one line of JSON, as used in both responses and notifications.
     ///
     /// `name` is the device's name. `base_url` has no trailing slash.
-    pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
+    pub(crate) fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
         object::push_object_start(self.id, base_url, PATH, out);
         object::push_source(self.source, name, base_url, out);
         object::push_time("creationTime", self.created_ms, out);

@@ -1,4 +1,4 @@
 //! Events: their fields and storage.
 
 pub mod event;
-pub(crate) mod updates;
+pub mod updates;

@@ -14,7 +14,7 @@ use crate::store::{Statement, Value};
 
 /// Stores and publishes an updated event according to `mode`, with `extra` in the same commit. Returns the event's
 /// JSON.
-pub(crate) async fn submit_update(
+pub async fn submit_update(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,

@@ -37,7 +37,7 @@ impl History {
 
     /// Like [`History::lock`], for a client's request. Requests queue among themselves first. Otherwise each step of
     /// sealing or eviction would wait for all of them, and a burst of deletions could let the store fill up.
-    pub async fn lock_for_request(&self) -> HistoryLock {
+    pub(crate) async fn lock_for_request(&self) -> HistoryLock {
         let request_guard = self.request_queue.clone().lock_owned().await;
         let guard = self.lock.clone().write_owned().await;
         HistoryLock { history: self.clone(), _guards: Arc::new((guard, Some(request_guard))) }
@@ -45,7 +45,7 @@ impl History {
 
     /// Keeps chunks from changing. That is enough to delete rows that no chunk covers, and lets such deletions share a
     /// commit. Release it before calling [`History::lock`].
-    pub async fn lock_shared(&self) -> RwLockReadGuard<'_, ()> {
+    pub(crate) async fn lock_shared(&self) -> RwLockReadGuard<'_, ()> {
         self.lock.read().await
     }
 }

@@ -20,7 +20,7 @@ enum Located<'a> {
 
 /// Visits the selected measurements in order. It suits one source: with the interleaved chunks of a tenant,
 /// [`read_page`] is much faster.
-pub(crate) fn for_each(snapshot: &Snapshot, selection: &Selection, visit: &mut Visitor<'_>) -> Result<(), StoreError> {
+pub fn for_each(snapshot: &Snapshot, selection: &Selection, visit: &mut Visitor<'_>) -> Result<(), StoreError> {
     let mut rebuilder = RowRebuilder::default();
     locate(snapshot, selection.clone(), 0, MAX_ROWS, &mut |located| match located {
         Located::Row(measurement) => visit(measurement),

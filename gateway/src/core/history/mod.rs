@@ -15,12 +15,12 @@ pub(crate) mod chunk_cursor;
 pub(crate) mod counting;
 pub mod lock;
 pub(crate) mod lookup;
-pub(crate) mod merge;
+pub mod merge;
 pub mod removal;
 pub(crate) mod rows;
 mod sealed_cursor;
-pub(crate) mod sealing;
-pub(crate) mod selection;
+pub mod sealing;
+pub mod selection;
 
 #[cfg(test)]
 mod read_tests;

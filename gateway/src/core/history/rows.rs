@@ -17,8 +17,8 @@ const IS_UNSEALED: &str =
 
 /// A measurement from a row or from a chunk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MeasurementRef<'a> {
-    pub(crate) position: Position,
+pub struct MeasurementRef<'a> {
+    pub position: Position,
     pub(crate) source: u64,
     pub(crate) kind: &'a str,
     /// The JSON fields, without braces.
@@ -41,13 +41,13 @@ impl<'a> MeasurementRef<'a> {
     }
 
     /// The body as a JSON object.
-    pub(crate) fn json(&self) -> String {
+    pub fn json(&self) -> String {
         ["{", &String::from_utf8_lossy(self.body), "}"].concat()
     }
 }
 
 /// Receives measurements, and returns whether to continue.
-pub(crate) type Visitor<'v> = dyn FnMut(MeasurementRef<'_>) -> Result<bool, StoreError> + 'v;
+pub type Visitor<'v> = dyn FnMut(MeasurementRef<'_>) -> Result<bool, StoreError> + 'v;
 /// Receives each row of a scan and whether it is selected, and returns whether to continue.
 pub(super) type ScanVisitor<'v> = dyn FnMut(&Row<'_>, bool) -> Result<bool, StoreError> + 'v;
 

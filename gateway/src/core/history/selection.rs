@@ -5,7 +5,7 @@ use crate::store::chunk::{Chunk, ChunkError, Position, RowFilter};
 
 /// Measurements of a tenant or of a source. Those of deleted devices are never selected.
 #[derive(Clone, Debug)]
-pub(crate) struct Selection {
+pub struct Selection {
     /// `None` if the caller has checked access to `source`.
     pub(crate) tenant: Option<Box<str>>,
     pub(crate) source: Option<u64>,
@@ -38,7 +38,7 @@ impl Selection {
     }
 
     /// The measurements that a request selects. No API selects those of a device's descendants.
-    pub(crate) fn from_filter(tenant: &str, filter: &ObjectFilter) -> Self {
+    pub fn from_filter(tenant: &str, filter: &ObjectFilter) -> Self {
         let TimeRange { from_ms, to_ms } = filter.time;
         let last_ms = if from_ms == to_ms { to_ms } else { to_ms.map(|end| end.saturating_sub(1)) };
         let mut selection = Self {

@@ -7,7 +7,7 @@ use crate::store::chunk::SeriesStatistics;
 const MAX_EXACT_EXPONENT: i32 = 22;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Aggregate {
+pub enum Aggregate {
     Mean,
     Min,
     Max,
@@ -19,10 +19,10 @@ pub(crate) enum Aggregate {
 }
 
 impl Aggregate {
-    pub(crate) const ALL: [Self; 8] =
+    pub const ALL: [Self; 8] =
         [Self::Mean, Self::Min, Self::Max, Self::Sum, Self::Count, Self::First, Self::Last, Self::Increase];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Mean => "mean",
             Self::Min => "min",
@@ -37,7 +37,7 @@ impl Aggregate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum TableCell<'a> {
+pub enum TableCell<'a> {
     /// A number as its sender wrote it.
     Digits(&'a [u8]),
     /// Always finite.

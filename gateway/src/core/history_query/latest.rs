@@ -10,17 +10,17 @@ use crate::core::history::selection::Selection;
 use crate::store::chunk::{Chunk, ChunkError, Position, Summary};
 use crate::store::{Snapshot, StoreError};
 
-pub(crate) struct LatestReading {
+pub struct LatestReading {
     pub(super) position: Position,
     pub(super) number: f64,
-    pub(crate) unit: String,
+    pub unit: String,
 }
 
 /// The best readings that a search has seen.
 #[derive(Default)]
-pub(crate) struct LatestReadings {
+pub struct LatestReadings {
     /// By the index of the value.
-    pub(crate) by_value: BTreeMap<usize, LatestReading>,
+    pub by_value: BTreeMap<usize, LatestReading>,
     /// Whether a 0 is kept only if the series has no other number.
     avoids_zero: bool,
 }
@@ -49,19 +49,19 @@ impl LatestReadings {
 
 /// A search that can continue in another snapshot. Measurements only move from rows to chunks, so searching all rows
 /// first misses none.
-pub(crate) struct LatestSearch {
+pub struct LatestSearch {
     series: SeriesSet,
     end_ms: i64,
     /// `None` once the rows have been searched.
     rows: Option<Selection>,
     chunks: Selection,
-    pub(crate) found: LatestReadings,
+    pub found: LatestReadings,
     /// The newest damaged chunk that may hide a later reading.
     pub(super) damaged: Option<ChunkEntry>,
 }
 
 impl LatestSearch {
-    pub(crate) fn new(device: u64, series: SeriesSet, end_ms: i64) -> Self {
+    pub fn new(device: u64, series: SeriesSet, end_ms: i64) -> Self {
         let chunks = Selection::of_source(device).between(0, end_ms - 1).newest_first();
         Self { series, end_ms, rows: Some(chunks.clone()), chunks, found: LatestReadings::default(), damaged: None }
     }
@@ -74,7 +74,7 @@ impl LatestSearch {
     }
 
     /// Returns whether the search has finished.
-    pub(crate) fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
+    pub fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
         Ok(self.search_rows(snapshot, deadline)? && self.search_chunks(snapshot, deadline)?)
     }
 

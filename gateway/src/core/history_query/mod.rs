@@ -9,12 +9,12 @@
 //! connection is held between pages, and sealing in between neither repeats nor hides a reading. Data that is stored or
 //! deleted during a query may or may not be seen.
 
-pub(crate) mod aggregate;
+pub mod aggregate;
 mod changes;
-pub(crate) mod latest;
+pub mod latest;
 mod numbers;
-pub(crate) mod page;
-pub(crate) mod reader;
-pub(crate) mod series_set;
-pub(crate) mod steps;
-pub(crate) mod table;
+pub mod page;
+pub mod reader;
+pub mod series_set;
+pub mod steps;
+pub mod table;

@@ -8,14 +8,14 @@ use crate::base::reading::DiscreteValue;
 use crate::store::chunk::{Position, SeriesStatistics};
 
 /// One item in the history of a value.
-pub(crate) struct HistoryEntry {
-    pub(crate) position: Position,
+pub struct HistoryEntry {
+    pub position: Position,
     /// The index of the value in the query.
-    pub(crate) value: usize,
-    pub(crate) data: EntryData,
+    pub value: usize,
+    pub data: EntryData,
 }
 
-pub(crate) enum EntryData {
+pub enum EntryData {
     /// A reading. `text` locates the sender's digits in [`HistoryPage::texts`].
     Number {
         number: f64,

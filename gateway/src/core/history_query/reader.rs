@@ -15,7 +15,7 @@ use crate::store::chunk::Position;
 use crate::store::{Snapshot, StoreError};
 
 /// For how long to use one snapshot. Well below the time after which a read that blocks the WAL is interrupted.
-pub(crate) const SNAPSHOT_TIME: Duration = Duration::from_millis(20);
+pub const SNAPSHOT_TIME: Duration = Duration::from_millis(20);
 /// For the pages of all values together.
 const MAX_BUFFERED_BYTES: usize = 2 << 20;
 const MAX_BYTES_PER_VALUE: usize = 256 << 10;
@@ -24,7 +24,7 @@ const MAX_INTERRUPTIONS: u32 = 20;
 
 /// Where the history of a value is stored.
 #[derive(Clone)]
-pub(crate) enum StoredValue {
+pub enum StoredValue {
     /// If `needs_previous` is set, the history starts with the reading at which a counter stood before the period.
     Number { device: u64, name: SeriesName, needs_previous: bool },
     /// The history starts with the last change before the period.
@@ -42,7 +42,7 @@ struct BufferedCursor {
     is_last_page: bool,
 }
 
-pub(crate) struct HistoryReader {
+pub struct HistoryReader {
     cursors: Vec<BufferedCursor>,
     /// The position of the next entry of each cursor that has one, with the cursor's index.
     heads: BinaryHeap<Reverse<(Position, usize)>>,
@@ -53,7 +53,7 @@ pub(crate) struct HistoryReader {
 
 impl HistoryReader {
     /// The caller must check access to the devices.
-    pub(crate) fn new(values: Vec<StoredValue>, period: &Range<i64>, steps: Option<&Steps>) -> Self {
+    pub fn new(values: Vec<StoredValue>, period: &Range<i64>, steps: Option<&Steps>) -> Self {
         let bytes_per_value = MAX_BYTES_PER_VALUE.min(MAX_BUFFERED_BYTES / values.len().max(1));
         let mut cursors = Vec::new();
         let mut add_cursor = |cursor, value_count: usize| {
@@ -86,7 +86,7 @@ impl HistoryReader {
     }
 
     /// Reads until the next entry, or the end, is known. Returns false if that needs another snapshot.
-    pub(crate) fn fill(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
+    pub fn fill(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
         while let Some(&index) = self.drained.last() {
             let BufferedCursor { cursor, page, is_last_page } = &mut self.cursors[index];
             page.clear();
@@ -119,7 +119,7 @@ impl HistoryReader {
     }
 
     /// Takes the next entry, with the texts of its page. Call [`HistoryReader::fill`] first.
-    pub(crate) fn pop(&mut self) -> Option<(HistoryEntry, &[u8])> {
+    pub fn pop(&mut self) -> Option<(HistoryEntry, &[u8])> {
         let Reverse((_, index)) = self.heads.pop()?;
         let entry = self.cursors[index].page.entries.pop_front()?;
         self.enqueue(index);

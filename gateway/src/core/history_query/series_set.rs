@@ -6,14 +6,14 @@ use crate::store::{Snapshot, StoreError};
 
 /// An owned [`ValueName`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SeriesName {
-    pub(crate) fragment: String,
-    pub(crate) series: String,
+pub struct SeriesName {
+    pub fragment: String,
+    pub series: String,
 }
 
 impl SeriesName {
     /// The series of a device that are displayed as `name`. Dots in fragments and series can give several that name.
-    pub(crate) fn find(snapshot: &Snapshot, device: u64, name: &str) -> Result<Vec<Self>, StoreError> {
+    pub fn find(snapshot: &Snapshot, device: u64, name: &str) -> Result<Vec<Self>, StoreError> {
         let sql = "SELECT 1 FROM measurement_series WHERE source = ? AND fragment = ? AND name = ?";
         let mut statement = snapshot.prepare_cached(sql)?;
         let splits = name.match_indices('.').map(|(dot, _)| (&name[..dot], &name[dot + 1..]));
@@ -33,10 +33,10 @@ impl SeriesName {
 
 /// Sorted names, each with the index of its value in the query. A name can occur more than once.
 #[derive(Default)]
-pub(crate) struct SeriesSet(Vec<(SeriesName, usize)>);
+pub struct SeriesSet(Vec<(SeriesName, usize)>);
 
 impl SeriesSet {
-    pub(crate) fn insert(&mut self, name: SeriesName, value: usize) {
+    pub fn insert(&mut self, name: SeriesName, value: usize) {
         let index = self.0.partition_point(|(other, _)| *other <= name);
         self.0.insert(index, (name, value));
     }

@@ -25,7 +25,7 @@ enum StepLength {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Steps {
+pub struct Steps {
     length: StepLength,
     zone: TimeZone,
     /// The most recent result.
@@ -33,7 +33,7 @@ pub(crate) struct Steps {
 }
 
 impl Steps {
-    pub(crate) fn parse(text: &str, zone: &TimeZone) -> Result<Self, String> {
+    pub fn parse(text: &str, zone: &TimeZone) -> Result<Self, String> {
         let length = parse_length(text).ok_or_else(|| {
             format!(
                 "'{}' is not a step; use less than a day, as in 30s, 15m or 6h, or whole days or months, as in 1d, 1w, \
@@ -44,7 +44,7 @@ impl Steps {
         Ok(Self { length, zone: zone.clone(), cached: 0..0 })
     }
 
-    pub(crate) fn typical_ms(&self) -> i64 {
+    pub fn typical_ms(&self) -> i64 {
         match self.length {
             StepLength::Milliseconds(length_ms) => length_ms,
             StepLength::Days(days) => days * DAY_MS,
@@ -53,7 +53,7 @@ impl Steps {
     }
 
     /// The step that contains a time from the years 1970 to 2261.
-    pub(crate) fn containing(&mut self, time_ms: i64) -> Range<i64> {
+    pub fn containing(&mut self, time_ms: i64) -> Range<i64> {
         if !self.cached.contains(&time_ms) {
             self.cached = self.compute(time_ms);
         }

@@ -9,7 +9,7 @@ use super::reader::{HistoryReader, StoredValue};
 use super::steps::Steps;
 use crate::store::{Snapshot, StoreError};
 
-pub(crate) enum TableEvent {
+pub enum TableEvent {
     /// A row for these times is complete. [`HistoryTable::cell`] returns its cells.
     Row(Range<i64>),
     /// A chunk of this value's device cannot be read. The table can continue without it.
@@ -32,7 +32,7 @@ struct ValueCells {
     states: StateStep,
 }
 
-pub(crate) struct HistoryTable {
+pub struct HistoryTable {
     reader: HistoryReader,
     steps: Option<Steps>,
     from_ms: i64,
@@ -45,7 +45,7 @@ pub(crate) struct HistoryTable {
 }
 
 impl HistoryTable {
-    pub(crate) fn new(values: Vec<StoredValue>, period: &Range<i64>, steps: Option<Steps>, now_ms: i64) -> Self {
+    pub fn new(values: Vec<StoredValue>, period: &Range<i64>, steps: Option<Steps>, now_ms: i64) -> Self {
         Self {
             values: values.iter().map(|_| ValueCells::default()).collect(),
             reader: HistoryReader::new(values, period, steps.as_ref()),
@@ -57,7 +57,7 @@ impl HistoryTable {
         }
     }
 
-    pub(crate) fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<TableEvent, StoreError> {
+    pub fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<TableEvent, StoreError> {
         while self.reader.fill(snapshot, deadline)? {
             let next = self.reader.peek();
             let next_ms = next.map(|entry| entry.position.time_ms);
@@ -81,7 +81,7 @@ impl HistoryTable {
     }
 
     /// A cell of the row that has just been completed. A table without steps has no aggregates.
-    pub(crate) fn cell(&self, value: usize, aggregate: Option<Aggregate>) -> Option<TableCell<'_>> {
+    pub fn cell(&self, value: usize, aggregate: Option<Aggregate>) -> Option<TableCell<'_>> {
         let ValueCells { has_reading, digits, numbers, states } = &self.values[value];
         match (aggregate, &states.state) {
             (Some(aggregate), Some(_)) => states.get(aggregate),

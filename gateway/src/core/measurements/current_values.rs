@@ -47,7 +47,7 @@ impl CurrentValues {
     }
 
     /// The values of all types, as they are committed.
-    pub(crate) fn feed(&self) -> &ValueFeed {
+    pub fn feed(&self) -> &ValueFeed {
         &self.watch.feed
     }
 

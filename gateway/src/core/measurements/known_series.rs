@@ -23,9 +23,9 @@ use crate::store::{Snapshot, Statement, StoreError, Value, WriteEffect};
 const MAX_SCANNED_PER_REQUEST: usize = 50_000;
 
 /// A row of `measurement_series`.
-pub(crate) struct SeriesEntry {
-    pub(crate) fragment: String,
-    pub(crate) name: String,
+pub struct SeriesEntry {
+    pub fragment: String,
+    pub name: String,
     /// The id of a measurement that contains the series. Negative if that measurement was deleted.
     measurement_id: i64,
     /// The position of that measurement. In a stale entry, the scan cursor: no measurement at or after it contains the
@@ -64,7 +64,7 @@ impl SeriesEntry {
 }
 
 /// Returns the series of a device, ordered by name.
-pub(crate) async fn load_series(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<SeriesEntry>, ApiError> {
+pub async fn load_series(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<SeriesEntry>, ApiError> {
     let tenant = &ownership::require(app, caller, Role::InventoryRead, id).await?.tenant;
     let source = id.filter(|id| app.inventory.exists(tenant, *id)).ok_or_else(not_found)?;
     let mut list = app.long_reads.read_step(move |snapshot| SeriesList::load(snapshot, source)).await?;

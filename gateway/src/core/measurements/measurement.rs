@@ -99,12 +99,12 @@ pub struct Measurement {
 impl Measurement {
     /// Creates the stored form of a new measurement.
     #[must_use]
-    pub fn new(id: u64, new: NewObject) -> Self {
+    pub(crate) fn new(id: u64, new: NewObject) -> Self {
         Self { id, source: new.source, kind: new.kind, body: new.body }
     }
 
     /// The measurement's position in a list.
-    pub(crate) fn position(&self) -> Result<Position, InvalidInput> {
+    pub fn position(&self) -> Result<Position, InvalidInput> {
         let object = format!("{{{}}}", String::from_utf8_lossy(&self.body));
         let mut time_ms = None;
         json::for_each_field(&object, |name, raw| {
@@ -120,7 +120,7 @@ impl Measurement {
     /// Appends the measurement as one line of JSON, as used in both responses and notifications.
     ///
     /// `base_url` has no trailing slash.
-    pub fn render(&self, base_url: &str, out: &mut Vec<u8>) {
+    pub(crate) fn render(&self, base_url: &str, out: &mut Vec<u8>) {
         const OVERHEAD_BYTES: usize = 160;
         out.reserve(self.body.len() + 2 * base_url.len() + OVERHEAD_BYTES);
         object::push_object_start(self.id, base_url, PATH, out);

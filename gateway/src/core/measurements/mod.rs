@@ -2,8 +2,8 @@
 
 pub mod current_values;
 mod deletion;
-pub(crate) mod known_series;
+pub mod known_series;
 pub mod measurement;
 pub(crate) mod storage;
 mod value_reader;
-pub(crate) mod value_search;
+pub mod value_search;

@@ -20,26 +20,26 @@ const VALUE_BYTES: usize = 160;
 /// What a value holds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum ValueData {
+pub enum ValueData {
     Number(Number),
     Discrete(DiscreteValue),
 }
 
 /// The newest reading of one of a device's values.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct CurrentValue {
-    pub(crate) fragment: String,
-    pub(crate) series: String,
-    pub(crate) data: ValueData,
+pub struct CurrentValue {
+    pub fragment: String,
+    pub series: String,
+    pub data: ValueData,
     /// Empty if the value has no unit.
-    pub(crate) unit: String,
-    pub(crate) time_ms: i64,
+    pub unit: String,
+    pub time_ms: i64,
     /// Whether it comes from a retained state, and so may be much older than its time.
-    pub(crate) is_retained: bool,
+    pub is_retained: bool,
 }
 
 impl CurrentValue {
-    pub(crate) fn from_reading(Reading { time_ms, value, .. }: &Reading<'_>) -> Option<Self> {
+    pub fn from_reading(Reading { time_ms, value, .. }: &Reading<'_>) -> Option<Self> {
         let (data, unit) = data_and_unit(value)?;
         let ValueName { fragment, series } = value.name;
         Some(Self {
@@ -52,7 +52,7 @@ impl CurrentValue {
         })
     }
 
-    pub(crate) fn from_discrete(name: String, value: DiscreteValue, time_ms: i64) -> Self {
+    pub fn from_discrete(name: String, value: DiscreteValue, time_ms: i64) -> Self {
         Self {
             fragment: name.clone(),
             series: name,
@@ -63,17 +63,17 @@ impl CurrentValue {
         }
     }
 
-    pub(crate) fn name(&self) -> ValueName<'_> {
+    pub fn name(&self) -> ValueName<'_> {
         ValueName { fragment: &self.fragment, series: &self.series }
     }
 }
 
 /// The current values of a device.
 #[derive(Debug)]
-pub(crate) struct DeviceValues {
-    pub(crate) values: Vec<CurrentValue>,
+pub struct DeviceValues {
+    pub values: Vec<CurrentValue>,
     /// False while the search has not reached some values.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 struct SeriesState {

@@ -12,12 +12,12 @@ use crate::engine::writer::WriteError;
 use crate::store::Statement;
 
 /// The fragment with which a new operation asks to set a value.
-pub(crate) const SET_VALUE_FRAGMENT: &str = "tidegate_SetValue";
+pub const SET_VALUE_FRAGMENT: &str = "tidegate_SetValue";
 /// The fragment in which the gateway records a command. Clients cannot write it.
-pub(crate) const COMMAND_FRAGMENT: &str = "tidegate_Command";
+pub const COMMAND_FRAGMENT: &str = "tidegate_Command";
 
 /// The sender of an operation, which is known to have the right to set values.
-pub(crate) enum Requester {
+pub enum Requester {
     User(String),
     /// The operation has waited in the cloud for `age_ms`, which counts towards its timeout.
     Uplink {
@@ -27,7 +27,7 @@ pub(crate) enum Requester {
 }
 
 /// Executes commands. It checks no roles.
-pub(crate) trait CommandExecutor: Send + Sync {
+pub trait CommandExecutor: Send + Sync {
     /// Stores an operation that has [`SET_VALUE_FRAGMENT`] as a command, in one commit with `statements`. Returns the
     /// operation as it was stored. The future must run to completion.
     fn create<'a>(
@@ -51,6 +51,6 @@ pub(crate) trait CommandExecutor: Send + Sync {
 }
 
 /// Returns the executor, unless the gateway is starting or stopping.
-pub(crate) fn executor(app: &App) -> Result<Arc<dyn CommandExecutor>, WriteError> {
+pub fn executor(app: &App) -> Result<Arc<dyn CommandExecutor>, WriteError> {
     app.commands.get().and_then(Weak::upgrade).ok_or(WriteError::Stopping)
 }

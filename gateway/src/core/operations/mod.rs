@@ -1,5 +1,5 @@
 //! Operations, which are commands for devices: their fields and storage.
 
-pub(crate) mod executor;
+pub mod executor;
 pub mod operation;
-pub(crate) mod storage;
+pub mod storage;

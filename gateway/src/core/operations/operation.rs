@@ -21,12 +21,12 @@ use crate::core::fields::{check_name, missing_fields_error, parse_id_value, push
 use crate::http::caller::Caller;
 
 /// The names that the API uses for operations.
-pub const NAMES: ApiNames = ApiNames { singular: "operation", collection: "operationcollection", plural: "operations" };
+pub(crate) const NAMES: ApiNames = ApiNames { singular: "operation", collection: "operationcollection", plural: "operations" };
 /// All statuses. New operations have the first.
-pub(crate) const STATUSES: [&str; 4] = [PENDING, "EXECUTING", SUCCESSFUL, FAILED];
-pub(crate) const PENDING: &str = "PENDING";
-pub(crate) const SUCCESSFUL: &str = "SUCCESSFUL";
-pub(crate) const FAILED: &str = "FAILED";
+pub const STATUSES: [&str; 4] = [PENDING, "EXECUTING", SUCCESSFUL, FAILED];
+pub const PENDING: &str = "PENDING";
+pub const SUCCESSFUL: &str = "SUCCESSFUL";
+pub const FAILED: &str = "FAILED";
 const PATH: &str = "/devicecontrol/operations/";
 /// Fields that the gateway sets on creation. Values from clients are ignored.
 const SERVER_FIELDS: [&str; 7] = ["id", "self", "deviceId", "deviceName", "creationTime", "status", "failureReason"];
@@ -83,7 +83,7 @@ fn parse_type(raw: Option<&str>) -> Option<Box<str>> {
 
 impl Operation {
     /// Returns the JSON of a fragment.
-    pub(crate) fn fragment(&self, name: &str) -> Option<String> {
+    pub fn fragment(&self, name: &str) -> Option<String> {
         let body = object::with_braces(&self.body);
         object::raw_field(std::str::from_utf8(&body).ok()?, name).map(str::to_owned)
     }
@@ -115,7 +115,7 @@ impl Operation {
     /// Appends the operation as one line of JSON, as used in both responses and notifications.
     ///
     /// `name` is the device's name. `base_url` has no trailing slash.
-    pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
+    pub(crate) fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
         object::push_object_start(self.id, base_url, PATH, out);
         out.extend_from_slice(b",\"deviceId\":\"");
         push_decimal(self.device, out);

@@ -26,12 +26,12 @@ use crate::store::{Statement, Value};
 const ANNOUNCEMENT_CAPACITY: usize = 256;
 
 /// Creates the channel that announces the device of each new operation to sessions.
-pub(crate) fn announcement_channel() -> Sender<u64> {
+pub fn announcement_channel() -> Sender<u64> {
     Sender::new(ANNOUNCEMENT_CAPACITY)
 }
 
 /// Stores and forwards a new operation, for any protocol. Returns its id and body.
-pub(crate) async fn create_operation(
+pub async fn create_operation(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -64,7 +64,7 @@ async fn is_left_to_parent(app: &App, tenant: &Tenant, device: u64) -> Result<bo
 }
 
 /// Stores and forwards a new operation, with `statements` in the same commit. Returns its body. Roles are not checked.
-pub(crate) async fn store_new(
+pub async fn store_new(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -79,7 +79,7 @@ pub(crate) async fn store_new(
 }
 
 /// Rejects an operation whose device does not exist in the tenant.
-pub(crate) fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<(), ApiError> {
+pub fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<(), ApiError> {
     if app.inventory.exists(tenant, device) {
         Ok(())
     } else {
@@ -88,7 +88,7 @@ pub(crate) fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<()
 }
 
 /// Like [`store_new`], for a changed operation. The caller holds the operation's lock.
-pub(crate) async fn store_update(
+pub async fn store_update(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -110,7 +110,7 @@ fn reject_command_fragment(operation: &Operation) -> Result<(), InvalidInput> {
 }
 
 /// Cancels a command that is known to belong to the caller's tenant.
-pub(crate) async fn cancel_command(app: &App, caller: &Caller, id: u64) -> Result<(), ApiError> {
+pub async fn cancel_command(app: &App, caller: &Caller, id: u64) -> Result<(), ApiError> {
     let principal = caller.require(Role::TidegateValueSet)?;
     if executor(app)?.cancel(&[id], &principal.user).await? {
         return Ok(());
@@ -118,7 +118,7 @@ pub(crate) async fn cancel_command(app: &App, caller: &Caller, id: u64) -> Resul
     Err(command_conflict("The command has already finished."))
 }
 
-pub(crate) fn command_conflict(message: &'static str) -> ApiError {
+pub fn command_conflict(message: &'static str) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, "command/Conflict", message)
 }
 
@@ -146,14 +146,14 @@ async fn submit(
 }
 
 /// Builds the notification about a new or changed operation.
-pub(crate) fn build_message(app: &App, caller: &Caller, operation: &Operation, action: Action) -> Arc<Message> {
+pub fn build_message(app: &App, caller: &Caller, operation: &Operation, action: Action) -> Arc<Message> {
     let time = timestamps::format_ms(operation.created_ms).into();
     let body = operation.to_json(app, caller);
     let tenant = &caller.principal.tenant;
     Operation::KIND.build_message(tenant, action, operation.device, operation.kind.clone(), time, body)
 }
 
-pub(crate) fn insert_statement(tenant: &Tenant, operation: &Operation) -> Statement {
+pub fn insert_statement(tenant: &Tenant, operation: &Operation) -> Statement {
     Statement {
         sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
         values: vec![
@@ -168,7 +168,7 @@ pub(crate) fn insert_statement(tenant: &Tenant, operation: &Operation) -> Statem
     }
 }
 
-pub(crate) fn update_statement(after: &Operation) -> Statement {
+pub fn update_statement(after: &Operation) -> Statement {
     Statement {
         sql: "UPDATE operation SET type = ?, status = ?, body = ? WHERE id = ?",
         values: vec![

@@ -22,7 +22,7 @@ pub struct DeviceSelector {
 
 impl DeviceSelector {
     /// Whether the message is from this device.
-    pub(crate) fn selects(&self, inventory: &InventoryIndex, message: &Message) -> bool {
+    pub fn selects(&self, inventory: &InventoryIndex, message: &Message) -> bool {
         let source = message.source.as_str();
         match self.find(inventory, &message.tenant) {
             Some(id) => parse_id(source) == Some(id),
@@ -33,7 +33,7 @@ impl DeviceSelector {
     }
 
     /// Resolves the address as an external id of `id_type` or, without a type, as `id:42` or a serial number.
-    pub(crate) fn find(&self, inventory: &InventoryIndex, tenant: &Tenant) -> Option<u64> {
+    pub fn find(&self, inventory: &InventoryIndex, tenant: &Tenant) -> Option<u64> {
         let number = self.address.strip_prefix("id:").and_then(parse_id).filter(|_| self.id_type.is_none());
         let id_type = self.id_type.as_deref().unwrap_or(SERIAL_TYPE);
         number.or_else(|| inventory.find_external_id(tenant, id_type, &self.address))

@@ -9,7 +9,7 @@ use crate::engine::pipeline::OrphanedState;
 use crate::http::request::{parameter, query};
 
 /// The part of an error that a command replaces with its own option.
-pub(crate) const DISCARD_STATE_HINT: &str = "'?discardState=true'";
+pub const DISCARD_STATE_HINT: &str = "'?discardState=true'";
 
 impl From<SubscriptionError> for ApiError {
     fn from(error: SubscriptionError) -> Self {
@@ -32,12 +32,12 @@ impl From<SubscriptionError> for ApiError {
     }
 }
 
-pub(crate) fn not_found() -> ApiError {
+pub fn not_found() -> ApiError {
     ApiError::not_found("reliable-notification", "Finding subscription from database failed")
 }
 
 /// Reads the parameter that overrides [`SubscriptionError::OrphanedState`].
-pub(crate) fn parse_discard_state(uri: &Uri) -> Result<OrphanedState, ApiError> {
+pub fn parse_discard_state(uri: &Uri) -> Result<OrphanedState, ApiError> {
     match parameter(&query(uri), "discardState") {
         None | Some("false") => Ok(OrphanedState::Refuse),
         Some("true") => Ok(OrphanedState::Discard),

@@ -23,7 +23,7 @@ use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, Subsc
 const MAX_CONCURRENT_LOADS: usize = 64;
 
 /// Activates all stored subscriptions. Returns those whose plugins still have to be loaded.
-pub(crate) async fn activate_stored(
+pub async fn activate_stored(
     store: &sqlx::SqlitePool,
     registry: &PluginRegistry,
     index: &SubscriptionIndex,
@@ -46,7 +46,7 @@ pub(crate) async fn activate_stored(
 
 /// Loads the plugins of these subscriptions, which is slow if they have to be compiled, and then processes the messages
 /// that were held in the meantime. A plugin that is no longer available faults on every message.
-pub(crate) async fn load_plugins(app: Arc<App>, pending: Vec<(Tenant, u64)>) {
+pub async fn load_plugins(app: Arc<App>, pending: Vec<(Tenant, u64)>) {
     let mut tenants: HashMap<Tenant, Vec<u64>> = HashMap::new();
     for (tenant, id) in pending {
         tenants.entry(tenant).or_default().push(id);

@@ -16,7 +16,7 @@ use crate::engine::backlog::owning_output;
 use crate::engine::subscription_extension::SubscriptionExtension;
 
 /// The role that is needed to read and change subscriptions.
-pub(crate) const ROLE: Role = Role::Notification2Admin;
+pub const ROLE: Role = Role::Notification2Admin;
 /// Maximum length of a topic or consumer name.
 const MAX_NAME_CHARS: usize = 255;
 
@@ -145,7 +145,7 @@ impl Subscription {
 
     /// Serializes the subscription and its plugin settings for the database.
     #[must_use]
-    pub fn to_row(&self, extension: &SubscriptionExtension) -> String {
+    pub(crate) fn to_row(&self, extension: &SubscriptionExtension) -> String {
         serde_json::to_string(&SubscriptionRow { subscription: self, extension })
             .expect("invariant: a subscription serializes")
     }
@@ -154,7 +154,7 @@ impl Subscription {
     ///
     /// # Errors
     /// If the row is corrupt.
-    pub fn from_row(text: &str) -> serde_json::Result<(Self, SubscriptionExtension)> {
+    pub(crate) fn from_row(text: &str) -> serde_json::Result<(Self, SubscriptionExtension)> {
         Ok((serde_json::from_str(text)?, serde_json::from_str(text)?))
     }
 
@@ -183,7 +183,7 @@ impl Subscription {
 
     /// Whether the filter includes this type (line 2 of a frame).
     #[must_use]
-    pub fn includes_type(&self, kind: &str) -> bool {
+    pub(crate) fn includes_type(&self, kind: &str) -> bool {
         self.includes_all_apis() || self.apis.iter().flatten().any(|name| name == kind)
     }
 
@@ -193,19 +193,19 @@ impl Subscription {
 
     /// Whether the subscription can also match messages from descendants of its source.
     #[must_use]
-    pub fn follows_children(&self) -> bool {
+    pub(crate) fn follows_children(&self) -> bool {
         let names_with_children = || self.apis.iter().flatten().any(|name| name.ends_with("WithChildren"));
         self.context == SubscriptionContext::Mo && (self.includes_all_apis() || names_with_children())
     }
 
     /// Whether the subscription feeds an output's own queue. Users see and change it only as a part of that output.
-    pub(crate) fn belongs_to_output(&self) -> bool {
+    pub fn belongs_to_output(&self) -> bool {
         owning_output(&self.subscription).is_some()
     }
 
     /// Whether both have the same context, source and topic. Filters are not compared.
     #[must_use]
-    pub fn is_duplicate_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
         let key = |subscription: &Self| (subscription.context, subscription.source, subscription.non_persistent);
         key(self) == key(other) && self.subscription == other.subscription
     }
@@ -343,7 +343,7 @@ fn parse_filter(object: &mut Map<String, Value>, context: SubscriptionContext) -
 
 /// Rejects quotes other than `'`. They would become part of the type name, which then matches no message. In a list of
 /// types, they are only allowed inside `'`.
-pub(crate) fn check_quotes(type_filter: &str) -> Result<(), String> {
+pub fn check_quotes(type_filter: &str) -> Result<(), String> {
     const TYPOGRAPHIC: &str = "‘’‚‛“”„‟«»‹›´`′″＇＂";
     let text = type_filter.trim_start();
     let is_list = text.starts_with('\'') || text.starts_with("type eq ");

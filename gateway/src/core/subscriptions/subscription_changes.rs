@@ -19,7 +19,7 @@ use crate::store::{Statement, Value};
 
 /// Why a subscription was not created, updated or deleted.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SubscriptionError {
+pub enum SubscriptionError {
     /// A field is invalid, or a limit is reached.
     #[error(transparent)]
     Invalid(#[from] InvalidInput),
@@ -69,7 +69,7 @@ impl From<RouteChangeError> for SubscriptionError {
 
 /// Stores and activates a new subscription. Returns it with the versions of its plugins filled in, and with a new id
 /// unless it had one.
-pub(crate) async fn create(
+pub async fn create(
     app: &App,
     tenant: &Tenant,
     mut subscription: Subscription,
@@ -101,7 +101,7 @@ pub(crate) async fn create(
 
 /// Replaces the filter, fragments and extension of the subscription that has the id of `subscription`, between two
 /// messages. Its held messages are then evaluated again. Returns the extension with the versions filled in.
-pub(crate) async fn update(
+pub async fn update(
     app: &App,
     tenant: &Tenant,
     subscription: Subscription,
@@ -127,7 +127,7 @@ pub(crate) async fn update(
 
 /// Deletes the tenant's subscriptions that `select` accepts, and returns their number. Their topics and consumers
 /// remain.
-pub(crate) async fn delete(
+pub async fn delete(
     app: &App,
     tenant: &Tenant,
     select: impl Fn(&Subscription) -> bool,
@@ -149,7 +149,7 @@ pub(crate) async fn delete(
 }
 
 /// Returns the statement that stores a changed subscription.
-pub(crate) fn update_statement(
+pub fn update_statement(
     tenant: &Tenant,
     subscription: &Subscription,
     extension: &SubscriptionExtension,

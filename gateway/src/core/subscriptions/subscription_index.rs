@@ -96,7 +96,7 @@ impl SubscriptionIndex {
     }
 
     /// False if no subscription matches the source's messages of this API, so that they need not be built.
-    pub(crate) fn may_match(&self, tenant: &Tenant, api: Api, source: u64) -> bool {
+    pub fn may_match(&self, tenant: &Tenant, api: Api, source: u64) -> bool {
         self.read().get(tenant).is_some_and(|subscriptions| {
             subscriptions.tenant_wide.contains_key(&api)
                 || !subscriptions.with_children.is_empty()
@@ -105,12 +105,12 @@ impl SubscriptionIndex {
     }
 
     /// Adds a subscription.
-    pub fn insert(&self, tenant: &Tenant, subscription: Subscription) {
+    pub(crate) fn insert(&self, tenant: &Tenant, subscription: Subscription) {
         self.write().entry(tenant.clone()).or_default().insert(Arc::new(subscription));
     }
 
     /// Replaces the subscription that has the same id, if there is one.
-    pub fn replace(&self, tenant: &Tenant, subscription: Subscription) {
+    pub(crate) fn replace(&self, tenant: &Tenant, subscription: Subscription) {
         let mut tenants = self.write();
         // An unchanged subscription stays in its groups, and so keeps its count of dropped messages.
         if let Some(subscriptions) = tenants.get_mut(tenant)
@@ -122,7 +122,7 @@ impl SubscriptionIndex {
     }
 
     /// Removes a subscription. Returns `false` if there is none with this id.
-    pub fn remove(&self, tenant: &Tenant, id: u64) -> bool {
+    pub(crate) fn remove(&self, tenant: &Tenant, id: u64) -> bool {
         self.write().get_mut(tenant).is_some_and(|subscriptions| subscriptions.remove(id))
     }
 
@@ -230,7 +230,7 @@ impl TypeFilterGroup {
 }
 
 /// Builds the pipeline's subscription lookup. `max_ancestors` limits the search for subscriptions that follow children.
-pub(crate) fn build_selector(
+pub fn build_selector(
     index: Arc<SubscriptionIndex>,
     inventory: Arc<InventoryIndex>,
     max_ancestors: usize,

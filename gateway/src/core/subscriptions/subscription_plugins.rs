@@ -16,7 +16,7 @@ use crate::engine::subscription_plugin_loader::{
 use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
-pub(crate) async fn build_route(
+pub async fn build_route(
     loader: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
     mut extension: SubscriptionExtension,

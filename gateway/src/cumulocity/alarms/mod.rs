@@ -1,4 +1,4 @@
 //! `/alarm`: the REST API of alarms.
 
 pub(crate) mod handlers;
-pub(crate) mod parameters;
+pub mod parameters;

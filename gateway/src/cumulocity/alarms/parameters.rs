@@ -9,7 +9,7 @@ use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::cumulocity::device_data::list_parameters::{list_parameter, parse_object_filter_with_children, text_parameter};
 
 /// The query parameters that filter alarms.
-pub(crate) const PARAMETERS: &[&str] = &[
+pub const PARAMETERS: &[&str] = &[
     "source",
     "withSourceAssets",
     "withSourceDevices",

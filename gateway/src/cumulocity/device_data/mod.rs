@@ -5,4 +5,4 @@ pub(crate) mod get_handlers;
 pub(crate) mod list_parameters;
 pub(crate) mod object_api;
 pub(crate) mod post_handlers;
-pub(crate) mod posted_objects;
+pub mod posted_objects;

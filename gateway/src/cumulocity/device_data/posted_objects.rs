@@ -7,7 +7,7 @@ use crate::cumulocity::request::parse_elements;
 
 /// The body of a POST: one object or a collection.
 #[derive(Clone, Debug)]
-pub(crate) enum PostedObjects<T> {
+pub enum PostedObjects<T> {
     /// `…measurement+json`
     One(T),
     /// `…measurementcollection+json`
@@ -17,7 +17,7 @@ pub(crate) enum PostedObjects<T> {
 impl<T> PostedObjects<T> {
     /// Returns all objects.
     #[must_use]
-    pub(crate) fn as_slice(&self) -> &[T] {
+    pub fn as_slice(&self) -> &[T] {
         match self {
             Self::One(object) => std::slice::from_ref(object),
             Self::Many(objects) => objects,
@@ -42,7 +42,7 @@ impl<T> PostedObjects<T> {
 ///
 /// # Errors
 /// Names the first invalid field, such as `measurements[3].time` in a bulk request, or all missing mandatory fields.
-pub(crate) fn parse_posted<T>(
+pub fn parse_posted<T>(
     content_type: Option<&str>,
     body: &[u8],
     limits: &JsonLimits,

@@ -1,4 +1,4 @@
 //! `/event`: the REST API of events.
 
 pub(crate) mod handlers;
-pub(crate) mod parameters;
+pub mod parameters;

@@ -7,7 +7,7 @@ use crate::core::parameters::QueryParameters;
 use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse_object_filter_with_children};
 
 /// The query parameters that filter events.
-pub(crate) const PARAMETERS: &[&str] = &[
+pub const PARAMETERS: &[&str] = &[
     "source",
     "withSourceAssets",
     "withSourceDevices",

@@ -11,21 +11,21 @@ use crate::core::parameters::{QueryParameters, flag, flag_or};
 
 /// Maximum number of references of one kind that are inlined in an object. The rest are in the collection that `self`
 /// links to.
-pub const MAX_INLINE_REFERENCES: usize = 1000;
+pub(crate) const MAX_INLINE_REFERENCES: usize = 1000;
 
 /// Which references a request asks to include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReferenceOptions {
+pub(crate) struct ReferenceOptions {
     /// `withChildren`, which defaults to true.
-    pub with_children: bool,
+    pub(crate) with_children: bool,
     /// `withParents`: all ancestors of the object.
-    pub with_parents: bool,
+    pub(crate) with_parents: bool,
     /// `withGroups`: direct parents that are groups.
-    pub with_groups: bool,
+    pub(crate) with_groups: bool,
     /// The negation of `skipChildrenNames`.
-    pub with_names: bool,
+    pub(crate) with_names: bool,
     /// `withChildrenCount`
-    pub with_count: bool,
+    pub(crate) with_count: bool,
 }
 
 impl Default for ReferenceOptions {
@@ -37,7 +37,7 @@ impl Default for ReferenceOptions {
 impl ReferenceOptions {
     /// Parses the query parameters.
     #[must_use]
-    pub fn parse(query: &QueryParameters<'_>) -> Self {
+    pub(crate) fn parse(query: &QueryParameters<'_>) -> Self {
         Self {
             with_children: flag_or(query, "withChildren", true),
             with_parents: flag(query, "withParents"),
@@ -49,7 +49,7 @@ impl ReferenceOptions {
 
     /// Looks up the references of the object `id`.
     #[must_use]
-    pub fn references_for<'a>(self, inventory: &'a InventoryIndex, base_url: &'a str, id: u64) -> ObjectReferences<'a> {
+    pub(crate) fn references_for<'a>(self, inventory: &'a InventoryIndex, base_url: &'a str, id: u64) -> ObjectReferences<'a> {
         let ancestors = if self.with_parents {
             inventory.ancestors(id, MAX_INLINE_REFERENCES)
         } else if self.with_groups {
@@ -62,7 +62,7 @@ impl ReferenceOptions {
 }
 
 /// The references to render with one object.
-pub struct ObjectReferences<'a> {
+pub(crate) struct ObjectReferences<'a> {
     options: ReferenceOptions,
     inventory: &'a InventoryIndex,
     base_url: &'a str,
@@ -72,7 +72,7 @@ pub struct ObjectReferences<'a> {
 
 impl ObjectReferences<'_> {
     /// Appends the fields of a relation that follow `self`.
-    pub fn push(&self, relation: Relation, out: &mut Vec<u8>) {
+    pub(crate) fn push(&self, relation: Relation, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"references\":[");
         if relation.side == LinkSide::Parents {
             let ancestors = self.ancestors.iter().filter(|ancestor| ancestor.kind == relation.kind);
@@ -119,7 +119,7 @@ impl ObjectReferences<'_> {
 }
 
 /// Appends `{"managedObject":…,"self":…}`. `push` appends the object.
-pub fn push_reference(
+pub(crate) fn push_reference(
     base_url: &str,
     id: u64,
     relation: Relation,
@@ -136,7 +136,7 @@ pub fn push_reference(
 
 /// The body of a POST to a collection of children.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChildPost {
+pub(crate) enum ChildPost {
     /// `…managedobjectreference+json`: an existing object.
     Reference(u64),
     /// `…managedobjectreferencecollection+json`: several existing objects.
@@ -150,7 +150,7 @@ pub enum ChildPost {
 ///
 /// # Errors
 /// Names the first invalid or missing field.
-pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits) -> Result<ChildPost, InvalidInput> {
+pub(crate) fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits) -> Result<ChildPost, InvalidInput> {
     let fields = JsonFields::parse(body, limits)?;
     let media_type = content_type.unwrap_or_default().to_ascii_lowercase();
     if media_type.contains("managedobjectreferencecollection") {
@@ -173,7 +173,7 @@ pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits
 ///
 /// # Errors
 /// Names the first invalid or missing field.
-pub fn parse_references(body: &[u8], limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
+pub(crate) fn parse_references(body: &[u8], limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
     parse_reference_list(&JsonFields::parse(body, limits)?, limits)
 }
 

@@ -1,7 +1,7 @@
 //! `/inventory` and `/identity`: the REST APIs of managed objects, their hierarchy and their external ids.
 
 pub(crate) mod child_handlers;
-pub mod child_references;
+pub(crate) mod child_references;
 pub(crate) mod create_and_bulk_handlers;
 pub(crate) mod external_id_handlers;
 pub(crate) mod external_id_json;

@@ -4,7 +4,7 @@ mod chart;
 mod csv;
 pub(crate) mod handlers;
 mod interval;
-pub(crate) mod parameters;
+pub mod parameters;
 pub(crate) mod series_handlers;
 mod statistics;
 pub(crate) mod supported_series;

@@ -9,7 +9,7 @@ use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse
 use crate::store::chunk::Position;
 
 /// The query parameters that a bulk delete accepts.
-pub(crate) const PARAMETERS: &[&str] =
+pub const PARAMETERS: &[&str] =
     &["source", "type", "dateFrom", "dateTo", "fragmentType", "valueFragmentType", "valueFragmentSeries", "revert"];
 
 /// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. The

@@ -17,5 +17,6 @@ mod temporary_consumer;
 mod topic_consumer;
 mod topic_names;
 
-pub use self::login::{CumulocitySessionFactory, DeviceRegistrar};
+pub use self::login::CumulocitySessionFactory;
+pub use self::login::DeviceRegistrar;
 pub use self::temporary_consumer::remove_temporary_consumers;

@@ -1,7 +1,7 @@
 //! `/notification2`: the REST API of subscriptions, tokens and the consumer WebSocket.
 
 pub(crate) mod consumer_login;
-pub(crate) mod sample_messages;
+pub mod sample_messages;
 pub(crate) mod subscription_handlers;
 pub(crate) mod token_handlers;
 pub(crate) mod websocket_upgrade;

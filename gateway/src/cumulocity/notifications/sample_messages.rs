@@ -26,7 +26,7 @@ use crate::cumulocity::inventory::search;
 use crate::http::caller::Caller;
 
 /// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
-pub(crate) async fn newest_matching(
+pub async fn newest_matching(
     app: &App,
     caller: &Caller,
     subscription: &Subscription,

@@ -2,4 +2,4 @@
 
 pub(crate) mod agents;
 pub(crate) mod handlers;
-pub(crate) mod parameters;
+pub mod parameters;

@@ -8,7 +8,7 @@ use crate::core::parameters::QueryParameters;
 use crate::cumulocity::device_data::list_parameters::{list_parameter, non_empty_parameter, parse_object_filter};
 
 /// The query parameters that filter operations.
-pub(crate) const PARAMETERS: &[&str] =
+pub const PARAMETERS: &[&str] =
     &["deviceId", "agentId", "status", "fragmentType", "dateFrom", "dateTo", "revert"];
 
 /// Parses the filter parameters, except `agentId`. The first of a repeated parameter wins, and unknown parameters are

@@ -43,7 +43,7 @@ use crate::output::formats::cumulocity::{UplinkFactory, UplinkSpec};
 use crate::output::transport::BatchTransport;
 
 /// Creates the transports of push consumers with `"format":"cumulocity"`.
-pub(crate) struct CumulocityUplinks {
+pub struct CumulocityUplinks {
     /// Weak, because the application owns the push manager, which owns this factory.
     app: Weak<App>,
     /// The prefix of `self` links in the notifications about relayed operations.
@@ -57,7 +57,7 @@ pub(crate) struct CumulocityUplinks {
 }
 
 impl CumulocityUplinks {
-    pub(crate) fn new(app: &Arc<App>, base_url: &str) -> Self {
+    pub fn new(app: &Arc<App>, base_url: &str) -> Self {
         Self {
             app: Arc::downgrade(app),
             base_url: base_url.to_owned(),

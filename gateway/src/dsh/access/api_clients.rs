@@ -27,30 +27,30 @@ const MAX_ACL_BYTES: usize = 32 << 10;
 
 /// An API client. The protocol calls its id a tenant.
 #[derive(Clone, Debug)]
-pub struct ApiClient {
+pub(crate) struct ApiClient {
     /// The unique name.
-    pub id: Arc<str>,
+    pub(crate) id: Arc<str>,
     /// A random number that invalidates the tokens of a deleted API client with the same id.
-    pub generation: u32,
+    pub(crate) generation: u32,
     /// The widest permissions that this client's tokens can grant.
-    pub acl: Permissions,
+    pub(crate) acl: Permissions,
     /// SHA-256 of the API key. The key is random, so a fast hash is safe against brute force.
-    pub key_hash: Option<Box<[u8]>>,
+    pub(crate) key_hash: Option<Box<[u8]>>,
     /// Creation time, in milliseconds since the epoch.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
 }
 
 impl ApiClient {
     /// Serializes the credentials to the format that [`ApiClientCredentials::parse`] accepts.
     #[must_use]
-    pub fn credentials_json(&self) -> serde_json::Value {
+    pub(crate) fn credentials_json(&self) -> serde_json::Value {
         let key_hash = self.key_hash.as_deref().map(|hash| STANDARD.encode(hash));
         serde_json::json!({"generation": self.generation, "keyHash": key_hash})
     }
 }
 
 /// What another gateway needs, besides the signing keys, to accept an API client's tokens and API key.
-pub struct ApiClientCredentials {
+pub(crate) struct ApiClientCredentials {
     generation: u32,
     key_hash: Option<Box<[u8]>>,
 }
@@ -60,7 +60,7 @@ impl ApiClientCredentials {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(object, limits)?;
         fields.reject_unknown(&["generation", "keyHash"])?;
         let generation = fields.get("generation").and_then(|raw| raw.parse().ok());
@@ -73,7 +73,7 @@ impl ApiClientCredentials {
 
 /// The registry of API clients.
 #[derive(Default)]
-pub struct ApiClients {
+pub(crate) struct ApiClients {
     by_id: RwLock<BTreeMap<Arc<str>, Arc<ApiClient>>>,
     /// Serializes changes. Held from reading the old state until the new state is stored and visible.
     change_lock: Mutex<()>,
@@ -81,7 +81,7 @@ pub struct ApiClients {
 
 /// An error from creating, updating or deleting an API client.
 #[derive(Debug, thiserror::Error)]
-pub enum ApiClientError {
+pub(crate) enum ApiClientError {
     /// The id or the ACL is invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidInput),
@@ -98,7 +98,7 @@ pub enum ApiClientError {
 
 impl ApiClients {
     /// Creates a registry that contains `clients`.
-    pub fn new(clients: impl IntoIterator<Item = ApiClient>) -> Self {
+    pub(crate) fn new(clients: impl IntoIterator<Item = ApiClient>) -> Self {
         let by_id = clients.into_iter().map(|client| (client.id.clone(), client.into())).collect();
         Self { by_id: RwLock::new(by_id), change_lock: Mutex::default() }
     }
@@ -107,7 +107,7 @@ impl ApiClients {
     ///
     /// # Errors
     /// Fails if the query fails or a stored ACL cannot be parsed.
-    pub async fn load(store: &SqlitePool) -> anyhow::Result<Self> {
+    pub(crate) async fn load(store: &SqlitePool) -> anyhow::Result<Self> {
         let rows =
             sqlx::query("SELECT id, generation, acl, key_hash, created FROM api_client").fetch_all(store).await?;
         let clients = rows.iter().map(|row| {
@@ -124,19 +124,19 @@ impl ApiClients {
 
     /// Looks up an API client by id.
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<Arc<ApiClient>> {
+    pub(crate) fn get(&self, id: &str) -> Option<Arc<ApiClient>> {
         self.read().get(id).cloned()
     }
 
     /// Looks up the API client that a token was issued to. Returns `None` if it has since been deleted.
     #[must_use]
-    pub fn get_with_generation(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
+    pub(crate) fn get_with_generation(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| client.generation == generation)
     }
 
     /// Returns the API client `id` if `key` is its API key.
     #[must_use]
-    pub fn authenticate(&self, id: &str, key: &[u8]) -> Option<Arc<ApiClient>> {
+    pub(crate) fn authenticate(&self, id: &str, key: &[u8]) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| {
             let hash = client.key_hash.as_deref();
             hash.is_some_and(|hash| constant_time::verify_slices_are_equal(hash, &hash_key(key)).is_ok())
@@ -145,7 +145,7 @@ impl ApiClients {
 
     /// Returns all API clients, sorted by id.
     #[must_use]
-    pub fn list(&self) -> Vec<Arc<ApiClient>> {
+    pub(crate) fn list(&self) -> Vec<Arc<ApiClient>> {
         self.read().values().cloned().collect()
     }
 
@@ -155,7 +155,7 @@ impl ApiClients {
     ///
     /// # Errors
     /// Fails if the id or ACL is invalid, a new client would exceed `limit`, or the write fails.
-    pub async fn put(
+    pub(crate) async fn put(
         &self,
         writer: &Writer,
         id: &str,
@@ -196,7 +196,7 @@ impl ApiClients {
     ///
     /// # Errors
     /// Fails if the client does not exist or the write fails.
-    pub async fn rotate_key(&self, writer: &Writer, id: &str) -> Result<String, ApiClientError> {
+    pub(crate) async fn rotate_key(&self, writer: &Writer, id: &str) -> Result<String, ApiClientError> {
         let _guard = self.change_lock.lock().await;
         let existing = self.get(id).ok_or(ApiClientError::NotFound)?;
         let key = generate_password();
@@ -209,7 +209,7 @@ impl ApiClients {
     ///
     /// # Errors
     /// Fails if the client does not exist or the write fails.
-    pub async fn remove(&self, writer: &Writer, id: &str) -> Result<(), ApiClientError> {
+    pub(crate) async fn remove(&self, writer: &Writer, id: &str) -> Result<(), ApiClientError> {
         let _guard = self.change_lock.lock().await;
         let client = self.get(id).ok_or(ApiClientError::NotFound)?;
         let values = vec![Value::Text(id.to_owned())];

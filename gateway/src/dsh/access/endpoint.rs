@@ -11,21 +11,21 @@ pub struct TlsPorts {
 
 /// The hosts and ports that a token advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// Address of the REST API, without the `https://` prefix.
-    pub api: String,
+    pub(crate) api: String,
     /// Host for MQTT.
-    pub mqtt: String,
+    pub(crate) mqtt: String,
     /// Ports for MQTT over TLS.
-    pub mqtts: Vec<u16>,
+    pub(crate) mqtts: Vec<u16>,
     /// Ports for MQTT over WebSockets with TLS.
-    pub mqttwss: Vec<u16>,
+    pub(crate) mqttwss: Vec<u16>,
 }
 
 impl Endpoint {
     /// Derives the addresses for a client that reaches the gateway at `base_url`, such as `http://box:8080`.
     #[must_use]
-    pub fn new(base_url: &str, ports: TlsPorts) -> Self {
+    pub(crate) fn new(base_url: &str, ports: TlsPorts) -> Self {
         let (scheme, rest) = base_url.split_once("://").unwrap_or(("http", base_url));
         let authority = rest.split('/').next().unwrap_or_default();
         // An IPv6 address is enclosed in brackets, so its last group does not parse as a port.

@@ -1,14 +1,14 @@
 //! Access control for the Messaging API: API clients, tokens, topic permissions and rate limits.
 
 pub(crate) mod api_client_handlers;
-pub mod api_clients;
+pub(crate) mod api_clients;
 pub mod endpoint;
-pub mod permissions;
-pub mod rate_limiter;
+pub(crate) mod permissions;
+pub(crate) mod rate_limiter;
 pub(crate) mod token_handlers;
-pub mod token_restriction;
-pub mod tokens;
-pub mod topic_pattern;
+pub(crate) mod token_restriction;
+pub(crate) mod tokens;
+pub(crate) mod topic_pattern;
 
 use std::sync::Arc;
 
@@ -26,14 +26,14 @@ use crate::base::locks::KeyedLocks;
 /// Shared state for authentication, authorization and rate limiting.
 pub struct AccessControl {
     /// The API clients that may request tokens.
-    pub clients: Arc<ApiClients>,
+    pub(crate) clients: Arc<ApiClients>,
     /// Issues and verifies tokens.
-    pub tokens: TokenIssuer,
+    pub(crate) tokens: TokenIssuer,
     /// Limits each client's publish rate.
-    pub rate_limiter: PublishRateLimiter,
+    pub(crate) rate_limiter: PublishRateLimiter,
     /// One lock per client, which keeps publications in order across reconnects. The oldest connection with pending
     /// publications holds it.
-    pub publish_locks: KeyedLocks<String>,
+    pub(crate) publish_locks: KeyedLocks<String>,
     ports: TlsPorts,
 }
 

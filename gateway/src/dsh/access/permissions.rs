@@ -7,12 +7,12 @@ use super::topic_pattern::AclTopicPattern;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 
 /// The prefix of every topic: `/tt/<stream>/...`.
-pub const TOPIC_PREFIX: &str = "/tt";
+pub(crate) const TOPIC_PREFIX: &str = "/tt";
 const MAX_STREAM_NAME_BYTES: usize = 143;
 
 /// An operation on a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AclAction {
+pub(crate) enum AclAction {
     /// Write to a topic.
     Publish,
     /// Read from a topic.
@@ -21,22 +21,22 @@ pub enum AclAction {
 
 /// Permission for some topics of one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Permission {
+pub(crate) struct Permission {
     /// The permitted operation.
-    pub action: AclAction,
+    pub(crate) action: AclAction,
     /// The stream's name.
-    pub stream: Box<str>,
+    pub(crate) stream: Box<str>,
     /// The permitted topics, relative to the stream.
-    pub pattern: AclTopicPattern,
+    pub(crate) pattern: AclTopicPattern,
 }
 
 /// An allowlist: an operation is permitted if any entry permits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Permissions(pub Box<[Permission]>);
+pub(crate) struct Permissions(pub(crate) Box<[Permission]>);
 
 /// Splits a topic or filter such as `/tt/weather/a/#` into the stream name and the remainder.
 #[must_use]
-pub fn split_topic(topic: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_topic(topic: &str) -> Option<(&str, &str)> {
     topic.strip_prefix(TOPIC_PREFIX)?.strip_prefix('/')?.split_once('/')
 }
 
@@ -115,7 +115,7 @@ impl Permissions {
     ///
     /// # Errors
     /// The error names the invalid entry.
-    pub fn parse_entries(raw: &str, field: &str) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse_entries(raw: &str, field: &str) -> Result<Self, InvalidInput> {
         Self::parse(raw, field, Permission::parse_entry)
     }
 
@@ -123,7 +123,7 @@ impl Permissions {
     ///
     /// # Errors
     /// The error names the invalid claim.
-    pub fn parse_claims(raw: &str, field: &str) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse_claims(raw: &str, field: &str) -> Result<Self, InvalidInput> {
         Self::parse(raw, field, Permission::parse_claim)
     }
 
@@ -145,7 +145,7 @@ impl Permissions {
 
     /// Serializes to the format that [`Permissions::parse_entries`] accepts.
     #[must_use]
-    pub fn to_entries(&self) -> Value {
+    pub(crate) fn to_entries(&self) -> Value {
         let entry = |permission: &Permission| {
             json!({
                 "action": permission.action.as_str(),
@@ -158,13 +158,13 @@ impl Permissions {
 
     /// Whether publishing to a topic such as `/tt/weather/a` is permitted.
     #[must_use]
-    pub fn may_publish(&self, topic: &str) -> bool {
+    pub(crate) fn may_publish(&self, topic: &str) -> bool {
         self.allows(AclAction::Publish, topic, AclTopicPattern::may_publish)
     }
 
     /// Whether subscribing to a filter such as `/tt/weather/a/#` is permitted.
     #[must_use]
-    pub fn may_subscribe(&self, filter: &str) -> bool {
+    pub(crate) fn may_subscribe(&self, filter: &str) -> bool {
         self.allows(AclAction::Subscribe, filter, AclTopicPattern::may_subscribe)
     }
 
@@ -178,13 +178,13 @@ impl Permissions {
 
     /// Returns the index of the first permission that no single entry of `limits` covers.
     #[must_use]
-    pub fn first_exceeding(&self, limits: &Self) -> Option<usize> {
+    pub(crate) fn first_exceeding(&self, limits: &Self) -> Option<usize> {
         self.0.iter().position(|permission| !limits.covers(permission))
     }
 
     /// Returns the permissions that are covered by an entry of `limits`.
     #[must_use]
-    pub fn restricted_to(&self, limits: &Self) -> Self {
+    pub(crate) fn restricted_to(&self, limits: &Self) -> Self {
         Self(self.0.iter().filter(|permission| limits.covers(permission)).cloned().collect())
     }
 

@@ -11,7 +11,7 @@ use super::tokens::MqttClaims;
 const MIN_PRUNE_THRESHOLD: usize = 1_024;
 
 /// A token bucket for each client. An idle client may send a burst of one second's worth of messages.
-pub struct PublishRateLimiter {
+pub(crate) struct PublishRateLimiter {
     /// Time to refill one token.
     interval: Duration,
     state: Mutex<Buckets>,
@@ -30,7 +30,7 @@ struct Buckets {
 impl PublishRateLimiter {
     /// Creates a limiter that allows each client `messages_per_second`.
     #[must_use]
-    pub fn new(messages_per_second: u32) -> Self {
+    pub(crate) fn new(messages_per_second: u32) -> Self {
         let state = Buckets { prune_threshold: MIN_PRUNE_THRESHOLD, ..Buckets::default() };
         Self { interval: Duration::from_secs(1) / messages_per_second.max(1), state: Mutex::new(state) }
     }
@@ -39,7 +39,7 @@ impl PublishRateLimiter {
     ///
     /// # Errors
     /// If the bucket is empty, takes nothing and returns the time until the next token is available.
-    pub fn try_acquire(&self, client: &MqttClaims) -> Result<(), Duration> {
+    pub(crate) fn try_acquire(&self, client: &MqttClaims) -> Result<(), Duration> {
         self.try_acquire_at(&client.tenant, &client.client_id, Instant::now())
     }
 

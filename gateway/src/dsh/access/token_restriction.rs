@@ -10,67 +10,67 @@ use super::permissions::Permissions;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_field};
 
 /// Maximum lifetime of a REST token.
-pub const MAX_REST_TOKEN_SECONDS: i64 = 30 * 86_400;
+pub(crate) const MAX_REST_TOKEN_SECONDS: i64 = 30 * 86_400;
 /// Maximum lifetime of an MQTT token.
-pub const MAX_MQTT_TOKEN_SECONDS: i64 = 7 * 86_400;
+pub(crate) const MAX_MQTT_TOKEN_SECONDS: i64 = 7 * 86_400;
 const MAX_CLIENT_ID_CHARS: usize = 64;
 
 /// Client-defined claims (`dshclc`). The gateway does not interpret their values.
-pub type CustomClaims = BTreeMap<String, Box<RawValue>>;
+pub(crate) type CustomClaims = BTreeMap<String, Box<RawValue>>;
 
 /// Limits that a REST token places on the MQTT tokens requested with it. An absent field imposes no limit.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct TokenRestriction {
+pub(crate) struct TokenRestriction {
     /// The id of the API client.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tenant: Option<String>,
+    pub(crate) tenant: Option<String>,
     /// The only client id allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
+    pub(crate) id: Option<String>,
     /// The latest expiry time, in seconds since the epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub exp: Option<i64>,
+    pub(crate) exp: Option<i64>,
     /// The maximum lifetime, in seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub relexp: Option<i64>,
+    pub(crate) relexp: Option<i64>,
     /// The widest permissions allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub claims: Option<Permissions>,
+    pub(crate) claims: Option<Permissions>,
     /// Custom claims added to every token. They override requested claims of the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub dshclc: Option<CustomClaims>,
+    pub(crate) dshclc: Option<CustomClaims>,
 }
 
 /// The body of a request for an MQTT token.
 #[derive(Clone, Debug)]
-pub struct MqttTokenRequest {
+pub(crate) struct MqttTokenRequest {
     /// The id of the API client, if given.
-    pub tenant: Option<String>,
+    pub(crate) tenant: Option<String>,
     /// The client id.
-    pub id: String,
+    pub(crate) id: String,
     /// The requested expiry time, in seconds since the epoch.
-    pub exp: Option<i64>,
+    pub(crate) exp: Option<i64>,
     /// The requested permissions. If absent, all available permissions are granted.
-    pub claims: Option<Permissions>,
+    pub(crate) claims: Option<Permissions>,
     /// Custom claims to include.
-    pub dshclc: Option<CustomClaims>,
+    pub(crate) dshclc: Option<CustomClaims>,
 }
 
 /// The contents of an MQTT token after restrictions are applied.
 #[derive(Debug)]
-pub struct MqttTokenGrant {
+pub(crate) struct MqttTokenGrant {
     /// The expiry time, in seconds since the epoch.
-    pub exp: i64,
+    pub(crate) exp: i64,
     /// The granted permissions.
-    pub claims: Permissions,
+    pub(crate) claims: Permissions,
     /// The merged custom claims.
-    pub dshclc: Option<CustomClaims>,
+    pub(crate) dshclc: Option<CustomClaims>,
 }
 
 /// The request exceeds what the REST token allows. The message names the offending field.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct RestrictionViolation(String);
+pub(crate) struct RestrictionViolation(String);
 
 impl TokenRestriction {
     /// Parses a restriction. `raw` must be part of already validated JSON.
@@ -78,7 +78,7 @@ impl TokenRestriction {
     /// # Errors
     /// The error names the invalid field. Unknown fields are rejected, because a misspelt restriction would have no
     /// effect.
-    pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(raw: &str) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
         fields.reject_unknown(&["tenant", "id", "exp", "relexp", "claims", "dshclc"])?;
         let relexp = seconds_field(&fields, "relexp")?;
@@ -100,7 +100,7 @@ impl TokenRestriction {
     ///
     /// # Errors
     /// The error names the field that exceeds the restriction or the ACL.
-    pub fn grant(
+    pub(crate) fn grant(
         &self,
         requested: MqttTokenRequest,
         acl: &Permissions,
@@ -145,7 +145,7 @@ impl MqttTokenRequest {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse(body: &[u8]) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, InvalidInput> {
         let fields = JsonFields::parse(body, &JsonLimits::default())?;
         reject_relexp(&fields)?;
         let id = text_field(&fields, "id")?

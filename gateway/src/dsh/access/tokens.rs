@@ -19,11 +19,11 @@ use crate::access::{JwtCodec, SigningKey, is_unexpired};
 use crate::base::clock::Clock;
 
 /// A token must fit into the headers of an HTTP request.
-pub const MAX_TOKEN_BYTES: usize = 48 << 10;
+pub(crate) const MAX_TOKEN_BYTES: usize = 48 << 10;
 const ISSUER: &str = "tidegate";
 
 /// Issues and verifies tokens. REST and MQTT tokens are signed with separate keys.
-pub struct TokenIssuer {
+pub(crate) struct TokenIssuer {
     rest: JwtCodec,
     mqtt: JwtCodec,
     clients: Arc<ApiClients>,
@@ -32,31 +32,31 @@ pub struct TokenIssuer {
 
 /// The owner and the limits of a REST token.
 #[derive(Clone, Debug)]
-pub struct RestClaims {
+pub(crate) struct RestClaims {
     /// The API client.
-    pub client: Arc<ApiClient>,
+    pub(crate) client: Arc<ApiClient>,
     /// The expiry time, in seconds since the epoch.
-    pub exp: i64,
+    pub(crate) exp: i64,
     /// Limits on the MQTT tokens requested with this token.
-    pub restriction: TokenRestriction,
+    pub(crate) restriction: TokenRestriction,
 }
 
 /// The owner and the permissions of an MQTT token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MqttClaims {
+pub(crate) struct MqttClaims {
     /// The id of the API client.
-    pub tenant: Box<str>,
+    pub(crate) tenant: Box<str>,
     /// The API client's [`ApiClient::generation`].
-    pub generation: u32,
+    pub(crate) generation: u32,
     /// The client id. It overrides the one in the CONNECT packet.
-    pub client_id: Box<str>,
+    pub(crate) client_id: Box<str>,
     /// The topics that the client may use.
-    pub permissions: Permissions,
+    pub(crate) permissions: Permissions,
 }
 
 /// The reason why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MessagingTokenError {
+pub(crate) enum MessagingTokenError {
     /// The token was issued by another gateway or for another API.
     #[error("This is not a Messaging API token, or it was issued by another gateway.")]
     Unrecognized,
@@ -123,7 +123,7 @@ impl TokenIssuer {
     /// Uses the keys of [`crate::access::KeyKind::MessagingRest`] and [`crate::access::KeyKind::MessagingMqtt`].
     /// Setting `clock` forward does not shorten the lifetime of a token.
     #[must_use]
-    pub fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {
+    pub(crate) fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {
         Self {
             rest: JwtCodec::with_typ_header(rest, MAX_TOKEN_BYTES),
             mqtt: JwtCodec::with_typ_header(mqtt, MAX_TOKEN_BYTES),
@@ -134,7 +134,7 @@ impl TokenIssuer {
 
     /// Issues a REST token at `now`. Returns `None` if it would exceed [`MAX_TOKEN_BYTES`].
     #[must_use]
-    pub fn issue_rest(&self, claims: RestClaims, endpoint: &Endpoint, now: i64) -> Option<String> {
+    pub(crate) fn issue_rest(&self, claims: RestClaims, endpoint: &Endpoint, now: i64) -> Option<String> {
         let RestClaims { client, exp, restriction } = claims;
         let payload = RestPayload {
             generation: client.generation,
@@ -152,7 +152,7 @@ impl TokenIssuer {
     ///
     /// # Errors
     /// Returns the reason why the token is rejected.
-    pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, MessagingTokenError> {
+    pub(crate) fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, MessagingTokenError> {
         let payload: RestPayload = self
             .rest
             .verify(token)
@@ -170,7 +170,7 @@ impl TokenIssuer {
 
     /// Issues an MQTT token for `client_id`. Returns `None` if it would exceed [`MAX_TOKEN_BYTES`].
     #[must_use]
-    pub fn issue_mqtt(
+    pub(crate) fn issue_mqtt(
         &self,
         client: &ApiClient,
         client_id: &str,
@@ -197,7 +197,7 @@ impl TokenIssuer {
     ///
     /// # Errors
     /// Returns the reason why the token is rejected.
-    pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, MessagingTokenError> {
+    pub(crate) fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, MessagingTokenError> {
         let payload: MqttPayload = self
             .mqtt
             .verify(token)

@@ -7,14 +7,14 @@ const MAX_PATTERN_BYTES: usize = 1_024;
 
 /// A pattern for the part of a topic after the stream name, such as `z/+/#`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AclTopicPattern(Box<str>);
+pub(crate) struct AclTopicPattern(Box<str>);
 
 impl AclTopicPattern {
     /// Parses a pattern.
     ///
     /// # Errors
     /// Returns the reason why `text` is not a valid pattern.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
             return Err("is empty; use # to match all topics");
         }
@@ -34,19 +34,19 @@ impl AclTopicPattern {
 
     /// Returns the original text.
     #[must_use]
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Whether the pattern allows publishing to `topic`, given relative to the stream.
     #[must_use]
-    pub fn may_publish(&self, topic: &str) -> bool {
+    pub(crate) fn may_publish(&self, topic: &str) -> bool {
         self.allows(topic, |mut tail| tail.all(is_concrete))
     }
 
     /// Whether the pattern allows subscribing to `filter`, given relative to the stream.
     #[must_use]
-    pub fn may_subscribe(&self, filter: &str) -> bool {
+    pub(crate) fn may_subscribe(&self, filter: &str) -> bool {
         self.allows(filter, |mut tail| {
             let terminator = tail.by_ref().find(|level| !is_concrete(level) && *level != "+");
             terminator.is_none_or(|last| last == "#" && tail.next().is_none())
@@ -70,7 +70,7 @@ impl AclTopicPattern {
 
     /// Whether `limit` allows everything that this pattern allows.
     #[must_use]
-    pub fn is_subset_of(&self, limit: &Self) -> bool {
+    pub(crate) fn is_subset_of(&self, limit: &Self) -> bool {
         let mut levels = self.0.split('/');
         for part in limit.0.split('/') {
             if part == "#" {

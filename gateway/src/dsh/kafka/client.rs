@@ -51,11 +51,11 @@ pub trait KafkaClient: Send + Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicSettings {
     /// The number of partitions.
-    pub partitions: u32,
+    pub(crate) partitions: u32,
     /// `retention.ms`
-    pub retention_ms: u64,
+    pub(crate) retention_ms: u64,
     /// `retention.bytes`, which applies to each partition.
-    pub retention_bytes: u64,
+    pub(crate) retention_bytes: u64,
 }
 
 /// Selects a producer. Both kinds are idempotent and wait for all in-sync replicas.
@@ -70,57 +70,57 @@ pub enum ProducerKind {
 /// A record to write.
 pub struct OutgoingRecord<'a> {
     /// `None` chooses the partition from the key, as Kafka's Java client does.
-    pub partition: Option<u32>,
+    pub(crate) partition: Option<u32>,
     /// `None` for the current time.
-    pub time_ms: Option<i64>,
+    pub(crate) time_ms: Option<i64>,
     /// The key.
-    pub key: &'a [u8],
+    pub(crate) key: &'a [u8],
     /// The value. It is never null.
-    pub value: &'a [u8],
+    pub(crate) value: &'a [u8],
     /// Names and values.
-    pub headers: Vec<(&'a str, &'a str)>,
+    pub(crate) headers: Vec<(&'a str, &'a str)>,
 }
 
 /// Consecutive records of one partition.
 #[derive(Debug, Default)]
 pub struct FetchedBatch {
     /// May be empty.
-    pub records: Vec<FetchedRecord>,
+    pub(crate) records: Vec<FetchedRecord>,
     /// Where reading continues. It is beyond the last record if transaction markers follow it.
-    pub next_offset: i64,
+    pub(crate) next_offset: i64,
 }
 
 /// A record that was read.
 #[derive(Clone, Debug, Default)]
-pub struct FetchedRecord {
+pub(crate) struct FetchedRecord {
     /// The offset in its partition.
-    pub offset: i64,
+    pub(crate) offset: i64,
     /// The timestamp, if the record has one.
-    pub time_ms: Option<i64>,
+    pub(crate) time_ms: Option<i64>,
     /// Empty if the key is null.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// `None` if the value is null.
-    pub value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
     /// The value of the header [`RECORD_ID_HEADER`].
-    pub id_header: Option<Bytes>,
+    pub(crate) id_header: Option<Bytes>,
 }
 
 /// The header with which a gateway marks its records.
-pub const RECORD_ID_HEADER: &str = "tidegate-record";
+pub(crate) const RECORD_ID_HEADER: &str = "tidegate-record";
 
 /// A failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ClientError {
     /// What the caller can do about it.
-    pub kind: ClientErrorKind,
+    pub(crate) kind: ClientErrorKind,
     /// A description for operators. Contains no secrets.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 /// The category of a [`ClientError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientErrorKind {
+pub(crate) enum ClientErrorKind {
     /// The user lacks a permission.
     Forbidden,
     /// The topic or partition does not exist.

@@ -31,13 +31,13 @@ const RESERVED: [&str; 19] = [
 ];
 
 /// Property values by name. The values may be secrets.
-pub type Properties = BTreeMap<String, String>;
+pub(crate) type Properties = BTreeMap<String, String>;
 
 /// Returns the properties that all clients share, including those in `kafka.properties_file`.
 ///
 /// # Errors
 /// Fails if that file cannot be read or is invalid.
-pub fn from_config(config: &KafkaConfig) -> anyhow::Result<Properties> {
+pub(crate) fn from_config(config: &KafkaConfig) -> anyhow::Result<Properties> {
     let mechanism = match config.sasl_mechanism {
         SaslMechanism::None => None,
         SaslMechanism::Plain => Some("PLAIN"),

@@ -12,21 +12,21 @@ use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, v
 
 /// The latest value of a key.
 #[derive(Debug)]
-pub struct LatestValue {
+pub(crate) struct LatestValue {
     /// The topic relative to the stream, or the key of a wildcard publication.
-    pub key: Arc<str>,
+    pub(crate) key: Arc<str>,
     /// A copy, so that the value does not keep alive the buffer that it arrived in.
-    pub payload: Box<[u8]>,
+    pub(crate) payload: Box<[u8]>,
     /// The record's quality of service.
-    pub qos: Qos,
+    pub(crate) qos: Qos,
     /// The origin of its record.
-    pub origin: Arc<str>,
+    pub(crate) origin: Arc<str>,
     /// The partition of its record.
-    pub partition: u32,
+    pub(crate) partition: u32,
     /// The offset of its record.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Arrival time, in milliseconds since the epoch.
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
     /// The stream's change number when the value was stored.
     change: u64,
 }
@@ -73,11 +73,11 @@ pub(super) struct LatestMatch {
 
 /// Where a scan resumes. It holds a key instead of an index, so it stays valid across inserts and removals.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScanCursor {
+pub(crate) struct ScanCursor {
     /// During a pass over wildcard publications, the level of their `#`.
-    pub wildcard_level: Option<usize>,
+    pub(crate) wildcard_level: Option<usize>,
     /// The last key that was examined.
-    pub key: Arc<str>,
+    pub(crate) key: Arc<str>,
 }
 
 impl ScanCursor {

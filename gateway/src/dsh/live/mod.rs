@@ -14,11 +14,17 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::latest_values::{LatestMatch, LatestValueStore};
-pub use self::latest_values::{LatestValue, ScanCursor};
-pub use self::subscriber_inbox::{
-    InboxItem, MissedRanges, PartitionKey, PendingLatestValues, SubscriberInbox, may_be_dropped,
-};
-pub use self::wildcards::{PublicationKey, check_key, for_each_match};
+pub(crate) use self::latest_values::LatestValue;
+pub(crate) use self::latest_values::ScanCursor;
+pub(crate) use self::subscriber_inbox::InboxItem;
+pub(crate) use self::subscriber_inbox::MissedRanges;
+pub(crate) use self::subscriber_inbox::PartitionKey;
+pub(crate) use self::subscriber_inbox::PendingLatestValues;
+pub(crate) use self::subscriber_inbox::SubscriberInbox;
+pub(crate) use self::subscriber_inbox::may_be_dropped;
+pub(crate) use self::wildcards::PublicationKey;
+pub(crate) use self::wildcards::check_key;
+pub(crate) use self::wildcards::for_each_match;
 use super::access::permissions::TOPIC_PREFIX;
 use super::log::StreamPublication;
 use crate::base::telemetry::messages_dropped;
@@ -33,7 +39,7 @@ const MAX_PAGE_KEYS: usize = 20_000;
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// A latest value and the full topic on which it is delivered.
-pub type TopicValue = (String, Arc<LatestValue>);
+pub(crate) type TopicValue = (String, Arc<LatestValue>);
 
 /// Memory usage of a stream's latest values.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +49,7 @@ pub struct LatestUsage {
     /// The memory they use.
     pub bytes: usize,
     /// `dsh.latest_bytes`
-    pub limit_bytes: usize,
+    pub(crate) limit_bytes: usize,
 }
 
 /// The latest values and subscribers of one stream.
@@ -67,7 +73,7 @@ struct LiveState {
 impl LiveStream {
     /// Creates the empty state for the stream named `stream`.
     #[must_use]
-    pub fn new(stream: &str, max_latest_bytes: usize) -> Self {
+    pub(crate) fn new(stream: &str, max_latest_bytes: usize) -> Self {
         Self { stream: stream.into(), max_latest_bytes, state: Mutex::default() }
     }
 
@@ -78,7 +84,7 @@ impl LiveStream {
     /// Delivers a publication to its subscribers and updates the latest value. Never blocks.
     ///
     /// Must be called once per publication, in partition order. The key must have passed [`check_key`].
-    pub fn forward(&self, publication: StreamPublication) {
+    pub(crate) fn forward(&self, publication: StreamPublication) {
         let mut state = self.state();
         self.deliver(&state, &publication);
         state.change_count += 1;
@@ -91,7 +97,7 @@ impl LiveStream {
     }
 
     /// Like [`Self::forward`], but leaves the latest value as it is.
-    pub fn forward_superseded(&self, publication: &StreamPublication) {
+    pub(crate) fn forward_superseded(&self, publication: &StreamPublication) {
         self.deliver(&self.state(), publication);
     }
 
@@ -114,7 +120,7 @@ impl LiveStream {
 
     /// Returns the indexes of the changes that would exceed `dsh.latest_bytes`. A change is a key with the length of
     /// its payload, or with `None` if it clears the value. Uncommitted records are not counted.
-    pub fn over_limit(&self, changes: &[(&str, Option<usize>)]) -> Vec<usize> {
+    pub(crate) fn over_limit(&self, changes: &[(&str, Option<usize>)]) -> Vec<usize> {
         self.state().latest.over_limit(changes, self.max_latest_bytes)
     }
 
@@ -125,19 +131,19 @@ impl LiveStream {
     }
 
     /// Whether `origin` wrote the latest value of exactly this key.
-    pub fn is_latest_from(&self, key: &str, origin: &str) -> bool {
+    pub(crate) fn is_latest_from(&self, key: &str, origin: &str) -> bool {
         self.state().latest.get(key).is_some_and(|latest| *latest.origin == *origin)
     }
 
     /// Marks the stream as deleted and notifies all subscribers.
-    pub fn mark_deleted(&self) {
+    pub(crate) fn mark_deleted(&self) {
         let mut state = self.state();
         state.is_deleted = true;
         state.subscribers.for_each(&mut |inboxes| inboxes.iter().for_each(|inbox| inbox.notify_stream_deleted()));
     }
 
     /// Encodes a publication as a PUBLISH packet without the retain flag.
-    pub fn encode_packet(&self, topic: &[&str], publication: &StreamPublication) -> Bytes {
+    pub(crate) fn encode_packet(&self, topic: &[&str], publication: &StreamPublication) -> Bytes {
         publish_packet(&self.topic(topic), publication.payload.as_deref().unwrap_or_default(), false)
     }
 
@@ -159,7 +165,7 @@ impl LiveStream {
 
     /// Subscribes a client: it gets the matching latest values first, then live messages. Returns the subscription's
     /// sequence number.
-    pub fn subscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) -> u64 {
+    pub(crate) fn subscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) -> u64 {
         let mut state = self.state();
         let subscribers = state.subscribers.entry(filter).get_or_insert_default();
         if !subscribers.iter().any(|subscriber| Arc::ptr_eq(subscriber, inbox)) {
@@ -172,7 +178,7 @@ impl LiveStream {
     }
 
     /// Removes a subscription.
-    pub fn unsubscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) {
+    pub(crate) fn unsubscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) {
         self.state().subscribers.update(filter, |subscribers| {
             if let Some(inboxes) = subscribers {
                 inboxes.retain(|subscriber| !Arc::ptr_eq(subscriber, inbox));
@@ -184,7 +190,7 @@ impl LiveStream {
     }
 
     /// Appends packets for the next few pending latest values. Returns `false` when there are no more.
-    pub fn next_latest(&self, pending: &mut PendingLatestValues, packets: &mut Vec<Bytes>) -> bool {
+    pub(crate) fn next_latest(&self, pending: &mut PendingLatestValues, packets: &mut Vec<Bytes>) -> bool {
         let PendingLatestValues { filters, until, filter_index, cursor, finished_filters, expanded, .. } = pending;
         let Some(name) = filters.get(*filter_index) else { return false };
         let Ok(filter) = TopicFilter::parse(name) else { return false };
@@ -210,7 +216,7 @@ impl LiveStream {
     /// Returns the latest value of each topic that matches `filter`, which is relative to the stream. Expanded wildcard
     /// publications come first, and each group is sorted by topic.
     #[must_use]
-    pub fn latest(&self, filter: &str) -> Vec<TopicValue> {
+    pub(crate) fn latest(&self, filter: &str) -> Vec<TopicValue> {
         let Ok(filter) = TopicFilter::parse(filter) else { return Vec::new() };
         let (mut matches, mut cursor) = (Vec::new(), None);
         loop {
@@ -230,7 +236,7 @@ impl LiveStream {
     /// A paginated [`Self::latest`]. Returns up to `max` values after `cursor`, and the next page's cursor if there is
     /// one.
     #[must_use]
-    pub fn latest_page(
+    pub(crate) fn latest_page(
         &self,
         filter: &str,
         mut cursor: Option<ScanCursor>,

@@ -22,7 +22,7 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// The ordered queue of everything still to be sent to one client.
 #[derive(Default)]
-pub struct SubscriberInbox {
+pub(crate) struct SubscriberInbox {
     queue: Mutex<InboxQueue>,
     waker: AtomicWaker,
 }
@@ -39,7 +39,7 @@ struct InboxQueue {
 }
 
 /// An entry in the queue.
-pub enum InboxItem {
+pub(crate) enum InboxItem {
     /// An encoded PUBLISH packet.
     Packet(Bytes),
     /// The latest values for new subscriptions.
@@ -49,9 +49,9 @@ pub enum InboxItem {
 }
 
 /// The state of sending latest values for one or more new subscriptions.
-pub struct PendingLatestValues {
+pub(crate) struct PendingLatestValues {
     /// The name of the stream.
-    pub stream: Arc<str>,
+    pub(crate) stream: Arc<str>,
     /// Filters relative to the stream. A value that matches several of them is sent once.
     pub(super) filters: Vec<Box<str>>,
     /// The stream's change number when the client subscribed. Later changes are delivered live.
@@ -66,24 +66,24 @@ pub struct PendingLatestValues {
 
 impl PendingLatestValues {
     /// Returns the filters of the new subscriptions.
-    pub fn filters(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &str> {
         self.filters.iter().map(|filter| &**filter)
     }
 }
 
 /// Stream name, origin and partition number.
-pub type PartitionKey = (Arc<str>, Arc<str>, u32);
+pub(crate) type PartitionKey = (Arc<str>, Arc<str>, u32);
 
 /// Messages that did not fit into the queue and must be replayed from the log.
-pub struct MissedRanges {
+pub(crate) struct MissedRanges {
     /// The first and last missed offset in each partition.
-    pub ranges: BTreeMap<PartitionKey, (u64, u64)>,
+    pub(crate) ranges: BTreeMap<PartitionKey, (u64, u64)>,
     /// The client's subscription count at the time. Later subscriptions do not get these messages.
-    pub subscription_count: u64,
+    pub(crate) subscription_count: u64,
 }
 
 /// Whether this message may be dropped for a slow client.
-pub fn may_be_dropped(publication: &StreamPublication) -> bool {
+pub(crate) fn may_be_dropped(publication: &StreamPublication) -> bool {
     publication.qos == Qos::BestEffort && !publication.retained && publication.payload.is_some()
 }
 
@@ -158,12 +158,12 @@ impl SubscriberInbox {
     }
 
     /// Whether a subscribed stream was deleted since the last call.
-    pub fn take_stream_deleted(&self) -> bool {
+    pub(crate) fn take_stream_deleted(&self) -> bool {
         std::mem::take(&mut self.queue().stream_deleted)
     }
 
     /// Ready when the queue is non-empty or a stream was deleted. Only one task may poll this.
-    pub fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
         self.waker.register(context.waker());
         let queue = self.queue();
         if queue.items.is_empty() && !queue.stream_deleted { Poll::Pending } else { Poll::Ready(()) }
@@ -171,7 +171,7 @@ impl SubscriberInbox {
 
     /// Moves packets into `packets` until they reach `max_bytes`. Stops at the first item that is not a packet and
     /// returns it.
-    pub fn pop_batch(&self, max_bytes: usize, packets: &mut Vec<Bytes>) -> Option<InboxItem> {
+    pub(crate) fn pop_batch(&self, max_bytes: usize, packets: &mut Vec<Bytes>) -> Option<InboxItem> {
         let (mut queue, mut taken_bytes) = (self.queue(), 0);
         while taken_bytes < max_bytes {
             match queue.items.pop_front()? {
@@ -188,7 +188,7 @@ impl SubscriberInbox {
     }
 
     /// A lower bound on the undelivered messages: the queued packets, plus one for each missed range.
-    pub fn pending_count(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         let missed = |item: &InboxItem| if let InboxItem::Missed(missed) = item { missed.ranges.len() } else { 0 };
         let queue = self.queue();
         queue.packet_count + queue.items.iter().map(missed).sum::<usize>()

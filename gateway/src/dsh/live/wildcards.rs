@@ -5,7 +5,7 @@ use crate::mqtt::topics::{TopicFilter, TopicTree, check_name, is_plain};
 
 /// The key of a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PublicationKey<'a> {
+pub(crate) enum PublicationKey<'a> {
     /// An ordinary topic.
     Topic(Vec<&'a str>),
     /// `prefix/#`, or `prefix/#/suffix`.
@@ -21,7 +21,7 @@ pub enum PublicationKey<'a> {
 ///
 /// # Errors
 /// Returns the reason why the key is invalid.
-pub fn check_key(key: &str) -> Result<(), &'static str> {
+pub(crate) fn check_key(key: &str) -> Result<(), &'static str> {
     if is_plain(key) { Ok(()) } else { PublicationKey::parse(key).map(|_| ()) }
 }
 
@@ -30,7 +30,7 @@ impl<'a> PublicationKey<'a> {
     ///
     /// # Errors
     /// Returns the reason why the key is invalid.
-    pub fn parse(key: &'a str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(key: &'a str) -> Result<Self, &'static str> {
         if is_plain(key) {
             return Ok(Self::Topic(key.split('/').collect()));
         }
@@ -83,7 +83,7 @@ pub(super) fn expand<'a>(
 }
 
 /// Calls `visit` for each filter that matches `key`, with the levels of the topic to deliver on.
-pub fn for_each_match<'a, T>(
+pub(crate) fn for_each_match<'a, T>(
     filters: &'a TopicTree<T>,
     key: &PublicationKey<'a>,
     visit: &mut impl FnMut(&[&'a str], &'a T),

@@ -68,7 +68,7 @@ pub(crate) struct DataEnvelope {
 /// does not become a latest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.description())]
-pub enum RecordFault {
+pub(crate) enum RecordFault {
     /// The key does not decode as a `KeyEnvelope`.
     InvalidKeyEnvelope,
     /// The data does not decode as a `DataEnvelope`.
@@ -116,7 +116,7 @@ impl DecodedRecord {
 }
 
 /// A record to append: its envelopes and the result of decoding them.
-pub struct RecordEntry {
+pub(crate) struct RecordEntry {
     pub(super) envelopes: Envelopes,
     pub(super) decoded: Result<DecodedRecord, RecordFault>,
 }
@@ -201,7 +201,7 @@ impl LogRecord {
     ///
     /// # Errors
     /// Fails if the record is invalid and must not be delivered to clients.
-    pub fn publication(&self) -> Result<StreamPublication, RecordFault> {
+    pub(crate) fn publication(&self) -> Result<StreamPublication, RecordFault> {
         let envelopes = Envelopes { key: self.key_envelope.clone(), data: self.data_envelope.clone() };
         Ok(decode_envelopes(&self.location.origin, &envelopes)?.into_publication(self.location.clone(), self.time_ms))
     }
@@ -210,7 +210,7 @@ impl LogRecord {
 impl Envelopes {
     /// Returns the reason why these envelopes are invalid when written by `origin`, if they are.
     #[must_use]
-    pub fn fault(&self, origin: &str) -> Option<RecordFault> {
+    pub(crate) fn fault(&self, origin: &str) -> Option<RecordFault> {
         decode_envelopes(origin, self).err()
     }
 }

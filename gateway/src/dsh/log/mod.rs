@@ -2,8 +2,8 @@
 
 pub(crate) mod envelope;
 mod key_signature;
-pub mod partitioner;
-pub mod record;
+pub(crate) mod partitioner;
+pub(crate) mod record;
 pub mod sqlite;
 
 use std::pin::Pin;
@@ -14,14 +14,21 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::{BoxFuture, Either, Ready};
 use tokio::sync::{Notify, oneshot, watch};
 
-pub use self::envelope::{RecordEntry, RecordFault};
-pub use self::record::{EXTERNAL_ORIGIN, Envelopes, LogMark, LogRecord, Qos, RecordLocation, StreamPublication};
+pub(crate) use self::envelope::RecordEntry;
+pub(crate) use self::envelope::RecordFault;
+pub(crate) use self::record::EXTERNAL_ORIGIN;
+pub(crate) use self::record::Envelopes;
+pub(crate) use self::record::LogMark;
+pub(crate) use self::record::LogRecord;
+pub(crate) use self::record::Qos;
+pub(crate) use self::record::RecordLocation;
+pub(crate) use self::record::StreamPublication;
 use crate::engine::writer::{self, BackgroundJobError};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::store::StoreError;
 
 /// The log of one stream, independent of the storage backend.
-pub trait RecordLog: Send + Sync {
+pub(crate) trait RecordLog: Send + Sync {
     /// Appends a record. When the returned future resolves, the record's order in its partition is fixed. The receipt
     /// then resolves once the record is committed.
     fn append(&self, origin: &Arc<str>, partition: u32, record: RecordEntry) -> PendingAppend;
@@ -65,7 +72,7 @@ pub trait RecordLog: Send + Sync {
 
 /// Where a read starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadPosition {
+pub(crate) enum ReadPosition {
     /// In one partition, at this offset.
     Offset(RecordLocation),
     /// In all partitions, after this mark.
@@ -74,34 +81,34 @@ pub enum ReadPosition {
 
 /// The parameters of a search.
 #[derive(Clone, Copy, Debug)]
-pub struct SearchQuery<'a> {
+pub(crate) struct SearchQuery<'a> {
     /// Where to begin.
-    pub from: &'a ReadPosition,
+    pub(crate) from: &'a ReadPosition,
     /// If set, search only this origin's partitions.
-    pub origin: Option<&'a str>,
+    pub(crate) origin: Option<&'a str>,
     /// An MQTT filter, used as a hint. The log may skip records that do not match it, but the caller must check the
     /// rest.
-    pub filter: Option<&'a str>,
+    pub(crate) filter: Option<&'a str>,
 }
 
 /// The result of one step of a search.
 #[derive(Debug)]
-pub struct SearchResult {
+pub(crate) struct SearchResult {
     /// The records that were found.
-    pub records: Vec<LogRecord>,
+    pub(crate) records: Vec<LogRecord>,
     /// Where the next step begins. It can be far beyond the last record.
-    pub next: ReadPosition,
+    pub(crate) next: ReadPosition,
     /// Whether the search stopped before the end of the log.
-    pub has_more: bool,
+    pub(crate) has_more: bool,
 }
 
 /// An error from appending a batch. None of its records were stored.
 #[derive(Debug)]
-pub struct BatchAppendError {
+pub(crate) struct BatchAppendError {
     /// The index of the offending record, if a single record caused the error.
-    pub record: Option<usize>,
+    pub(crate) record: Option<usize>,
     /// The reason.
-    pub error: RecordAppendError,
+    pub(crate) error: RecordAppendError,
 }
 
 impl From<RecordAppendError> for BatchAppendError {
@@ -111,10 +118,10 @@ impl From<RecordAppendError> for BatchAppendError {
 }
 
 /// Resolves once a record is queued, which is immediate except under backpressure.
-pub type PendingAppend = Either<Ready<AppendReceipt>, BoxFuture<'static, AppendReceipt>>;
+pub(crate) type PendingAppend = Either<Ready<AppendReceipt>, BoxFuture<'static, AppendReceipt>>;
 
 /// Receives the publications of a stream.
-pub trait PublicationSink: Send + Sync {
+pub(crate) trait PublicationSink: Send + Sync {
     /// Called once per publication, in partition order. Changes to latest values are also ordered across partitions.
     /// Must not block.
     fn forward(&self, publication: StreamPublication);
@@ -129,7 +136,7 @@ pub trait PublicationSink: Send + Sync {
 
 /// Resolves to the record's location once it is committed.
 #[derive(Debug)]
-pub struct AppendReceipt {
+pub(crate) struct AppendReceipt {
     outcome: oneshot::Receiver<Result<RecordLocation, RecordAppendError>>,
     /// Used on the first poll to request an immediate commit.
     commit_signal: Option<Arc<CommitSignal>>,
@@ -184,7 +191,7 @@ impl Future for AppendReceipt {
 
 /// An error from appending a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecordAppendError {
+pub(crate) enum RecordAppendError {
     /// The stream was deleted.
     #[error("the stream was deleted")]
     Deleted,

@@ -2,7 +2,7 @@
 
 /// Which part of a key determines its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Partitioner {
+pub(crate) enum Partitioner {
     /// The whole key.
     WholeKey,
     /// The first N levels.
@@ -12,7 +12,7 @@ pub enum Partitioner {
 impl Partitioner {
     /// Returns the partition of `key`, in `0..partitions`.
     #[must_use]
-    pub fn partition(self, key: &str, partitions: u32) -> u32 {
+    pub(crate) fn partition(self, key: &str, partitions: u32) -> u32 {
         let key = match self {
             Self::WholeKey => key,
             Self::TopicLevel(levels) => key_prefix(key, levels),

@@ -19,7 +19,7 @@ use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
 /// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
-pub struct DshSessionFactory(pub Arc<DshState>);
+pub struct DshSessionFactory(pub(crate) Arc<DshState>);
 
 impl SessionFactory for DshSessionFactory {
     fn open<'a>(

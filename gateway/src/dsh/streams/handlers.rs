@@ -59,7 +59,7 @@ pub(crate) async fn put(
 }
 
 /// Creates or changes a stream, and returns whether it is new. `update` gets its current settings, or the defaults.
-pub(crate) async fn store(
+pub async fn store(
     app: &DshState,
     name: &str,
     update: impl FnOnce(StreamSettings) -> Result<StreamSettings, InvalidInput>,
@@ -87,7 +87,7 @@ pub(crate) async fn store(
 }
 
 /// Removes a stream, if it exists.
-pub(crate) async fn remove_if_exists(app: &DshState, name: &str) -> Result<(), Problem> {
+pub async fn remove_if_exists(app: &DshState, name: &str) -> Result<(), Problem> {
     let _guard = app.streams.next_row.lock().await;
     let Some(stream) = app.streams.get(name) else { return Ok(()) };
     Ok(app.streams.remove(&stream).await?)
@@ -106,7 +106,7 @@ pub(crate) async fn delete(
 }
 
 /// Rejects changes to the settings that determine partitioning or whether latest values are kept.
-pub(crate) fn check_update(current: &StreamSettings, new: &StreamSettings) -> Result<(), InvalidInput> {
+pub fn check_update(current: &StreamSettings, new: &StreamSettings) -> Result<(), InvalidInput> {
     let changed = [
         ("canRetain", current.can_retain != new.can_retain),
         ("partitions", current.partitions != new.partitions),
@@ -122,7 +122,7 @@ pub(crate) fn check_update(current: &StreamSettings, new: &StreamSettings) -> Re
 }
 
 /// The name must be valid both as an MQTT topic level and as part of a Kafka topic name.
-pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
+pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
     let is_allowed_first = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     if name.len() <= MAX_NAME_BYTES && name.bytes().next().is_some_and(is_allowed_first) && name.bytes().all(is_allowed)

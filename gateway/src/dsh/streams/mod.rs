@@ -1,7 +1,7 @@
 //! The registry of streams. Each stream has a name, settings, a log and in-memory state.
 
 mod forwarding;
-pub(crate) mod handlers;
+pub mod handlers;
 mod input_source;
 mod kafka_push;
 mod publishing;
@@ -14,8 +14,11 @@ use parking_lot::RwLock;
 use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
 
-pub use self::publishing::{NewPublication, NewRecord, StreamPublisher};
-pub use self::settings::{StreamRetention, StreamSettings};
+pub(crate) use self::publishing::NewPublication;
+pub(crate) use self::publishing::NewRecord;
+pub(crate) use self::publishing::StreamPublisher;
+pub(crate) use self::settings::StreamRetention;
+pub use self::settings::StreamSettings;
 use super::kafka::{Kafka, KafkaStatus};
 use super::live::LiveStream;
 use super::log::sqlite::SqliteLogs;
@@ -48,7 +51,7 @@ pub struct Stream {
     /// The latest values and subscribers.
     pub live: Arc<LiveStream>,
     /// Cancelled when the stream is deleted.
-    pub deleted: CancellationToken,
+    pub(crate) deleted: CancellationToken,
     log: Box<dyn RecordLog>,
     row: i64,
     /// Tells a stream from an earlier one of the same name.
@@ -112,7 +115,7 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn read(&self, from: &RecordLocation, max: usize) -> Result<Vec<LogRecord>, StoreError> {
+    pub(crate) async fn read(&self, from: &RecordLocation, max: usize) -> Result<Vec<LogRecord>, StoreError> {
         self.log.read(from, max).await
     }
 
@@ -120,13 +123,13 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn search(&self, query: SearchQuery<'_>, max: usize) -> Result<SearchResult, StoreError> {
+    pub(crate) async fn search(&self, query: SearchQuery<'_>, max: usize) -> Result<SearchResult, StoreError> {
         self.log.search(query, max).await
     }
 
     /// Watches the mark of the newest committed record.
     #[must_use]
-    pub fn watch_newest(&self) -> tokio::sync::watch::Receiver<LogMark> {
+    pub(crate) fn watch_newest(&self) -> tokio::sync::watch::Receiver<LogMark> {
         self.log.watch_newest()
     }
 }

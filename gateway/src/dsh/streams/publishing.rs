@@ -15,7 +15,7 @@ use crate::dsh::log::{
 };
 
 /// The identity under which records are written.
-pub struct StreamPublisher {
+pub(crate) struct StreamPublisher {
     /// The origin whose partitions receive the records: `dsh` or a tenant.
     origin: Arc<str>,
     headers: EncodedKeyHeaders,
@@ -24,13 +24,13 @@ pub struct StreamPublisher {
 impl StreamPublisher {
     /// An external client, over MQTT or HTTP.
     #[must_use]
-    pub fn client(tenant: &str, client_id: &str) -> Self {
+    pub(crate) fn client(tenant: &str, client_id: &str) -> Self {
         Self { origin: EXTERNAL_ORIGIN.into(), headers: EncodedKeyHeaders::new(tenant, client_id) }
     }
 
     /// A local service of `tenant`.
     #[must_use]
-    pub fn service(tenant: &str, name: &str) -> Self {
+    pub(crate) fn service(tenant: &str, name: &str) -> Self {
         Self { origin: tenant.into(), headers: EncodedKeyHeaders::new(tenant, name) }
     }
 
@@ -44,22 +44,22 @@ impl StreamPublisher {
 
 /// A message to publish.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NewPublication {
+pub(crate) struct NewPublication {
     /// The topic relative to the stream. Only services may use a `#` in it.
-    pub key: String,
+    pub(crate) key: String,
     /// `None` clears the latest value, like an empty retained message in MQTT.
-    pub payload: Option<Bytes>,
+    pub(crate) payload: Option<Bytes>,
     /// Whether it becomes the latest value.
-    pub retained: bool,
+    pub(crate) retained: bool,
     /// The delivery guarantee.
-    pub qos: Qos,
+    pub(crate) qos: Qos,
     /// Distributed tracing context.
-    pub tracing: BTreeMap<String, String>,
+    pub(crate) tracing: BTreeMap<String, String>,
 }
 
 /// A record submitted by a service.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NewRecord {
+pub(crate) enum NewRecord {
     /// A publication for the gateway to wrap in envelopes, with an optional publisher name.
     Plain(Option<String>, NewPublication),
     /// Ready-made envelopes, which are stored unchanged.
@@ -69,7 +69,7 @@ pub enum NewRecord {
 impl Stream {
     /// Publishes a message. Its order is fixed when the returned future resolves, and the receipt then resolves after
     /// the commit.
-    pub fn publish(&self, publisher: &StreamPublisher, message: NewPublication) -> PendingAppend {
+    pub(crate) fn publish(&self, publisher: &StreamPublisher, message: NewPublication) -> PendingAppend {
         self.log.append(&publisher.origin, self.partition(&message.key), publisher.encode_entry(message))
     }
 
@@ -90,7 +90,7 @@ impl Stream {
     }
 
     /// Appends a record from a service of the tenant `origin`. `user` is the publisher unless the record names one.
-    pub fn append(&self, origin: &str, user: &str, record: NewRecord) -> PendingAppend {
+    pub(crate) fn append(&self, origin: &str, user: &str, record: NewRecord) -> PendingAppend {
         let service = StreamPublisher::service(origin, user);
         let (partition, entry) = self.partition_and_entry(&service, record);
         self.log.append(&service.origin, partition, entry)
@@ -100,7 +100,7 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if any record is refused, in which case none is stored.
-    pub async fn append_all(
+    pub(crate) async fn append_all(
         &self,
         origin: &str,
         user: &str,

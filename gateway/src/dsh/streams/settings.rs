@@ -23,24 +23,24 @@ const READ_ONLY_FIELDS: [&str; 4] = ["name", "self", "creationTime", "latest"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamSettings {
     /// Whether the stream keeps the latest value of each topic.
-    pub can_retain: bool,
+    pub(crate) can_retain: bool,
     /// The number of partitions per origin.
-    pub partitions: u32,
+    pub(crate) partitions: u32,
     /// Which part of a key determines its partition.
-    pub partitioner: Partitioner,
+    pub(crate) partitioner: Partitioner,
     /// How long records are kept.
-    pub retention: StreamRetention,
+    pub(crate) retention: StreamRetention,
     /// The tenants whose services may read and write it; `None` for all tenants.
     pub tenants: Option<Arc<BTreeSet<String>>>,
 }
 
 /// Limits on the age and total size of a stream's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamRetention {
+pub(crate) struct StreamRetention {
     /// Records older than this are deleted.
-    pub seconds: u64,
+    pub(crate) seconds: u64,
     /// The oldest records are deleted while the total size exceeds this.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Default for StreamSettings {

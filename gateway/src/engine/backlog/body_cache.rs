@@ -32,7 +32,7 @@ struct CachedBodies {
 impl BodyCache {
     /// Caches at most `cache_bytes`. `lowest_cached_id` is the id of the next message.
     #[must_use]
-    pub fn new(readers: SqlitePool, cache_bytes: usize, lowest_cached_id: u64) -> Self {
+    pub(crate) fn new(readers: SqlitePool, cache_bytes: usize, lowest_cached_id: u64) -> Self {
         let cache = CachedBodies { bodies: IdMap::new(), bytes: 0, max_bytes: cache_bytes, lowest_cached_id };
         Self { cache: Arc::new(Mutex::new(cache)), readers }
     }
@@ -58,7 +58,7 @@ impl BodyCache {
     }
 
     /// Returns the bodies of `ids`, which must be ascending. Deleted messages are omitted.
-    pub async fn read(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes)>, StoreError> {
+    pub(crate) async fn read(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes)>, StoreError> {
         let Some(&first_id) = ids.first() else { return Ok(Vec::new()) };
         if let Some(bodies) = self.read_cached(first_id, ids) {
             return Ok(bodies);

@@ -101,7 +101,7 @@ impl ConsumerConnection {
     /// Claims the next messages for this connection, in ascending order; see [`ConsumerGroup::claim`]. The result
     /// includes gap messages, whose ids are flagged; see [`super::message_id`].
     #[must_use]
-    pub fn claim(&self, max_messages: usize, max_bytes: usize) -> Vec<u64> {
+    pub(crate) fn claim(&self, max_messages: usize, max_bytes: usize) -> Vec<u64> {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, delivered, .. } = &mut *log;
         let Some((connected, stats, gaps)) = self.connected_state(consumers) else { return Vec::new() };
@@ -122,7 +122,7 @@ impl ConsumerConnection {
 
     /// The number and total size of the consumer's unacknowledged messages, counting at most `max_messages`.
     #[must_use]
-    pub fn unacknowledged(&self, max_messages: usize) -> (usize, usize) {
+    pub(crate) fn unacknowledged(&self, max_messages: usize) -> (usize, usize) {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, .. } = &mut *log;
         let Some((connected, ..)) = self.connected_state(consumers) else { return (0, 0) };
@@ -134,7 +134,7 @@ impl ConsumerConnection {
 
     /// Returns the bodies of claimed messages, in order. Messages that have been deleted since are omitted and leave
     /// the window.
-    pub async fn read(&self, ids: &[u64], bodies: &BodyCache) -> Result<Vec<(u64, Bytes)>, StoreError> {
+    pub(crate) async fn read(&self, ids: &[u64], bodies: &BodyCache) -> Result<Vec<(u64, Bytes)>, StoreError> {
         if ids.iter().any(|id| is_gap(*id)) {
             return self.read_with_gaps(ids, bodies).await;
         }
@@ -173,7 +173,7 @@ impl ConsumerConnection {
 
     /// Whether message `id` is in flight on this connection. False once the topic has dropped the message.
     #[must_use]
-    pub fn is_in_flight(&self, id: u64) -> bool {
+    pub(crate) fn is_in_flight(&self, id: u64) -> bool {
         let mut log = self.topic.log();
         self.connected_state(&mut log.consumers).is_some_and(|(connected, _, gaps)| {
             gaps.contains(message_id(id)) == is_gap(id) && connected.group.is_in_flight(self.member, message_id(id))
@@ -181,12 +181,12 @@ impl ConsumerConnection {
     }
 
     /// Acknowledges message `id` in memory. Returns false if it was not in flight on this connection.
-    pub fn acknowledge(&self, id: u64) -> bool {
+    pub(crate) fn acknowledge(&self, id: u64) -> bool {
         !self.acknowledge_all(vec![id]).is_empty()
     }
 
     /// Acknowledges messages in memory. Returns those that were in flight on this connection.
-    pub fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
+    pub(crate) fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
         self.remove_in_flight(ids, |stats, acknowledged| {
             stats.acknowledged.add(acknowledged, Instant::now());
             counters().messages_acknowledged.increment(acknowledged);

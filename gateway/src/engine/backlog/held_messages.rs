@@ -24,16 +24,16 @@ const MAX_ERROR_CHARS: usize = 500;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldMetadata {
     /// The subscription that matched the message.
-    pub subscription: u64,
+    pub(crate) subscription: u64,
     /// How many of the subscription's filters the message has already passed.
-    pub step: u8,
+    pub(crate) step: u8,
     /// The API of the original message.
-    pub api: ApiName,
+    pub(crate) api: ApiName,
     /// The type of the original message.
     #[serde(rename = "type")]
-    pub kind: Option<Box<str>>,
+    pub(crate) kind: Option<Box<str>>,
     /// The time of the original message.
-    pub time: Box<str>,
+    pub(crate) time: Box<str>,
 }
 
 /// The in-memory record of a held message.
@@ -62,11 +62,11 @@ pub(super) struct HeldQueues {
 
 /// A subscription with held messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HoldingSubscription {
+pub(crate) struct HoldingSubscription {
     /// The subscription's id.
-    pub subscription: u64,
+    pub(crate) subscription: u64,
     /// Whether one of its messages is at the head of a queue, so that its plugins must run next.
-    pub leads_a_queue: bool,
+    pub(crate) leads_a_queue: bool,
 }
 
 /// Totals of one subscription's held messages in a topic.

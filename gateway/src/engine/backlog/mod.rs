@@ -57,46 +57,60 @@ use std::sync::Arc;
 
 pub use body_cache::BodyCache;
 use bytes::Bytes;
-pub use consumer_connection::{AttachRequest, ConsumerConnection};
+pub use consumer_connection::AttachRequest;
+pub(crate) use consumer_connection::ConsumerConnection;
 pub use gap_messages::message_id;
-pub use held_messages::{HeldMetadata, HeldStatistics, HoldingSubscription};
-pub use ledger::{BacklogLimits, Ledger};
-pub use missed_messages::DropStatistics;
-pub use quota_enforcement::StageError;
-pub use quota_errors::{FullTopicCause, FullTopics, MissedTopics, QuotaExceeded};
-pub use staged_batch::StagedBatch;
-pub use statistics::{ConsumerStatistics, TopicStatistics};
-pub use topic::Topic;
+pub(crate) use held_messages::HeldMetadata;
+pub use held_messages::HeldStatistics;
+pub(crate) use held_messages::HoldingSubscription;
+pub use ledger::BacklogLimits;
+pub use ledger::Ledger;
+pub(crate) use missed_messages::DropStatistics;
+pub(crate) use quota_enforcement::StageError;
+pub(crate) use quota_errors::FullTopicCause;
+pub(crate) use quota_errors::FullTopics;
+pub use quota_errors::MissedTopics;
+pub use quota_errors::QuotaExceeded;
+pub(crate) use staged_batch::StagedBatch;
+pub use statistics::ConsumerStatistics;
+pub use statistics::TopicStatistics;
+pub(crate) use topic::Topic;
 pub use topic_key::TopicKey;
-pub(crate) use topic_key::owning_output;
+pub use topic_key::owning_output;
 pub use topic_registry::TopicRegistry;
-pub use topic_settings::{OnFull, SettingsScope, TopicPolicy, TopicSettings};
-pub use watchers::{TopicWatcher, TopicWatchers, WatchedMessage, WatchedMessages};
+pub use topic_settings::OnFull;
+pub(crate) use topic_settings::SettingsScope;
+pub use topic_settings::TopicPolicy;
+pub use topic_settings::TopicSettings;
+pub use watchers::TopicWatcher;
+pub(crate) use watchers::TopicWatchers;
+pub(crate) use watchers::WatchedMessage;
+pub(crate) use watchers::WatchedMessages;
 
 use super::consumer::Slot;
 
 /// A message to append to one topic.
 #[derive(Clone, Debug)]
-pub struct TopicMessage {
+pub(crate) struct TopicMessage {
     /// The destination.
-    pub topic: Arc<TopicKey>,
+    pub(crate) topic: Arc<TopicKey>,
     /// The slot of the message's source.
-    pub slot: Slot,
+    pub(crate) slot: Slot,
     /// Description line, action line, blank line and JSON: a frame without the headers that delivery adds. For a held
     /// message, this is the untransformed original.
-    pub body: Bytes,
+    pub(crate) body: Bytes,
     /// Set if the message is held for later evaluation.
-    pub held: Option<HeldMetadata>,
+    pub(crate) held: Option<HeldMetadata>,
     /// If set, a full topic does not fail the request. That topic skips the message, and its error is added to this
     /// list.
-    pub missed: Option<MissedTopics>,
+    pub(crate) missed: Option<MissedTopics>,
 }
 
 /// The outcome of evaluating a held message. A processor can produce several in a row for one message.
 #[derive(Clone, Debug)]
-pub struct HeldRelease {
+pub(crate) struct HeldRelease {
     /// The id of the held message.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The transformed message to append, in its stored form. `None` drops the message.
-    pub body: Option<Bytes>,
+    pub(crate) body: Option<Bytes>,
 }

@@ -10,7 +10,7 @@ use crate::engine::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 
 /// Why a request's messages cannot be added to a batch.
 #[derive(Debug)]
-pub enum StageError {
+pub(crate) enum StageError {
     /// A topic is full, and its policy cannot free enough space.
     Rejected(QuotaExceeded),
     /// Space can only be freed once this batch is committed, so the request must start the next one. Never returned for

@@ -21,20 +21,20 @@ pub struct QuotaExceeded {
     /// The full topic.
     pub topic: Arc<TopicKey>,
     /// Size of the backlog in bytes.
-    pub used: u64,
+    pub(crate) used: u64,
     /// The topic's quota in bytes.
-    pub quota: u64,
+    pub(crate) quota: u64,
     /// Whether `quota` is the topic's share of the limit on all backlogs, and not its own setting.
-    pub is_shared_limit: bool,
+    pub(crate) is_shared_limit: bool,
     /// Total size of the request's messages for this topic.
     pub needed: u64,
     /// Why the topic is full. `None` if the request alone exceeds the quota.
-    pub cause: Option<FullTopicCause>,
+    pub(crate) cause: Option<FullTopicCause>,
 }
 
 /// What keeps a topic full.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FullTopicCause {
+pub(crate) enum FullTopicCause {
     /// The consumer with the oldest unacknowledged message.
     Consumer {
         /// The consumer's name.
@@ -116,7 +116,7 @@ pub struct FullTopics(Arc<Mutex<HashMap<Arc<TopicKey>, QuotaExceeded>>>);
 
 impl FullTopics {
     /// Records that a topic has rejected a request's messages.
-    pub(crate) fn record(&self, rejection: &QuotaExceeded) {
+    pub fn record(&self, rejection: &QuotaExceeded) {
         self.0.lock().insert(rejection.topic.clone(), rejection.clone());
     }
 

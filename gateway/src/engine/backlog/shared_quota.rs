@@ -67,7 +67,7 @@ impl TopicLog {
 impl TopicRegistry {
     /// The estimated disk space of all backlogs. It includes the messages of a removed consumer until their rows are
     /// deleted, because the shares are not updated before then.
-    pub(crate) fn disk_bytes(&self) -> u64 {
+    pub fn disk_bytes(&self) -> u64 {
         let topics = self.all();
         let persistent = topics.iter().filter(|topic| !topic.key().non_persistent);
         let current: u64 = persistent.map(|topic| topic.log().disk_bytes()).sum();

@@ -22,9 +22,9 @@ use crate::store::{CursorRow, Statement, Transaction, Value};
 
 /// A batch of changes to commit in one transaction.
 #[derive(Default)]
-pub struct StagedBatch {
+pub(crate) struct StagedBatch {
     /// The rows to write.
-    pub transaction: Transaction,
+    pub(crate) transaction: Transaction,
     pub(super) appended: Vec<AppendedMessage>,
     pub(super) non_persistent: Vec<(Arc<Topic>, TopicMessage)>,
     /// Messages that no consumer needs, and that only watchers get.
@@ -74,7 +74,7 @@ pub(super) struct ConsumerUpdate {
 
 impl StagedBatch {
     /// Reserves capacity for this many messages.
-    pub fn reserve(&mut self, messages: usize) {
+    pub(crate) fn reserve(&mut self, messages: usize) {
         self.appended.reserve(messages);
         self.transaction.messages.reserve(messages);
     }
@@ -106,7 +106,7 @@ impl StagedBatch {
     }
 
     /// Stages acknowledgements. Ignores ids that the consumer no longer needs, and consumers that no longer exist.
-    pub fn acknowledge(&mut self, topic: &Arc<Topic>, name: &str, mut ids: Vec<u64>) {
+    pub(crate) fn acknowledge(&mut self, topic: &Arc<Topic>, name: &str, mut ids: Vec<u64>) {
         ids.sort_unstable();
         ids.dedup();
         let log = topic.log();

@@ -118,13 +118,13 @@ impl Topic {
 
     /// The queues of held messages whose oldest message belongs to `subscription`.
     #[must_use]
-    pub fn queues_led_by(&self, subscription: u64) -> Vec<Slot> {
+    pub(crate) fn queues_led_by(&self, subscription: u64) -> Vec<Slot> {
         self.log().held.queues_led_by(subscription).collect()
     }
 
     /// The oldest messages of these queues, in ascending order, each with its slot. The first message may exceed
     /// `max_bytes`. Empty queues are removed from `queues`.
-    pub fn oldest_held_in_queues<T>(
+    pub(crate) fn oldest_held_in_queues<T>(
         &self,
         queues: &mut HashMap<Slot, T>,
         max_messages: usize,
@@ -156,20 +156,20 @@ impl Topic {
         self.log().held.set_error(id, error);
     }
 
-    pub(crate) fn held_error(&self, id: u64) -> Option<String> {
+    pub fn held_error(&self, id: u64) -> Option<String> {
         self.log().held.error(id).map(str::to_owned)
     }
 
     /// Number of consumers that are not parked.
     #[must_use]
-    pub fn active_consumer_count(&self) -> usize {
+    pub(crate) fn active_consumer_count(&self) -> usize {
         let log = self.log();
         log.consumers.len() - log.parked_count
     }
 
     /// Whether a client or an output is attached to one of the consumers.
     #[must_use]
-    pub fn has_connected_consumers(&self) -> bool {
+    pub(crate) fn has_connected_consumers(&self) -> bool {
         self.log().consumers.values().any(|consumer| consumer.connected.is_some())
     }
 
@@ -181,20 +181,20 @@ impl Topic {
 
     /// How long the topic keeps a message.
     #[must_use]
-    pub fn time_to_live(&self) -> std::time::Duration {
+    pub(crate) fn time_to_live(&self) -> std::time::Duration {
         std::time::Duration::from_secs(self.log().policy.ttl_seconds)
     }
 
     /// Bytes of new messages that still fit into the quota.
     #[must_use]
-    pub fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         let log = self.log();
         log.quota_bytes().saturating_sub(log.bytes)
     }
 
     /// Total size of those of the messages that the topic still has.
     #[must_use]
-    pub fn bytes_of(&self, ids: &[u64]) -> usize {
+    pub(crate) fn bytes_of(&self, ids: &[u64]) -> usize {
         let log = self.log();
         ids.iter().filter_map(|id| log.position(*id)).map(|index| log.entries[index].len as usize).sum()
     }

@@ -6,7 +6,7 @@ use crate::base::message::Tenant;
 const OUTPUT_PREFIX: &str = "output.";
 
 /// The name of the output that owns the topic of this name, if one does.
-pub(crate) fn owning_output(topic: &str) -> Option<&str> {
+pub fn owning_output(topic: &str) -> Option<&str> {
     topic.strip_prefix(OUTPUT_PREFIX)
 }
 
@@ -23,12 +23,12 @@ pub struct TopicKey {
 
 impl TopicKey {
     /// The key of an output's own queue.
-    pub(crate) fn for_output(tenant: &Tenant, output: &str) -> Self {
+    pub fn for_output(tenant: &Tenant, output: &str) -> Self {
         Self { tenant: tenant.clone(), name: format!("{OUTPUT_PREFIX}{output}").into(), non_persistent: false }
     }
 
     /// The name of the output whose own queue this is.
-    pub(crate) fn owning_output(&self) -> Option<&str> {
+    pub fn owning_output(&self) -> Option<&str> {
         owning_output(&self.name).filter(|_| !self.non_persistent)
     }
 

@@ -89,7 +89,7 @@ impl TopicRegistry {
 
     /// Whether a connected consumer, an output or a watcher waits for the topic's new messages.
     #[must_use]
-    pub fn has_live_readers(&self, key: &TopicKey) -> bool {
+    pub(crate) fn has_live_readers(&self, key: &TopicKey) -> bool {
         self.get(key).is_some_and(|topic| topic.has_connected_consumers()) || self.watchers().is_watched(key)
     }
 
@@ -101,7 +101,7 @@ impl TopicRegistry {
 
     /// How many topics the tenant has.
     #[must_use]
-    pub fn count(&self, tenant: &Tenant) -> usize {
+    pub(crate) fn count(&self, tenant: &Tenant) -> usize {
         self.0.topics.read().keys().filter(|key| key.tenant == *tenant).count()
     }
 
@@ -120,7 +120,7 @@ impl TopicRegistry {
 
     /// The topics with held messages, each with the subscriptions that those messages belong to.
     #[must_use]
-    pub fn with_held_messages(&self) -> Vec<(Arc<Topic>, Vec<HoldingSubscription>)> {
+    pub(crate) fn with_held_messages(&self) -> Vec<(Arc<Topic>, Vec<HoldingSubscription>)> {
         let with_subscriptions = |topic: Arc<Topic>| {
             let subscriptions = topic.log().held.subscriptions();
             (topic, subscriptions)
@@ -190,12 +190,12 @@ impl TopicRegistry {
     }
 
     /// Backlog time, in ms.
-    pub(crate) fn now_ms(&self) -> i64 {
+    pub fn now_ms(&self) -> i64 {
         self.backlog_clock().0
     }
 
     /// Converts backlog time to wall time.
-    pub(crate) fn to_wall_ms(&self, ms: i64) -> i64 {
+    pub fn to_wall_ms(&self, ms: i64) -> i64 {
         self.backlog_clock().1.to_wall_ms(ms)
     }
 

@@ -74,7 +74,7 @@ pub struct TopicPolicy {
 
 /// What a set of settings applies to.
 #[derive(Clone, Debug)]
-pub enum SettingsScope {
+pub(crate) enum SettingsScope {
     /// One topic, which need not exist.
     Topic(Arc<TopicKey>),
     /// All topics of a tenant, unless they override the setting.
@@ -91,7 +91,7 @@ impl TopicPolicy {
 
 impl TopicSettings {
     /// Returns `policy` with these settings in place of its own.
-    pub(crate) fn apply_to(self, policy: TopicPolicy) -> TopicPolicy {
+    pub fn apply_to(self, policy: TopicPolicy) -> TopicPolicy {
         TopicPolicy {
             quota_bytes: self.quota_bytes.unwrap_or(policy.quota_bytes),
             ttl_seconds: self.ttl_seconds.unwrap_or(policy.ttl_seconds),

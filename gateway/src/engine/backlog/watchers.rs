@@ -59,7 +59,7 @@ impl TopicWatchers {
 
     /// Whether the topic has a watcher.
     #[must_use]
-    pub fn is_watched(&self, topic: &TopicKey) -> bool {
+    pub(crate) fn is_watched(&self, topic: &TopicKey) -> bool {
         self.0.read().iter().any(|queue| *queue.topic == *topic)
     }
 

@@ -2,29 +2,29 @@
 
 /// The durable position of a consumer in its topic: everything below `hi` is acknowledged, except the holes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// One above the highest acknowledged id, or the id at which the consumer started.
-    pub hi: u64,
+    pub(crate) hi: u64,
     /// Unacknowledged ids below `hi`, in ascending order. The group's look-ahead limits their number.
-    pub holes: Vec<u64>,
+    pub(crate) holes: Vec<u64>,
 }
 
 impl Cursor {
     /// A cursor that needs every message from `hi` on.
     #[must_use]
-    pub fn starting_at(hi: u64) -> Self {
+    pub(crate) fn starting_at(hi: u64) -> Self {
         Self { hi, holes: Vec::new() }
     }
 
     /// Whether the consumer still needs message `id` of its topic.
     #[must_use]
-    pub fn needs(&self, id: u64) -> bool {
+    pub(crate) fn needs(&self, id: u64) -> bool {
         id >= self.hi || self.holes.binary_search(&id).is_ok()
     }
 
     /// Returns the cursor after the topic has dropped all messages below `below`.
     #[must_use]
-    pub fn skip_below(&self, below: u64) -> Self {
+    pub(crate) fn skip_below(&self, below: u64) -> Self {
         let holes = self.holes.iter().copied().filter(|id| *id >= below).collect();
         Self { hi: self.hi.max(below), holes }
     }
@@ -32,7 +32,7 @@ impl Cursor {
     /// Returns the cursor after acknowledging `ids`, which must be ascending and still needed. `between` lists the
     /// topic's ids in a half-open range.
     #[must_use]
-    pub fn acknowledge<I>(&self, ids: &[u64], between: impl FnOnce(u64, u64) -> I) -> Self
+    pub(crate) fn acknowledge<I>(&self, ids: &[u64], between: impl FnOnce(u64, u64) -> I) -> Self
     where
         I: Iterator<Item = u64>,
     {

@@ -10,8 +10,14 @@ mod cursor;
 mod group;
 mod source_slot;
 
-pub use cursor::Cursor;
-pub use group::{
-    AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MAX_OPEN_MESSAGES, MemberId, MessageRef,
-};
-pub use source_slot::{Slot, slot_of};
+pub(crate) use cursor::Cursor;
+pub(crate) use group::AckOutcome;
+pub(crate) use group::ConsumerGroup;
+pub use group::ConsumerKind;
+pub use group::GroupLimits;
+pub use group::JoinError;
+pub(crate) use group::MAX_OPEN_MESSAGES;
+pub(crate) use group::MemberId;
+pub(crate) use group::MessageRef;
+pub(crate) use source_slot::Slot;
+pub use source_slot::slot_of;

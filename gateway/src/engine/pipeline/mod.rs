@@ -25,11 +25,13 @@ use std::sync::Arc;
 
 use batching::run_tenant_queue;
 use parking_lot::Mutex;
-pub(crate) use release_held::DISCARDED_REASON;
+pub use release_held::DISCARDED_REASON;
 use release_held::ReleaseRequest;
 pub use release_held::ReleaseSummary;
 use route_change::QueuedRouteChange;
-pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
+pub use route_change::OrphanedState;
+pub use route_change::RouteChange;
+pub use route_change::RouteChangeError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -33,7 +33,7 @@ use crate::store::StoreError;
 /// messages.
 const PARTS_PER_RELEASE: usize = 4;
 /// The reason under which the held messages that a user deletes are counted.
-pub(crate) const DISCARDED_REASON: &str = "discarded";
+pub const DISCARDED_REASON: &str = "discarded";
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Pipeline {
 
     /// Like [`Pipeline::release`], but deletes the subscription's messages on which a plugin fails again. They stay if
     /// the plugin cannot be called, because that says nothing about the messages.
-    pub(crate) async fn discard_failing(&self, tenant: &Tenant, subscription: u64) -> ReleaseSummary {
+    pub async fn discard_failing(&self, tenant: &Tenant, subscription: u64) -> ReleaseSummary {
         self.run_release(tenant, [subscription], Some(subscription)).await
     }
 

@@ -32,7 +32,7 @@ pub struct Change {
     /// New events.
     pub events: Vec<ObjectRow>,
     /// New messages.
-    pub messages: Vec<TopicMessage>,
+    pub(crate) messages: Vec<TopicMessage>,
     /// Skip full topics instead of rejecting all messages.
     pub skip_full: bool,
     /// If set, the pipeline asks for further rows once its plugins have run. Until then the producer can still store

@@ -57,8 +57,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-pub use self::chain::{ChainLink, CommitChain};
-pub use self::change::{AttachError, BackgroundJobError, Change, LateRows, WriteError};
+pub use self::chain::ChainLink;
+pub use self::chain::CommitChain;
+pub use self::change::AttachError;
+pub use self::change::BackgroundJobError;
+pub use self::change::Change;
+pub use self::change::LateRows;
+pub use self::change::WriteError;
 use self::commit_loop::{CommitLoop, MaintenanceState};
 pub use self::commit_timing::DEFERRED_LEAD_TIME;
 use self::commit_timing::DeferredSchedule;
@@ -235,7 +240,7 @@ impl Writer {
     }
 
     /// Like [`Writer::acknowledge`], and also executes `row` in the same commit.
-    pub async fn acknowledge_with(
+    pub(crate) async fn acknowledge_with(
         &self,
         topic: Arc<Topic>,
         consumer: Box<str>,
@@ -275,12 +280,12 @@ impl Writer {
 
     /// Releases held messages of a topic in a commit of their own. Each is dropped or appended, in the given order and
     /// regardless of the quota. Messages that were deleted in the meantime are skipped.
-    pub async fn release(&self, topic: Arc<Topic>, releases: Vec<HeldRelease>) -> Result<(), WriteError> {
+    pub(crate) async fn release(&self, topic: Arc<Topic>, releases: Vec<HeldRelease>) -> Result<(), WriteError> {
         self.release_with(topic, releases, Vec::new()).await
     }
 
     /// Like [`Writer::release`], and also executes `statements` in the same commit.
-    pub async fn release_with(
+    pub(crate) async fn release_with(
         &self,
         topic: Arc<Topic>,
         releases: Vec<HeldRelease>,

@@ -18,7 +18,7 @@ use crate::store::{Transaction, WriteConnection};
 impl Writer {
     /// Creates a writer that commits only the statements of changes, and manages space. The future executes its
     /// commands until [`Writer::stop`].
-    pub(crate) fn offline(connection: &mut WriteConnection) -> (Self, impl Future<Output = ()>) {
+    pub fn offline(connection: &mut WriteConnection) -> (Self, impl Future<Output = ()>) {
         let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
         let writer = Self {
             commands,

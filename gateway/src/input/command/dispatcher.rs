@@ -44,7 +44,7 @@ struct Dispatcher<'a> {
 
 impl Commands {
     /// Runs until `stop` is cancelled, and then stores the remaining results. Pending commands stay in the store.
-    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut dispatcher = Dispatcher {
             commands: &self,
             stop: &stop,

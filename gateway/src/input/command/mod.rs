@@ -48,13 +48,18 @@ use tokio::sync::{Notify, watch};
 
 use self::limits::CommandLimits;
 use self::model::CommandOutcome;
-pub(crate) use self::model::{
-    CommandAction, CommandIssuer, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult, delete_statements,
-};
-pub(crate) use self::operations::parse_set_request;
+pub use self::model::CommandAction;
+pub use self::model::CommandIssuer;
+pub use self::model::CommandRequest;
+pub use self::model::CommandState;
+pub use self::model::MAX_TIMEOUT_MS;
+pub use self::model::RuleResult;
+pub use self::model::delete_statements;
+pub use self::operations::parse_set_request;
 use self::outbox::Outbox;
-pub(crate) use self::record::CommandView;
-pub(crate) use self::staging::{StagedCommands, convert_value};
+pub use self::record::CommandView;
+pub use self::staging::StagedCommands;
+pub use self::staging::convert_value;
 use crate::base::message::Tenant;
 use crate::core::App;
 use crate::input::Inputs;
@@ -64,7 +69,7 @@ const TENANT_DELETED: &str = "the tenant was deleted";
 const RULE_CHANGED: &str = "its rule was changed or deleted";
 
 /// The commands of all tenants.
-pub(crate) struct Commands {
+pub struct Commands {
     app: Arc<App>,
     inputs: Arc<Inputs>,
     /// The prefix of `self` links in the notifications about operations.
@@ -109,13 +114,13 @@ impl Commands {
     }
 
     /// Whether this device has a pending command.
-    pub(crate) fn awaits(&self, device: u64) -> bool {
+    pub fn awaits(&self, device: u64) -> bool {
         self.awaits_reports() && self.outbox.state.lock().awaits(device)
     }
 
     /// Confirms the command that waits for this value, if any. The report must not be a retained one. `received_ms` is
     /// when it arrived at the gateway.
-    pub(crate) fn observe(&self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
+    pub fn observe(&self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
         let confirmed = self.outbox.state.lock().find_confirmed(device, name, value, received_ms);
         if let Some(id) = confirmed {
             self.outbox.update(|outbox| outbox.finish(id, CommandState::Confirmed.into()));
@@ -123,7 +128,7 @@ impl Commands {
     }
 
     /// Cancels the pending commands of a rule, except for those that `keep` accepts.
-    pub(crate) fn cancel_of_rule(&self, tenant: &Tenant, rule: &str, keep: impl Fn(&CommandAction) -> bool) {
+    pub fn cancel_of_rule(&self, tenant: &Tenant, rule: &str, keep: impl Fn(&CommandAction) -> bool) {
         self.outbox.update(|outbox| {
             for id in outbox.pending_ids(tenant) {
                 let Some(pending) = outbox.get_mut(id) else { continue };
@@ -137,7 +142,7 @@ impl Commands {
     }
 
     /// Cancels the commands of a tenant that was deleted.
-    pub(crate) fn remove_tenant(&self, tenant: &Tenant) {
+    pub fn remove_tenant(&self, tenant: &Tenant) {
         self.outbox.update(|outbox| {
             for id in outbox.pending_ids(tenant) {
                 outbox.finish(id, CommandOutcome::new(CommandState::Cancelled, TENANT_DELETED));

@@ -8,23 +8,23 @@ use crate::plugin::{Confirmation, DeviceValue};
 use crate::store::{Statement, Value};
 
 /// A week, which is enough for a LoRaWAN device that listens once a day.
-pub(crate) const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
+pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
 /// Reasons can quote plugins and devices.
 const MAX_REASON_CHARS: usize = 500;
 
 #[derive(Clone, Debug)]
-pub(crate) struct CommandRequest {
-    pub(crate) action: CommandAction,
+pub struct CommandRequest {
+    pub action: CommandAction,
     /// The default is the timeout that the decoder has declared, or else `commands.timeout_seconds`.
-    pub(crate) timeout_ms: Option<i64>,
-    pub(crate) origin: CommandIssuer,
+    pub timeout_ms: Option<i64>,
+    pub origin: CommandIssuer,
     /// For the last off actions of a deleted rule, which nobody could retry.
-    pub(crate) skips_rate_limit: bool,
+    pub skips_rate_limit: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum CommandAction {
+pub enum CommandAction {
     /// Sets a value. A button takes `true`.
     Set { device: u64, name: String, value: DeviceValue },
     /// Publishes on the gateway's broker.
@@ -34,7 +34,7 @@ pub(crate) enum CommandAction {
 /// Who asked for a command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum CommandIssuer {
+pub enum CommandIssuer {
     User(String),
     Uplink(String),
     /// The rule gets `tag` back with the result.
@@ -46,7 +46,7 @@ pub(crate) enum CommandIssuer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum CommandState {
+pub enum CommandState {
     Pending,
     Confirmed,
     /// It was delivered, and no confirmation is expected.
@@ -199,7 +199,7 @@ impl Command {
 }
 
 /// Deletes commands from the outbox. Those of one step have consecutive ids, and so share a statement.
-pub(crate) fn delete_statements(mut ids: Vec<u64>) -> Vec<Statement> {
+pub fn delete_statements(mut ids: Vec<u64>) -> Vec<Statement> {
     ids.sort_unstable();
     let delete = |run: &[u64]| Statement {
         sql: "DELETE FROM command WHERE id BETWEEN ? AND ?",
@@ -210,13 +210,13 @@ pub(crate) fn delete_statements(mut ids: Vec<u64>) -> Vec<Statement> {
 
 /// The result of a rule's command. Each start reports it again, until the command is deleted from the outbox.
 #[derive(Clone, Debug)]
-pub(crate) struct RuleResult {
-    pub(crate) tenant: Tenant,
-    pub(crate) id: u64,
-    pub(crate) rule: String,
-    pub(crate) tag: String,
-    pub(crate) action: CommandAction,
-    pub(crate) at_most_once: bool,
-    pub(crate) state: CommandState,
-    pub(crate) reason: Option<String>,
+pub struct RuleResult {
+    pub tenant: Tenant,
+    pub id: u64,
+    pub rule: String,
+    pub tag: String,
+    pub action: CommandAction,
+    pub at_most_once: bool,
+    pub state: CommandState,
+    pub reason: Option<String>,
 }

@@ -27,7 +27,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// Parses `{"value", "timeout"}`.
-pub(crate) fn parse_set_request(
+pub fn parse_set_request(
     fields: &JsonFields<'_>,
     device: u64,
     name: String,

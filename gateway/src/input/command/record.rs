@@ -96,7 +96,7 @@ pub(super) fn notification(app: &App, caller: &Caller, operation: &Operation, ac
 
 /// A command in the API.
 #[derive(Serialize)]
-pub(crate) struct CommandView {
+pub struct CommandView {
     id: String,
     #[serde(flatten)]
     fragment: CommandFragment,

@@ -122,7 +122,7 @@ impl Commands {
     }
 
     /// Waits for results of rules' commands, and takes them. Cancel-safe.
-    pub(crate) async fn rule_results(&self) -> Vec<RuleResult> {
+    pub async fn rule_results(&self) -> Vec<RuleResult> {
         let take = || {
             let results = std::mem::take(&mut *self.rule_results.lock());
             (!results.is_empty()).then_some(results)
@@ -131,7 +131,7 @@ impl Commands {
     }
 
     /// Waits until the results of these commands are committed. Returns false if that takes longer than `timeout`.
-    pub(crate) async fn wait_for_results(&self, ids: &[u64], timeout: Duration) -> bool {
+    pub async fn wait_for_results(&self, ids: &[u64], timeout: Duration) -> bool {
         let all_stored = || {
             let outbox = self.outbox.state.lock();
             ids.iter().all(|id| !outbox.is_open(*id)).then_some(())
@@ -140,7 +140,7 @@ impl Commands {
     }
 
     /// Returns the command that an operation records. The reason of a pending one says what it waits for.
-    pub(crate) fn view(&self, operation: &Operation) -> Option<CommandView> {
+    pub fn view(&self, operation: &Operation) -> Option<CommandView> {
         let mut view = CommandView::from_operation(operation)?;
         if let Some(pending) = self.outbox.state.lock().get_mut(operation.id) {
             view.reason = Some(pending.progress().waiting_reason().to_owned());
@@ -149,7 +149,7 @@ impl Commands {
     }
 
     /// The state and the reason of those commands that have an operation.
-    pub(crate) async fn states(
+    pub async fn states(
         &self,
         tenant: &Tenant,
         ids: &[u64],

@@ -42,7 +42,7 @@ impl ActiveInput {
 
 impl InputSpec {
     /// Checks that the user may store an input with this source.
-    pub(crate) fn check_operator_role(&self, principal: &Principal) -> Result<(), ApiError> {
+    pub fn check_operator_role(&self, principal: &Principal) -> Result<(), ApiError> {
         if !self.source.needs_operator() || principal.allows(Role::TidegateOperator) {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl InputSpec {
     }
 
     /// Checks that the input's author may publish to a topic that a device has announced.
-    pub(crate) fn check_announced_topic(&self, app: &App, tenant: &Tenant, topic: &str) -> Result<(), String> {
+    pub fn check_announced_topic(&self, app: &App, tenant: &Tenant, topic: &str) -> Result<(), String> {
         let Some(author) = &self.restricted_author else { return Ok(()) };
         let checked = match app.auth.principal(tenant, author) {
             Some(principal) => app.broker.check_publish_right(&principal, topic),
@@ -65,7 +65,7 @@ impl InputSpec {
     }
 
     /// Checks that the user may run a decoder in this input that publishes to `filters`.
-    pub(crate) fn check_commands(&self, app: &App, principal: &Principal, filters: &[String]) -> Result<(), ApiError> {
+    pub fn check_commands(&self, app: &App, principal: &Principal, filters: &[String]) -> Result<(), ApiError> {
         self.check_command_topics(filters)?;
         for filter in filters {
             if let Err(reason) = app.broker.check_publish_right(principal, filter) {
@@ -77,7 +77,7 @@ impl InputSpec {
     }
 
     /// The part of [`InputSpec::check_commands`] that does not depend on the user.
-    pub(crate) fn check_command_topics(&self, filters: &[String]) -> Result<(), InvalidInput> {
+    pub fn check_command_topics(&self, filters: &[String]) -> Result<(), InvalidInput> {
         let can_send = self.source.reads_own_broker() || self.source.remote_broker().is_some();
         if !filters.is_empty() && !can_send {
             let kind = self.source.kind().name;
@@ -96,7 +96,7 @@ impl InputSpec {
     }
 
     /// Whether the input reads other topics or another broker than `previous`, and so may reach other devices.
-    pub(crate) fn reads_elsewhere(&self, previous: &Self) -> bool {
+    pub fn reads_elsewhere(&self, previous: &Self) -> bool {
         self.topic != previous.topic
             || self.source.kind().name != previous.source.kind().name
             || self.source.remote_broker() != previous.source.remote_broker()

@@ -20,14 +20,14 @@ use crate::store::StoreError;
 
 /// A value that a device can set, and the input that sends its commands.
 #[derive(Clone)]
-pub(crate) struct CommandRoute {
-    pub(crate) settable: Settable,
+pub struct CommandRoute {
+    pub settable: Settable,
     input: Arc<Input>,
     device: Arc<ServedDevice>,
 }
 
 impl CommandRoute {
-    pub(crate) fn input_name(&self) -> &Arc<str> {
+    pub fn input_name(&self) -> &Arc<str> {
         &self.input.queue.name
     }
 }
@@ -69,11 +69,11 @@ impl From<CommandToEncode> for WaitingCommand {
 
 impl Inputs {
     /// What a device can set, sorted by name.
-    pub(crate) async fn settables(&self, tenant: &Tenant, device: u64) -> Result<Vec<CommandRoute>, StoreError> {
+    pub async fn settables(&self, tenant: &Tenant, device: u64) -> Result<Vec<CommandRoute>, StoreError> {
         self.find_routes(tenant, device, None).await
     }
 
-    pub(crate) async fn command_route(
+    pub async fn command_route(
         &self,
         tenant: &Tenant,
         device: u64,

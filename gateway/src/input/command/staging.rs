@@ -26,7 +26,7 @@ use crate::store::Statement;
 const MAX_ECHO_CHARS: usize = 64;
 
 /// Commands that wait for their commit. If it fails, drop them.
-pub(crate) struct StagedCommands {
+pub struct StagedCommands {
     outbox: Arc<SharedOutbox>,
     accepted: Vec<PendingCommand>,
     outcomes: Vec<Result<u64, ApiError>>,
@@ -34,12 +34,12 @@ pub(crate) struct StagedCommands {
 
 impl StagedCommands {
     /// For each request, the id of its command or why it was refused. A refused one gets no further result.
-    pub(crate) fn outcomes(&self) -> &[Result<u64, ApiError>] {
+    pub fn outcomes(&self) -> &[Result<u64, ApiError>] {
         &self.outcomes
     }
 
     /// Starts sending. Call it after the commit, in the order of the commits.
-    pub(crate) fn activate(self) {
+    pub fn activate(self) {
         if !self.accepted.is_empty() {
             self.outbox.update(|outbox| self.accepted.into_iter().for_each(|pending| outbox.insert(pending)));
         }
@@ -48,7 +48,7 @@ impl StagedCommands {
 
 impl Commands {
     /// Checks a rule's `set`: that the device can set the value, and that it takes the constant, if there is one.
-    pub(crate) async fn check(
+    pub async fn check(
         &self,
         tenant: &Tenant,
         device: u64,
@@ -60,7 +60,7 @@ impl Commands {
     }
 
     /// Adds the rows and notifications of commands to `commit`. Takes no object lock, and calls no plugin.
-    pub(crate) async fn stage(
+    pub async fn stage(
         &self,
         tenant: &Tenant,
         requests: Vec<CommandRequest>,
@@ -88,7 +88,7 @@ impl Commands {
     }
 
     /// Commits and activates a command that sets a value, and returns its operation. It must run to completion.
-    pub(crate) async fn set(&self, tenant: &Tenant, request: CommandRequest) -> Result<Operation, ApiError> {
+    pub async fn set(&self, tenant: &Tenant, request: CommandRequest) -> Result<Operation, ApiError> {
         let id = self.app.ids.allocate(1, &self.app.writer).await?;
         let command = self.prepare(tenant, id, request).await?;
         self.commit_one(command, Vec::new()).await
@@ -191,7 +191,7 @@ impl Commands {
 }
 
 /// Converts the constant of a rule's `set` to the kind that the device takes, which is `None` for a button.
-pub(crate) fn convert_value(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
+pub fn convert_value(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
     convert(settable, value).map_err(|error| match value {
         DeviceValue::Text(_) => {
             ApiError::unprocessable(format!("{error}; for an expression or a toggle, use `compute` instead of `to`"))

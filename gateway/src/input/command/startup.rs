@@ -25,7 +25,7 @@ const FROM_COPY: &str = "the database was restored or recovered, and the command
 
 impl Commands {
     /// Loads the stored commands. Nothing is sent before [`Commands::run`].
-    pub(crate) async fn load(app: &Arc<App>, inputs: Arc<Inputs>, base_url: &str) -> Result<Arc<Self>, StoreError> {
+    pub async fn load(app: &Arc<App>, inputs: Arc<Inputs>, base_url: &str) -> Result<Arc<Self>, StoreError> {
         let commands = Arc::new(Self {
             app: app.clone(),
             inputs,

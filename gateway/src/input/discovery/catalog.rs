@@ -18,11 +18,11 @@ const REFUSED_FRACTION: usize = 16;
 
 /// The number of devices, and of entities in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct DiscoveryCounts {
+pub struct DiscoveryCounts {
     pub(crate) devices: usize,
     pub(crate) active: usize,
-    pub(crate) waiting: usize,
-    pub(crate) refused: usize,
+    pub waiting: usize,
+    pub refused: usize,
     pub(crate) unusable: usize,
 }
 

@@ -12,7 +12,7 @@ const TOPIC_BYTES: usize = 100;
 /// What has become of an announcement. A key can have an entry in each state, so that a change which is not accepted
 /// leaves the active entry alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum EntryState {
+pub enum EntryState {
     Active,
     /// It needs an administrator's approval.
     Waiting,
@@ -23,8 +23,8 @@ pub(crate) enum EntryState {
 /// The client that published an announcement.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Announcer {
-    pub(crate) user: String,
+pub struct Announcer {
+    pub user: String,
     pub(super) client_id: String,
 }
 
@@ -38,16 +38,16 @@ impl Announcer {
 /// change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct CatalogEntry {
-    pub(crate) announcement: Announcement,
+pub struct CatalogEntry {
+    pub announcement: Announcement,
     /// `None` if it is unknown. If such an entry is active, an administrator has approved its topics.
-    pub(crate) publisher: Option<Announcer>,
+    pub publisher: Option<Announcer>,
     /// The device's serial number. Until the entry is active, this and `names` are only the decoder's proposals.
-    pub(crate) external_id: Option<String>,
+    pub external_id: Option<String>,
     /// The name of each entity's value.
     pub(super) names: Vec<String>,
     /// Why it is not active.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
 }
 
 impl CatalogEntry {
@@ -76,13 +76,13 @@ impl CatalogEntry {
     }
 
     /// Each entity with the name of its value.
-    pub(crate) fn entities(&self) -> impl Iterator<Item = (&str, &AnnouncedEntity)> {
+    pub fn entities(&self) -> impl Iterator<Item = (&str, &AnnouncedEntity)> {
         self.names.iter().map(String::as_str).zip(&self.announcement.entities)
     }
 
     /// How many entities users see, besides the unusable ones. A device without entities counts as one, and so does a
     /// removal that was not accepted.
-    pub(crate) fn listed_count(&self, state: EntryState) -> usize {
+    pub fn listed_count(&self, state: EntryState) -> usize {
         self.names.len().max(usize::from(state != EntryState::Active || self.identity().is_some()))
     }
 

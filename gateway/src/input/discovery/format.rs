@@ -16,7 +16,7 @@ const MAX_COUNTED_TOPICS: usize = 100;
 /// How devices announce themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DiscoveryFormat {
+pub enum DiscoveryFormat {
     /// Home Assistant's MQTT discovery, which Zigbee2MQTT and ESPHome also use.
     HomeAssistant,
     /// Tasmota's own discovery.
@@ -26,7 +26,7 @@ pub(crate) enum DiscoveryFormat {
 }
 
 impl DiscoveryFormat {
-    pub(crate) const ALL: [Self; 3] = [Self::HomeAssistant, Self::Tasmota, Self::Shelly];
+    pub const ALL: [Self; 3] = [Self::HomeAssistant, Self::Tasmota, Self::Shelly];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl DiscoveryFormat {
 
     /// Counts the retained and recent topics that look like this format. It loads no plugin, because the console asks
     /// for this on gateways that do not use discovery.
-    pub(crate) async fn count_topics(self, broker: &Broker, tenant: &Tenant) -> usize {
+    pub async fn count_topics(self, broker: &Broker, tenant: &Tenant) -> usize {
         let (filters, prefix): (&[&str], _) = match self {
             Self::HomeAssistant => (&["homeassistant/+/+/config", "homeassistant/+/+/+/config"], ""),
             Self::Tasmota => (&["tasmota/discovery/+/config"], ""),

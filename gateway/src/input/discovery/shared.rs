@@ -35,8 +35,8 @@ struct PendingAnnouncement {
 }
 
 /// The discovery of one input.
-pub(crate) struct Discovery {
-    pub(crate) format: DiscoveryFormat,
+pub struct Discovery {
+    pub format: DiscoveryFormat,
     pub(super) catalog: RwLock<Catalog>,
     pub(super) budget: Arc<CatalogBudget>,
     input: u64,
@@ -130,12 +130,12 @@ impl Discovery {
         StatefulEvent::Bound(message, bindings.into_iter().collect())
     }
 
-    pub(crate) fn counts(&self) -> DiscoveryCounts {
+    pub fn counts(&self) -> DiscoveryCounts {
         self.catalog.read().counts()
     }
 
     /// Sorted by key.
-    pub(crate) fn entries(&self, state: EntryState) -> Vec<Arc<CatalogEntry>> {
+    pub fn entries(&self, state: EntryState) -> Vec<Arc<CatalogEntry>> {
         self.catalog.read().entries(state).cloned().collect()
     }
 

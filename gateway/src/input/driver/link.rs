@@ -13,22 +13,22 @@ use crate::plugin::{ExchangeEntry, ExchangeLine, PluginInstance};
 
 /// The counters start at 0 with the gateway.
 #[derive(Clone, Default)]
-pub(crate) struct DriverStatus {
-    pub(crate) is_connected: bool,
+pub struct DriverStatus {
+    pub is_connected: bool,
     /// What the driver has reported on this connection.
-    pub(crate) problems: Vec<String>,
-    pub(crate) connections: u64,
+    pub problems: Vec<String>,
+    pub connections: u64,
     /// How often the driver has failed.
-    pub(crate) restarts: u64,
-    pub(crate) sent_bytes: u64,
-    pub(crate) received_bytes: u64,
+    pub restarts: u64,
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
     /// How often a rate limit has delayed the driver.
-    pub(crate) throttled: u64,
+    pub throttled: u64,
 }
 
 /// Every input has one, because it can get a driver later.
 #[derive(Default)]
-pub(crate) struct DriverLink {
+pub struct DriverLink {
     /// `None` if the input has no driver.
     pub(in crate::input) plugin: watch::Sender<Option<PluginInstance>>,
     pub(in crate::input) commands: Arc<DriverCommands>,
@@ -43,12 +43,12 @@ impl DriverLink {
     }
 
     /// The last frames, oldest first.
-    pub(crate) fn frames(&self) -> Vec<ExchangeLine> {
+    pub fn frames(&self) -> Vec<ExchangeLine> {
         self.frames.lock().list()
     }
 
     /// Asks the driver, and returns its answer as JSON text. Cancel-safe.
-    pub(crate) async fn query(&self, request: String) -> Result<String, ApiError> {
+    pub async fn query(&self, request: String) -> Result<String, ApiError> {
         self.queries.ask(request).await
     }
 

@@ -22,7 +22,7 @@ const URGENT_APPEND_MESSAGES: usize = 10;
 
 impl InputQueue {
     /// Makes messages durable in one commit with `statements`. Dropping the future does not cancel that.
-    pub(crate) async fn append(
+    pub async fn append(
         &self,
         messages: Vec<RawMessage>,
         statements: Vec<Statement>,

@@ -29,11 +29,11 @@ const MAX_SCANNED_MESSAGES: usize = 4_096;
 const NOT_CALLED: [&str; 2] = ["the plugin is in quarantine", "the plugin is unavailable"];
 
 /// A held message as users see it.
-pub(crate) struct HeldMessage {
-    pub(crate) source: String,
+pub struct HeldMessage {
+    pub source: String,
     /// `None` if the message only waits behind another.
-    pub(crate) error: Option<String>,
-    pub(crate) message: RawMessage,
+    pub error: Option<String>,
+    pub message: RawMessage,
 }
 
 /// The tags must never change, and [`RawMessage`] must never use them. Of several appended marks, the last counts.

@@ -51,7 +51,7 @@ const OUTAGE_LOG_INTERVAL_MS: i64 = 600_000;
 
 /// Why messages were not added to an input.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AppendError {
+pub enum AppendError {
     /// The input is full, and its `onFull` is `reject`.
     #[error("{0}")]
     Full(String),
@@ -60,13 +60,13 @@ pub(crate) enum AppendError {
 }
 
 /// The queue of one input.
-pub(crate) struct InputQueue {
-    pub(crate) id: u64,
-    pub(crate) tenant: Tenant,
-    pub(crate) name: Arc<str>,
-    pub(crate) notices: InputNotices,
-    pub(crate) discovery: Option<Arc<Discovery>>,
-    pub(crate) driver: DriverLink,
+pub struct InputQueue {
+    pub id: u64,
+    pub tenant: Tenant,
+    pub name: Arc<str>,
+    pub notices: InputNotices,
+    pub discovery: Option<Arc<Discovery>>,
+    pub driver: DriverLink,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     /// Gives the queue to the fallback's task, which keeps it alive until all handovers have their replies.
@@ -272,7 +272,7 @@ impl InputQueue {
     }
 
     /// Whether a new message of this source would wait behind a held one.
-    pub(crate) fn is_blocked(&self, source: &SourceId) -> bool {
+    pub fn is_blocked(&self, source: &SourceId) -> bool {
         self.inspect(|state| state.held().blocker(source_hash(source), u64::MAX, state.sets_aside).is_some())
     }
 
@@ -285,7 +285,7 @@ impl InputQueue {
         self.inspect(excess_of)
     }
 
-    pub(crate) fn statistics(&self) -> InputStatistics {
+    pub fn statistics(&self) -> InputStatistics {
         let discovery = self.discovery.as_deref().map(Discovery::counts);
         let driver = self.driver.plugin.borrow().is_some().then(|| self.driver.status());
         self.inspect(|state| {

@@ -132,7 +132,7 @@ impl InputQueue {
     }
 
     /// The newest messages, oldest first, whether or not they have been decoded.
-    pub(crate) async fn samples(&self) -> Result<Vec<RawMessage>, StoreError> {
+    pub async fn samples(&self) -> Result<Vec<RawMessage>, StoreError> {
         let newest = self.inspect(|state| {
             let waiting = state.waiting().iter();
             state.samples.with(waiting.map(|(&seq, entry)| Sample {

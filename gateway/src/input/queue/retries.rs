@@ -18,10 +18,10 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// What became of an input's held messages.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct ReleaseOutcome {
-    pub(crate) decoded: u64,
-    pub(crate) dropped: u64,
-    pub(crate) held: usize,
+pub struct ReleaseOutcome {
+    pub decoded: u64,
+    pub dropped: u64,
+    pub held: usize,
 }
 
 /// The messages that a pass decodes. Those that block or wait are always included.

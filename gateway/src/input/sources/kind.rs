@@ -39,11 +39,11 @@ use crate::input::queue::InputQueue;
 use crate::input::spec::schema_fields::writable_text;
 
 /// The registration of a kind.
-pub(crate) struct SourceKind {
+pub struct SourceKind {
     /// Names the kind in the store and in the overview, and its field in the API.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The `transport` of its raw messages.
-    pub(crate) transport: &'static str,
+    pub transport: &'static str,
     pub(in crate::input) schema: LazyLock<Value>,
     /// Reads what the gateway itself has written, without checking it.
     pub(in crate::input) deserialize: fn(&Value) -> serde_json::Result<Box<dyn InputSource>>,
@@ -75,7 +75,7 @@ impl SourceKind {
 }
 
 /// Where the messages of an input come from.
-pub(crate) trait InputSource: SourceData {
+pub trait InputSource: SourceData {
     fn kind(&self) -> &'static SourceKind;
 
     /// The `topic` of an input that has none. `None` makes it required.
@@ -176,7 +176,7 @@ pub(crate) trait InputSource: SourceData {
 }
 
 /// `Clone` and `Serialize` for trait objects.
-pub(crate) trait SourceData: Any + Send + Sync {
+pub trait SourceData: Any + Send + Sync {
     fn clone_source(&self) -> Box<dyn InputSource>;
 
     /// All fields in the order of their declaration, including secrets.
@@ -216,7 +216,7 @@ impl dyn InputSource {
 
 /// Where the definition of an input was written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SpecOrigin {
+pub enum SpecOrigin {
     /// A client cannot read secrets, so it omits those that it wants to keep.
     Api,
     /// A site describes the whole input, so it omits a secret that it wants to remove.
@@ -224,7 +224,7 @@ pub(crate) enum SpecOrigin {
 }
 
 /// The context of a request that creates or replaces a source.
-pub(crate) struct SourceRequest<'a> {
+pub struct SourceRequest<'a> {
     pub(crate) origin: SpecOrigin,
     /// The input's `topic`.
     pub(crate) filter: &'a str,
@@ -240,21 +240,21 @@ impl SourceRequest<'_> {
 }
 
 /// A secret that the gateway has chosen. Only the response to that request shows it.
-pub(crate) struct GeneratedSecret {
+pub struct GeneratedSecret {
     /// Its name within the kind's field.
-    pub(crate) field: &'static str,
-    pub(crate) value: String,
+    pub field: &'static str,
+    pub value: String,
 }
 
 /// Where a client finds an input.
-pub(crate) struct InputAddress<'a> {
-    pub(crate) base_url: &'a str,
-    pub(crate) tenant: &'a Tenant,
-    pub(crate) name: &'a str,
+pub struct InputAddress<'a> {
+    pub base_url: &'a str,
+    pub tenant: &'a Tenant,
+    pub name: &'a str,
 }
 
 /// What the task of a source works with.
-pub(crate) struct ReaderContext {
+pub struct ReaderContext {
     pub(crate) context: Arc<InputContext>,
     pub(crate) queue: Arc<InputQueue>,
     /// The input's `topic`.

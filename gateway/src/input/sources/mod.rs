@@ -11,15 +11,20 @@ mod local;
 mod periodic;
 mod poll;
 mod stream;
-pub(crate) mod stream_source;
-pub(crate) mod webhook;
+pub mod stream_source;
+pub mod webhook;
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-pub(crate) use self::kind::{GeneratedSecret, InputAddress, InputSource, SourceKind, SpecOrigin};
-pub(super) use self::kind::{ReaderContext, SourceRequest};
+pub use self::kind::GeneratedSecret;
+pub use self::kind::InputAddress;
+pub(crate) use self::kind::InputSource;
+pub(crate) use self::kind::SourceKind;
+pub use self::kind::SpecOrigin;
+pub(super) use self::kind::ReaderContext;
+pub(super) use self::kind::SourceRequest;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::plugin::World;
 
@@ -41,17 +46,17 @@ pub(super) fn find_kind(name: &str) -> Option<&'static SourceKind> {
 }
 
 /// The fields of an input that select its kind.
-pub(crate) fn field_names() -> impl Iterator<Item = &'static str> {
+pub fn field_names() -> impl Iterator<Item = &'static str> {
     KINDS.iter().map(|kind| kind.name)
 }
 
 /// The world of the plugin of an input in JSON form. The world's name is also the field that names the plugin.
-pub(crate) fn plugin_world(input: &Value) -> World {
+pub fn plugin_world(input: &Value) -> World {
     if input[connect::KIND.name].is_null() { World::Decoder } else { World::Driver }
 }
 
 /// Checks that some kind of input produces raw messages with this `transport`.
-pub(crate) fn check_transport(transport: &str) -> Result<(), InvalidInput> {
+pub fn check_transport(transport: &str) -> Result<(), InvalidInput> {
     if all_kinds().any(|kind| kind.transport == transport) {
         return Ok(());
     }
@@ -71,7 +76,7 @@ pub(super) fn parse(fields: &JsonFields<'_>) -> Result<Box<dyn InputSource>, Inv
 }
 
 /// Reads the source of an input that the API has rendered, for display.
-pub(crate) fn from_response(input: &Value) -> serde_json::Result<Box<dyn InputSource>> {
+pub fn from_response(input: &Value) -> serde_json::Result<Box<dyn InputSource>> {
     match KINDS.iter().find(|kind| !input[kind.name].is_null()) {
         Some(kind) => (kind.deserialize)(&input[kind.name]),
         None => Ok(default_source()),

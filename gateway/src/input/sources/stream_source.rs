@@ -11,7 +11,7 @@ use crate::mqtt::topics::TopicTree;
 use crate::store::StoreError;
 
 /// Gives inputs access to the gateway's streams.
-pub(crate) trait StreamSource: Send + Sync {
+pub trait StreamSource: Send + Sync {
     /// Checks that the user may read the stream, and returns the position after its last record.
     fn end_position(&self, principal: &Principal, name: &str) -> Result<StreamPosition, ApiError>;
 
@@ -20,37 +20,37 @@ pub(crate) trait StreamSource: Send + Sync {
 }
 
 /// Which messages an input reads next.
-pub(crate) struct StreamReadRequest<'a> {
+pub struct StreamReadRequest<'a> {
     /// The name of the stream.
-    pub(crate) stream: &'a str,
-    pub(crate) tenant: &'a Tenant,
-    pub(crate) after: StreamPosition,
+    pub stream: &'a str,
+    pub tenant: &'a Tenant,
+    pub after: StreamPosition,
     /// The input's topic filter.
-    pub(crate) filter: &'a str,
+    pub filter: &'a str,
     /// A tree that contains only `filter`.
-    pub(crate) filter_tree: &'a TopicTree<()>,
+    pub filter_tree: &'a TopicTree<()>,
     /// The client id of a message whose publisher has no name.
-    pub(crate) default_client_id: &'a str,
+    pub default_client_id: &'a str,
 }
 
 /// The result of one read.
-pub(crate) struct StreamBatch {
-    pub(crate) messages: Vec<RawMessage>,
+pub struct StreamBatch {
+    pub messages: Vec<RawMessage>,
     /// The position after the last record that was read, even if it did not match.
-    pub(crate) end: StreamPosition,
+    pub end: StreamPosition,
     /// Whether the stream has further records.
-    pub(crate) has_more: bool,
+    pub has_more: bool,
     /// Resolves once the stream has been appended to since the read began, or has been deleted.
-    pub(crate) changed: BoxFuture<'static, ()>,
+    pub changed: BoxFuture<'static, ()>,
 }
 
 /// How far a stream has been read. It is stored as `CREATED:MARK`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StreamPosition {
+pub struct StreamPosition {
     /// When the stream was created. A later stream of the same name is read from its start.
-    pub(crate) created_ms: i64,
+    pub created_ms: i64,
     /// The sequence number of the last record that was read.
-    pub(crate) mark: u64,
+    pub mark: u64,
 }
 
 impl StreamPosition {
@@ -66,7 +66,7 @@ impl StreamPosition {
 
 /// Why an input cannot take messages from its stream.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StreamReadError {
+pub enum StreamReadError {
     #[error("the stream was deleted; the input continues when a stream of that name is created")]
     Deleted,
     /// The tenant may not read the stream.

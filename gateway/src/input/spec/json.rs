@@ -22,7 +22,7 @@ const DRIVER_DESCRIPTION: &str = "The plugin that talks to the equipment at `con
 static SCHEMA: LazyLock<Value> = LazyLock::new(schema);
 
 /// The JSON Schema of an input with all its kinds.
-pub(crate) fn schema() -> Value {
+pub fn schema() -> Value {
     let mut schema = spec::schema::<InputSpec>();
     let properties = &mut schema["properties"];
     properties["driver"] = properties["decoder"].clone();
@@ -40,7 +40,7 @@ pub(crate) fn schema() -> Value {
 
 impl InputSpec {
     /// Parses a definition that replaces `previous`.
-    pub(crate) fn parse(
+    pub fn parse(
         fields: &JsonFields<'_>,
         previous: Option<&Self>,
         origin: SpecOrigin,
@@ -61,7 +61,7 @@ impl InputSpec {
     }
 
     /// [`InputSpec::default_decoder`] of a definition, which must be well-formed JSON.
-    pub(crate) fn default_decoder_of(text: &str) -> Result<Option<PluginRef>, InvalidInput> {
+    pub fn default_decoder_of(text: &str) -> Result<Option<PluginRef>, InvalidInput> {
         let fields = JsonFields::from_validated(text, &JsonLimits::default())?;
         Ok(Self::parse_unresolved(&fields)?.default_decoder())
     }
@@ -89,14 +89,14 @@ impl InputSpec {
     }
 
     /// The fields of a response, without the decoder and without secrets.
-    pub(crate) fn to_response(&self, address: &InputAddress<'_>) -> Value {
+    pub fn to_response(&self, address: &InputAddress<'_>) -> Value {
         let mut fields = self.fields_with_source(self.source.to_response(address));
         retain_readable(&mut fields, &SCHEMA);
         fields
     }
 
     /// The fields that differ from their defaults, without the decoder but with secrets.
-    pub(crate) fn to_site(&self) -> Value {
+    pub fn to_site(&self) -> Value {
         let mut fields = self.fields_with_source(self.source.to_site());
         if self.default_topic() == Some(self.topic.as_str()) {
             fields["topic"] = Value::Null;

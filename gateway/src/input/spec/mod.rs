@@ -30,7 +30,7 @@ const MAX_NAME_CHARS: usize = 64;
 /// What happens to a message that cannot be decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum InputOnFault {
+pub enum InputOnFault {
     /// Keep it with its error, and go on with the later messages of its source.
     #[default]
     SetAside,
@@ -56,34 +56,34 @@ pub(super) enum InputOnFull {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(title = "Input", deny_unknown_fields)]
-pub(crate) struct InputSpec {
+pub struct InputSpec {
     /// Reads the devices that announce themselves in this format at the gateway's own broker. The input then needs no
     /// `topic` or `decoder`. It cannot be changed later.
-    pub(crate) discovery: Option<DiscoveryFormat>,
+    pub discovery: Option<DiscoveryFormat>,
     /// The MQTT filter that selects the messages, such as `tele/+/SENSOR`. Required to read the gateway's own broker or
     /// another one without `discovery`; otherwise it defaults to `#`.
     #[serde(default)]
     #[schemars(!default, with = "Option<String>")]
-    pub(crate) topic: String,
+    pub topic: String,
     // A driver is stored here too, because it decodes its own messages.
     /// The plugin that decodes each message, such as the built-in `json`. Changing to another plugin deletes the
     /// state that the decoder has kept. Optional with `discovery`, `poll` and `host`. With `connect`, use `driver`.
     #[serde(default, alias = "driver")]
     #[schemars(!default, with = "Option<PluginRef>")]
-    pub(crate) decoder: PluginRef,
+    pub decoder: PluginRef,
     // The schema has no default, so that an exported site always has this field.
     /// What happens to a message that cannot be decoded. If you omit it, a new input gets `set-aside`, and an existing
     /// one keeps its value.
     #[serde(default)]
     #[schemars(!default, with = "Option<InputOnFault>")]
-    pub(crate) on_fault: InputOnFault,
+    pub on_fault: InputOnFault,
     /// A template that tells the sources of messages apart. Each source has its own decoder state, and is decoded in
     /// order. Set it if several devices share a topic, or if one device needs the same state on several topics.
     ///
     /// It can contain `{topic}`, `{clientId}`, `{user}`, what a wildcard of `topic` matched (`{1}`, `{2}`), and a JSON
     /// pointer into the payload (`{/device/id}`). Only the first 512 bytes of the result count. Defaults to the
     /// decoder's choice, usually `{topic}`.
-    pub(crate) source_key: Option<String>,
+    pub source_key: Option<String>,
     /// Whether to create unknown devices. Otherwise their messages fail, and `onFault` applies.
     #[serde(default = "default_create_devices")]
     pub(crate) create_devices: bool,
@@ -93,17 +93,17 @@ pub(crate) struct InputSpec {
     /// The limit on the input's waiting and held messages, each of which counts 64 bytes more than its size. Defaults
     /// to the setting `backlog.quota_bytes`; more than that needs `ROLE_TIDEGATE_OPERATOR`.
     #[schemars(range(min = MIN_QUOTA_BYTES, max = max_quota_bytes()))]
-    pub(crate) quota_bytes: Option<u64>,
+    pub quota_bytes: Option<u64>,
     /// What happens when `quotaBytes` is reached.
     #[serde(default)]
     pub(super) on_full: InputOnFull,
 
     #[serde(skip, default = "default_source")]
-    pub(crate) source: Box<dyn InputSource>,
+    pub source: Box<dyn InputSource>,
     #[serde(skip)]
-    pub(crate) canary: Option<CanarySpec>,
+    pub canary: Option<CanarySpec>,
     #[serde(skip)]
-    pub(crate) rolled_back: Option<CanaryRollback>,
+    pub rolled_back: Option<CanaryRollback>,
     /// With discovery, the user whose MQTT permissions limit the commands. `None` if the author had all rights.
     #[serde(skip)]
     pub(super) restricted_author: Option<String>,
@@ -143,7 +143,7 @@ impl InputSpec {
     }
 
     /// Checks that the stored announcements stay meaningful if this definition replaces `previous`.
-    pub(crate) fn check_replaces(&self, previous: &Self) -> Result<(), InvalidInput> {
+    pub fn check_replaces(&self, previous: &Self) -> Result<(), InvalidInput> {
         let advice = "delete the input and create it again; its devices stay";
         if self.discovery != previous.discovery {
             return Err(InvalidInput::new("discovery", format!("cannot be changed: {advice}")));
@@ -162,16 +162,16 @@ impl InputSpec {
     }
 
     /// The decoder that applies if the definition names none.
-    pub(crate) fn default_decoder(&self) -> Option<PluginRef> {
+    pub fn default_decoder(&self) -> Option<PluginRef> {
         self.discovery.map(DiscoveryFormat::decoder).or_else(|| self.source.default_decoder())
     }
 
     /// The world of the plugin in `decoder`. Users write that plugin in the field of the world's name.
-    pub(crate) fn world(&self) -> World {
+    pub fn world(&self) -> World {
         if self.source.has_driver() { World::Driver } else { World::Decoder }
     }
 
-    pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
+    pub fn check_name(name: &str) -> Result<(), InvalidInput> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if name.is_empty() || name.len() > MAX_NAME_CHARS || !name.bytes().all(is_allowed) {
             return Err(InvalidInput::new(
@@ -183,7 +183,7 @@ impl InputSpec {
     }
 
     /// The filter at the gateway's own broker, if that is the source.
-    pub(crate) fn local_filter(&self) -> Option<&str> {
+    pub fn local_filter(&self) -> Option<&str> {
         self.source.reads_own_broker().then_some(&self.topic)
     }
 
@@ -193,21 +193,21 @@ impl InputSpec {
 }
 
 /// The settings of a built-in decoder that the gateway reads too.
-pub(crate) struct BuiltInSettings {
+pub struct BuiltInSettings {
     /// The template that names the devices.
-    pub(crate) device: Option<String>,
+    pub device: Option<String>,
     /// Whether the decoder knows the topics of a device family, and names devices and series by them.
-    pub(crate) has_family: bool,
+    pub has_family: bool,
 }
 
 /// An input's definition with its loaded plugins. It is replaced as a whole.
 #[derive(Clone)]
-pub(crate) struct ActiveInput {
-    pub(crate) spec: InputSpec,
-    pub(crate) decoder: PluginInstance,
-    pub(crate) canary: Option<Arc<ActiveCanary>>,
+pub struct ActiveInput {
+    pub spec: InputSpec,
+    pub decoder: PluginInstance,
+    pub canary: Option<Arc<ActiveCanary>>,
     /// `spec.topic`
-    pub(crate) filter: Arc<str>,
+    pub filter: Arc<str>,
     /// From `spec.source_key`.
     source_key: Option<Arc<SourceKey>>,
     decoder_key: Arc<SourceKey>,
@@ -243,7 +243,7 @@ impl ActiveInput {
     }
 
     /// The decoder's settings, if it is a built-in one.
-    pub(crate) fn built_in_settings(&self) -> Option<BuiltInSettings> {
+    pub fn built_in_settings(&self) -> Option<BuiltInSettings> {
         if self.decoder.plugin().id().tenant.is_some() {
             return None;
         }
@@ -253,7 +253,7 @@ impl ActiveInput {
     }
 
     /// The source of a message.
-    pub(crate) fn source_of(&self, message: &RawMessage) -> SourceId {
+    pub fn source_of(&self, message: &RawMessage) -> SourceId {
         self.source_key().source_of(message, &self.filter)
     }
 
@@ -271,19 +271,19 @@ impl ActiveInput {
     }
 
     /// Returns a copy with this canary, which replaces any previous one.
-    pub(crate) fn with_canary(&self, canary: CanarySpec, instance: PluginInstance) -> Self {
+    pub fn with_canary(&self, canary: CanarySpec, instance: PluginInstance) -> Self {
         let active = Arc::new(ActiveCanary::new(World::Decoder, 0, canary.share, instance));
         let spec = InputSpec { canary: Some(canary), rolled_back: None, ..self.spec.clone() };
         Self { spec, canary: Some(active), ..self.clone() }
     }
 
     /// Returns a copy without a canary. `rolled_back` records why the canary was removed, if it failed.
-    pub(crate) fn without_canary(&self, rolled_back: Option<CanaryRollback>) -> Self {
+    pub fn without_canary(&self, rolled_back: Option<CanaryRollback>) -> Self {
         Self { spec: InputSpec { canary: None, rolled_back, ..self.spec.clone() }, canary: None, ..self.clone() }
     }
 
     /// Returns a copy in which the canary has replaced the decoder, or `None` if there is no canary.
-    pub(crate) fn with_canary_promoted(&self) -> Option<Self> {
+    pub fn with_canary_promoted(&self) -> Option<Self> {
         let decoder = self.canary.as_ref()?.instance.clone();
         let mut promoted = Self { decoder_key: decoder.source_key(), decoder, ..self.without_canary(None) };
         promoted.spec.decoder = self.spec.canary.as_ref()?.named.clone();

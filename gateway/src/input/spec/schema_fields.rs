@@ -39,7 +39,7 @@ fn retain(value: &mut Value, schema: &Value, keep: fn(&Value, &Value) -> bool) {
 }
 
 /// Replaces each secret with what `replacement` returns for its path, which continues `path`.
-pub(crate) fn replace_secrets(value: &mut Value, schema: &Value, path: &[&str], replacement: fn(&[&str]) -> Value) {
+pub fn replace_secrets(value: &mut Value, schema: &Value, path: &[&str], replacement: fn(&[&str]) -> Value) {
     // Everything within a secret map or list is secret.
     let secret_schema = (schema["writeOnly"] == true).then_some(schema);
     let descend = |value: &mut Value, inner: &Value, name: &str| {

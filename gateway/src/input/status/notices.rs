@@ -25,19 +25,19 @@ const MAX_USERS: usize = 256;
 
 /// A notice with how often and where it occurred.
 #[derive(Clone)]
-pub(crate) struct InputNotice {
-    pub(crate) notice: Notice,
+pub struct InputNotice {
+    pub notice: Notice,
     /// How many messages it applied to.
-    pub(crate) count: u64,
+    pub count: u64,
     /// When it last applied, in ms since the epoch.
-    pub(crate) time_ms: i64,
+    pub time_ms: i64,
     /// The topic of the last message that it applied to.
-    pub(crate) topic: Option<Box<str>>,
+    pub topic: Option<Box<str>>,
 }
 
 /// The notices of one input.
 #[derive(Default)]
-pub(crate) struct InputNotices(Mutex<NoticeState>);
+pub struct InputNotices(Mutex<NoticeState>);
 
 #[derive(Default)]
 struct NoticeState {
@@ -126,7 +126,7 @@ impl InputNotices {
     }
 
     /// Whether the decoder has taken a device's name from this user's client id or payload.
-    pub(crate) fn has_chosen_a_device(&self, user: &str) -> bool {
+    pub fn has_chosen_a_device(&self, user: &str) -> bool {
         self.0.lock().users_that_chose_a_device.contains(user)
     }
 
@@ -142,7 +142,7 @@ impl InputNotices {
     }
 
     /// The settings that no message has matched, and then the other notices in the order of their first occurrence.
-    pub(crate) fn list(&self) -> Vec<InputNotice> {
+    pub fn list(&self) -> Vec<InputNotice> {
         let state = self.0.lock();
         let unmatched = state.expectations.unconfirmed().map(|notice| InputNotice {
             notice: notice.clone(),

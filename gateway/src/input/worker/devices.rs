@@ -37,10 +37,10 @@ const MAX_DEVICES_OF_SMALL_CLIENT: usize = 4;
 const MAX_COUNTED_CLIENTS: usize = 20_000;
 
 /// The valid objects of one message, each with its device.
-pub(crate) type ParsedObjects = Vec<(ExternalId, ParsedObject)>;
+pub type ParsedObjects = Vec<(ExternalId, ParsedObject)>;
 
 /// Validates all objects of a message that arrived at `time_ms`.
-pub(crate) fn parse_objects(
+pub fn parse_objects(
     outcome: &StatefulOutcome,
     time_ms: i64,
     limits: impl Into<ObjectLimits>,
@@ -62,7 +62,7 @@ pub(crate) fn parse_objects(
 }
 
 /// The managed object for a device of which only the external id is known. `caller` becomes its owner.
-pub(crate) fn generated_device(
+pub fn generated_device(
     id: &ExternalId,
     caller: &Caller,
     config: &Config,
@@ -90,7 +90,7 @@ pub(crate) fn described_device(
 
 /// A device that exists, or the index of one that a [`DevicePlan`] will create.
 #[derive(Clone, Copy)]
-pub(crate) enum PlannedDevice {
+pub enum PlannedDevice {
     Existing(u64),
     New(usize),
 }
@@ -102,14 +102,14 @@ pub(crate) struct DeviceCreator {
 }
 
 /// The devices that an input has created.
-pub(crate) struct CreatedDevices {
+pub struct CreatedDevices {
     total: u64,
     /// By the hash of the client, since startup.
     by_client: HashMap<u64, usize>,
 }
 
 impl CreatedDevices {
-    pub(crate) fn new(total: u64) -> Self {
+    pub fn new(total: u64) -> Self {
         Self { total, by_client: HashMap::new() }
     }
 
@@ -129,7 +129,7 @@ impl CreatedDevices {
 }
 
 /// The devices that the messages of one batch need.
-pub(crate) struct DevicePlan<'a> {
+pub struct DevicePlan<'a> {
     app: &'a App,
     tenant: &'a Tenant,
     spec: &'a InputSpec,
@@ -145,7 +145,7 @@ pub(crate) struct DevicePlan<'a> {
 }
 
 impl<'a> DevicePlan<'a> {
-    pub(crate) fn new(
+    pub fn new(
         app: &'a App,
         tenant: &'a Tenant,
         spec: &'a InputSpec,
@@ -164,7 +164,7 @@ impl<'a> DevicePlan<'a> {
     }
 
     /// Adds the devices of one message's objects, or none of them if the input may not create one.
-    pub(crate) fn add(
+    pub fn add(
         &mut self,
         objects: ParsedObjects,
         message: &RawMessage,

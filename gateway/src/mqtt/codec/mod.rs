@@ -17,9 +17,16 @@ mod tests;
 
 pub use self::encode::publish_packet;
 pub(super) use self::fields::is_forbidden_char;
-pub use self::packets::{
-    AckType, IncomingPublication, LastWill, MessageProperties, PacketAck, ProtocolVersion, RetainHandling,
-    SubscribeRequest, SubscriptionOptions,
-};
-pub use self::properties::{forwarded_properties, readable_properties};
-pub use self::reason::{Reason, ReasonCode};
+pub use self::packets::AckType;
+pub use self::packets::IncomingPublication;
+pub use self::packets::LastWill;
+pub use self::packets::MessageProperties;
+pub use self::packets::PacketAck;
+pub use self::packets::ProtocolVersion;
+pub use self::packets::RetainHandling;
+pub use self::packets::SubscribeRequest;
+pub use self::packets::SubscriptionOptions;
+pub use self::properties::forwarded_properties;
+pub use self::properties::readable_properties;
+pub use self::reason::Reason;
+pub use self::reason::ReasonCode;

@@ -37,7 +37,7 @@ pub enum ReasonCode {
 impl ReasonCode {
     /// Whether the code reports a failure.
     #[must_use]
-    pub fn is_error(self) -> bool {
+    pub(crate) fn is_error(self) -> bool {
         self as u8 >= 0x80
     }
 

@@ -17,7 +17,7 @@ use crate::http::problem::Problem;
 use crate::http::websocket_upgrade;
 
 /// The path of the endpoint.
-pub(crate) const PATH: &str = "/mqtt";
+pub const PATH: &str = "/mqtt";
 /// The subprotocol of MQTT 3.1.1 and 5, and that of 3.1. Either is accepted for all versions.
 const SUBPROTOCOL: &str = "mqtt";
 const SUBPROTOCOL_3_1: &str = "mqttv3.1";

@@ -22,7 +22,10 @@ use parking_lot::{Mutex, MutexGuard};
 use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
-pub(crate) use self::commit::{EntityChange, commit_changes, prepare_changes, settle_throttled};
+pub(crate) use self::commit::EntityChange;
+pub(crate) use self::commit::commit_changes;
+pub(crate) use self::commit::prepare_changes;
+pub(crate) use self::commit::settle_throttled;
 use super::entity_model::Entity;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;

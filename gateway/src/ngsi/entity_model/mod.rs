@@ -9,7 +9,8 @@ pub(crate) mod update;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::json::{NULL, RawJson};
+pub(crate) use self::json::NULL;
+pub(crate) use self::json::RawJson;
 
 /// An NGSI-LD entity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -53,7 +53,7 @@ pub(crate) enum EndpointAddress {
 
 /// The delivery settings of a subscription.
 #[derive(Clone, Debug)]
-pub(crate) struct NotificationEndpoint {
+pub struct NotificationEndpoint {
     pub(crate) address: EndpointAddress,
     pub(crate) accept: MediaType,
     /// Additional headers, or metadata for MQTT.
@@ -115,7 +115,7 @@ impl NotificationEndpoint {
     }
 
     /// The scheme, host and port to connect to.
-    pub(crate) fn push_endpoint(&self) -> endpoint::PushEndpoint {
+    pub fn push_endpoint(&self) -> endpoint::PushEndpoint {
         match &self.address {
             EndpointAddress::Http(uri) => endpoint::PushEndpoint::from_uri(uri),
             EndpointAddress::Mqtt(broker) => broker.login.endpoint.clone(),

@@ -30,13 +30,13 @@ use crate::engine::backlog::TopicKey;
 use crate::store::Statement;
 
 /// The name of the push consumer on each subscription's topic.
-pub(crate) const CONSUMER: &str = "notifications";
+pub const CONSUMER: &str = "notifications";
 
 /// The topic of a subscription is named by this prefix and its row id.
 const TOPIC_PREFIX: &str = "ngsi-ld:";
 
 /// Whether `topic` is the queue of a subscription.
-pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
+pub fn is_notification_queue(topic: &TopicKey) -> bool {
     topic.name.strip_prefix(TOPIC_PREFIX).is_some_and(|row_id| row_id.parse::<u64>().is_ok())
 }
 
@@ -45,7 +45,7 @@ static LOSS_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::
 
 /// The part of a subscription that a client can change.
 #[derive(Debug)]
-pub(crate) struct SubscriptionSettings {
+pub struct SubscriptionSettings {
     /// The JSON as the client wrote it, in the terms of `context`.
     pub(crate) fields: Map<String, Value>,
     /// The context with which the subscription was created.
@@ -53,20 +53,20 @@ pub(crate) struct SubscriptionSettings {
     /// The context in which notifications are written.
     pub(crate) notification_context: Arc<JsonLdContext>,
     /// The parsed form of `fields`.
-    pub(crate) spec: SubscriptionSpec,
+    pub spec: SubscriptionSpec,
     /// The user whose permissions limit the notifications. `None` if the subscription was created without a login, or
     /// before users were recorded.
     pub(crate) subscriber: Option<Arc<str>>,
 }
 
 /// An NGSI-LD subscription with its runtime state.
-pub(crate) struct NgsiSubscription {
+pub struct NgsiSubscription {
     /// A URI.
-    pub(crate) id: Box<str>,
+    pub id: Box<str>,
     /// The row id, taken from the gateway's object ids.
     pub(crate) row_id: u64,
     /// The queue for this subscription's notifications.
-    pub(crate) topic: Arc<TopicKey>,
+    pub topic: Arc<TopicKey>,
     /// Milliseconds since the epoch.
     pub(crate) created_ms: i64,
     settings: RwLock<Arc<SubscriptionSettings>>,
@@ -102,7 +102,7 @@ impl NgsiSubscription {
     }
 
     /// The current settings.
-    pub(crate) fn settings(&self) -> Arc<SubscriptionSettings> {
+    pub fn settings(&self) -> Arc<SubscriptionSettings> {
         self.settings.read().clone()
     }
 
@@ -112,7 +112,7 @@ impl NgsiSubscription {
         self.changed.notify_one();
     }
 
-    pub(crate) fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
+    pub fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
         self.status.lock()
     }
 

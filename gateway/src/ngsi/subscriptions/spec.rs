@@ -114,7 +114,7 @@ impl EntitySelector {
 
 /// A parsed and validated subscription.
 #[derive(Clone, Debug)]
-pub(crate) struct SubscriptionSpec {
+pub struct SubscriptionSpec {
     /// `None` matches entities of any type.
     pub(crate) selectors: Option<Vec<EntitySelector>>,
     /// `None` watches all attributes.
@@ -137,7 +137,7 @@ pub(crate) struct SubscriptionSpec {
     pub(crate) shows_changes: bool,
     /// How to include related entities, and to what depth.
     pub(crate) join: Option<(JoinMode, usize)>,
-    pub(crate) endpoint: NotificationEndpoint,
+    pub endpoint: NotificationEndpoint,
 }
 
 /// Where related entities appear in a notification.

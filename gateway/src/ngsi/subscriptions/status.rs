@@ -10,7 +10,7 @@ use crate::store::{Statement, Value as Column};
 /// database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DeliveryStatus {
+pub struct DeliveryStatus {
     /// The number of attempts, including lost notifications.
     sent: u64,
     /// The number of failed attempts, including lost notifications.
@@ -61,7 +61,7 @@ impl DeliveryStatus {
     }
 
     /// Adds the status fields to the subscription's `notification` object.
-    pub(crate) fn write_fields(&self, notification: &mut Map<String, Value>) {
+    pub fn write_fields(&self, notification: &mut Map<String, Value>) {
         let Some(last_attempt_ms) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());
         notification.insert("timesSent".to_owned(), json!(self.sent));

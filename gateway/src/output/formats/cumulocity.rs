@@ -103,7 +103,7 @@ impl Format for CumulocityFormat {
 
 /// The options of a target with `"format":"cumulocity"`.
 #[derive(Clone, Debug)]
-pub(crate) struct UplinkOptions {
+pub struct UplinkOptions {
     /// The gateway's external id in the cloud, and the prefix of its devices' external ids.
     pub gateway_id: String,
     /// The user in the cloud, such as `t123/box1`.
@@ -113,7 +113,7 @@ pub(crate) struct UplinkOptions {
 }
 
 /// Everything that one uplink needs.
-pub(crate) struct UplinkSpec {
+pub struct UplinkSpec {
     /// The id of the consumer's row in the table `push`.
     pub push_id: u64,
     /// The local tenant.
@@ -126,7 +126,7 @@ pub(crate) struct UplinkSpec {
 }
 
 /// Creates the transports of Cumulocity uplinks.
-pub(crate) trait UplinkFactory: Send + Sync {
+pub trait UplinkFactory: Send + Sync {
     /// Called whenever a push consumer starts or is edited. Must not open connections.
     fn create(&self, spec: UplinkSpec) -> Arc<dyn BatchTransport>;
 }

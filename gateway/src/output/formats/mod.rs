@@ -3,7 +3,7 @@
 //! To add a format, create a file with a struct that implements [`FormatConfig`], and add the struct to [`FORMATS`].
 //! Its fields stand next to `format` in the target. Its doc comment becomes part of the description of `format`.
 
-pub(crate) mod cumulocity;
+pub mod cumulocity;
 mod default;
 pub(super) mod influx;
 mod raw;
@@ -104,17 +104,17 @@ pub(super) trait Format: Send + Sync {
 
 /// What a format can know about a message besides its content.
 pub(super) struct RenderContext<'a> {
-    pub message_id: u64,
-    pub devices: &'a dyn DeviceLookup,
-    pub influx_points: &'a InfluxPoints,
+    pub(crate) message_id: u64,
+    pub(crate) devices: &'a dyn DeviceLookup,
+    pub(crate) influx_points: &'a InfluxPoints,
 }
 
 /// What a format needs to make its own HTTP requests.
 pub(super) struct HttpContext<'a> {
-    pub push_id: u64,
-    pub tenant: &'a Tenant,
-    pub client: &'a EndpointClient,
-    pub uplinks: Option<&'a Arc<dyn UplinkFactory>>,
+    pub(crate) push_id: u64,
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) client: &'a EndpointClient,
+    pub(crate) uplinks: Option<&'a Arc<dyn UplinkFactory>>,
 }
 
 type FormatParser = fn(&str, &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput>;

@@ -8,9 +8,9 @@
 //! [`OutputKind::select`] checks the names instead, and can say which kind a misplaced field belongs to.
 
 pub(crate) mod http;
-pub(crate) mod kafka;
-pub(crate) mod mqtt;
-pub(crate) mod stream;
+pub mod kafka;
+pub mod mqtt;
+pub mod stream;
 
 use std::sync::{Arc, LazyLock};
 
@@ -107,10 +107,10 @@ type DestinationParser = fn(&str, &Arc<dyn Format>) -> Result<Arc<dyn Destinatio
 /// A registered [`KindConfig`].
 pub(super) struct OutputKind {
     schemes: &'static [&'static str],
-    pub is_http: bool,
+    pub(crate) is_http: bool,
     /// Includes `format`, and the fields of the formats that this kind can send.
-    pub schema: Value,
-    pub parse: DestinationParser,
+    pub(crate) schema: Value,
+    pub(crate) parse: DestinationParser,
 }
 
 impl OutputKind {
@@ -154,7 +154,7 @@ fn list_schemes(kinds: impl Iterator<Item = &'static OutputKind>) -> String {
 }
 
 /// The schema of `push` for each kind. The patterns of their `uri` fields exclude each other.
-pub(crate) fn schemas() -> Vec<Value> {
+pub fn schemas() -> Vec<Value> {
     KINDS.iter().map(|kind| kind.schema.clone()).collect()
 }
 

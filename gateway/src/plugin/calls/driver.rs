@@ -5,9 +5,10 @@ use serde::de::IgnoredAny;
 
 use crate::plugin::host::functions::truncate;
 use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::driving;
-pub use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::driving::{
-    Answer as QueryAnswer, CommandResult, DriverMessage, Step as DriverStep,
-};
+pub(crate) use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::driving::Answer as QueryAnswer;
+pub(crate) use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::driving::CommandResult;
+pub(crate) use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::driving::DriverMessage;
+pub(crate) use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::driving::Step as DriverStep;
 use crate::plugin::sandbox::guest::{
     Guest, LiveInstance, OutputLimits, check_amounts, fault_from_error, refusal_fault,
 };

@@ -55,7 +55,7 @@ pub enum PluginFault {
 
 impl PluginFault {
     /// All values of [`PluginFault::kind`].
-    pub(crate) const KINDS: [&str; 10] = [
+    pub const KINDS: [&str; 10] = [
         "trap",
         "deadline",
         "memory",
@@ -228,13 +228,13 @@ impl<T> BatchResults<T> {
 #[serde(rename_all = "camelCase")]
 pub struct Interest {
     /// The fields of `meta` in `wit/plugin.wit`.
-    pub meta: Vec<&'static str>,
+    pub(crate) meta: Vec<&'static str>,
     /// The form of the body: `none`, `bytes` or `text`.
-    pub body: &'static str,
+    pub(crate) body: &'static str,
     /// JSON pointers to the values that the plugin receives.
-    pub pointers: Vec<String>,
+    pub(crate) pointers: Vec<String>,
     /// Whether the plugin keeps state for each source.
-    pub keeps_state: bool,
+    pub(crate) keeps_state: bool,
 }
 
 /// Why the plugin runtime could not be started, or an instance could not be configured.

@@ -13,9 +13,9 @@ mod cells;
 mod evaluation;
 mod expression;
 
-pub use self::batch::ExpressionBatch;
+pub(crate) use self::batch::ExpressionBatch;
 use self::evaluation::Evaluation;
-pub use self::expression::Expression;
+pub(crate) use self::expression::Expression;
 use super::workers::thread::Worker;
 use super::{DeviceValue, PluginError, PluginFault, PluginInstance, Plugins, RuleMode};
 use crate::base::message::Tenant;

@@ -122,9 +122,9 @@ impl<M> CallBatch<M> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct LogLine {
     /// `debug`, `info`, `warn` or `error`.
-    pub level: &'static str,
+    pub(crate) level: &'static str,
     /// The text, truncated.
-    pub text: Box<str>,
+    pub(crate) text: Box<str>,
 }
 
 /// The data of a wasmtime store.

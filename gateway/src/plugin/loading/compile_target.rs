@@ -34,7 +34,7 @@ impl CompileTarget {
 
     /// The name on the command line.
     #[must_use]
-    pub fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 

@@ -178,7 +178,7 @@ impl Announcement {
 
     /// An estimate of the memory in use.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let device = self.device.iter().flat_map(AnnouncedDevice::texts);
         let reads = self.reads.iter().flat_map(TopicBinding::texts);
         let requests = self.requests.iter().flat_map(|request| [&request.topic, &request.payload]);

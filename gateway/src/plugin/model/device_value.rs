@@ -45,7 +45,7 @@ impl DeviceValue {
 
     /// Whether a report shows this value. The kinds can differ: decoders store on and off as 1 and 0, and read the
     /// choice `off` as an on/off value.
-    pub(crate) fn matches(&self, reported: &Self) -> bool {
+    pub fn matches(&self, reported: &Self) -> bool {
         if let (Self::Text(own), Self::Text(reported)) = (self, reported) {
             return own == reported;
         }
@@ -58,7 +58,7 @@ impl DeviceValue {
     }
 
     /// Devices report on and off in several ways.
-    pub(crate) fn as_on_off(&self) -> Option<bool> {
+    pub fn as_on_off(&self) -> Option<bool> {
         let is_any = |text: &str, words: [&str; 3]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
         match self {
             Self::OnOff(is_on) => Some(*is_on),
@@ -70,7 +70,7 @@ impl DeviceValue {
         }
     }
 
-    pub(crate) fn as_number(&self) -> Option<f64> {
+    pub fn as_number(&self) -> Option<f64> {
         let number = match self {
             Self::OnOff(_) => return None,
             Self::Number(number) => *number,

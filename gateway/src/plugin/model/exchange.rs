@@ -93,13 +93,13 @@ impl fmt::Display for ExchangeEntry {
 }
 
 /// Returns the bytes as text, unless they are binary data.
-pub(crate) fn printable_text(bytes: &[u8]) -> Option<&str> {
+pub fn printable_text(bytes: &[u8]) -> Option<&str> {
     let is_printable = bytes.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\t' | b'\r' | b'\n'));
     str::from_utf8(bytes).ok().filter(|_| is_printable)
 }
 
 /// A string in quotes, or hexadecimal bytes.
-pub(crate) fn format_bytes(bytes: &[u8]) -> String {
+pub fn format_bytes(bytes: &[u8]) -> String {
     match printable_text(bytes) {
         Some(text) => json!(text).to_string(),
         None => bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" "),
@@ -187,7 +187,7 @@ fn parse_bytes(text: &str) -> Result<Bytes, String> {
 }
 
 /// Accepts `0x` before the bytes, and spaces or colons between them, as device manuals print them.
-pub(crate) fn parse_hex(text: &str) -> Result<Bytes, &'static str> {
+pub fn parse_hex(text: &str) -> Result<Bytes, &'static str> {
     const EXPECTED: &str = "expected pairs of hexadecimal digits, such as 01ff";
     let mut bytes = Vec::new();
     for group in text.split(|char: char| char.is_whitespace() || char == ':') {

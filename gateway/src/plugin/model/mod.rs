@@ -2,6 +2,6 @@
 
 pub(crate) mod announcement;
 pub(crate) mod device_value;
-pub(crate) mod exchange;
+pub mod exchange;
 pub(crate) mod settable;
 pub(crate) mod source_key;

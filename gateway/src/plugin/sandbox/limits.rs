@@ -10,55 +10,55 @@ use crate::base::config::{Config, PluginEngine};
 #[derive(Clone, Debug)]
 pub struct PluginLimits {
     /// The backend that runs WebAssembly.
-    pub engine: PluginEngine,
+    pub(crate) engine: PluginEngine,
     /// A directory with code that was compiled on another machine.
-    pub compiled_dir: Option<PathBuf>,
+    pub(crate) compiled_dir: Option<PathBuf>,
     /// The total linear memory of one instance. Exceeding it is [`PluginFault::Memory`].
-    pub memory_bytes: usize,
+    pub(crate) memory_bytes: usize,
     /// Replaces `memory_bytes` for instances that run a script.
-    pub script_memory_bytes: usize,
+    pub(crate) script_memory_bytes: usize,
     /// The stack size of a call. Exceeding it is [`PluginFault::Trap`].
-    pub stack_bytes: usize,
+    pub(crate) stack_bytes: usize,
     /// The CPU time of a call, enforced to within about 10 ms. Exceeding it is [`PluginFault::Deadline`]. A failed
     /// batch is retried message by message, each with the full limit.
-    pub call_ms: u64,
+    pub(crate) call_ms: u64,
     /// The CPU time for instantiation and configuration. `call_ms` applies if it is larger.
-    pub configure_ms: u64,
+    pub(crate) configure_ms: u64,
     /// The size of one body that a transform returns. Exceeding it is [`PluginFault::Output`].
-    pub output_bytes: usize,
+    pub(crate) output_bytes: usize,
     /// The objects or messages that a decoder or processor returns for one message.
-    pub results_per_message: usize,
+    pub(crate) results_per_message: usize,
     /// The state that a decoder or processor returns for one source.
-    pub state_bytes: usize,
+    pub(crate) state_bytes: usize,
     /// Maximum size of a transformed notification, including its headers. Exceeding it is [`PluginFault::Output`].
-    pub frame_bytes: usize,
+    pub(crate) frame_bytes: usize,
     /// How much the gateway copies out of a guest in one call. Exceeding it is [`PluginFault::Output`].
-    pub copy_bytes: usize,
+    pub(crate) copy_bytes: usize,
     /// The size of the settings text. Longer settings are rejected with [`PluginError::Settings`].
-    pub settings_bytes: usize,
+    pub(crate) settings_bytes: usize,
     /// Maximum core instances per component. Most components need one or three; those built from Python need more than
     /// 20. Exceeding it is [`PluginFault::Trap`].
-    pub core_instances: usize,
+    pub(crate) core_instances: usize,
     /// The size of a component that is loaded or replaces a built-in one. Exceeding it is [`PluginError::Component`].
-    pub component_bytes: u64,
+    pub(crate) component_bytes: u64,
     /// The CPU time for compiling a component. Exceeding it is [`PluginError::Component`].
-    pub compile_seconds: u64,
+    pub(crate) compile_seconds: u64,
     /// The memory of the compiler. Exceeding it is [`PluginError::Component`].
-    pub compile_bytes: u64,
+    pub(crate) compile_bytes: u64,
     /// The number of failed calls, or of consecutively refused messages, within `quarantine_seconds` that puts a plugin
     /// version into quarantine for a tenant. Its messages then fail with [`PluginFault::Quarantined`].
-    pub quarantine_faults: u32,
+    pub(crate) quarantine_faults: u32,
     /// The time window for `quarantine_faults`.
-    pub quarantine_seconds: u64,
+    pub(crate) quarantine_seconds: u64,
     /// The limit on stateful instances, about 100 KiB each. A subscription that would exceed it is rejected.
     ///
     /// Also limits the cached stateless instances. Above the limit, either the new instance or an instance of the
     /// tenant with the most instances is evicted, and recreated when needed.
-    pub instances: usize,
+    pub(crate) instances: usize,
     /// Seconds after which an unused live instance is dropped.
-    pub idle_seconds: u64,
+    pub(crate) idle_seconds: u64,
     /// The queue length of each worker thread, from 1 to 4096. Callers wait while the queue is full.
-    pub queue_length: usize,
+    pub(crate) queue_length: usize,
     /// The log lines that one plugin may write per second. Further lines are counted and dropped.
     pub log_lines_per_second: u32,
 }

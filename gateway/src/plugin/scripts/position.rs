@@ -6,9 +6,9 @@ use serde::Serialize;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct ScriptPosition {
     /// The number of a line in the script.
-    pub line: usize,
+    pub(crate) line: usize,
     /// The column. It is 1 if the JavaScript engine does not know it.
-    pub column: usize,
+    pub(crate) column: usize,
 }
 
 impl ScriptPosition {

@@ -38,7 +38,7 @@ const HOST_STACK_BYTES: usize = 2 << 20;
 /// Bounded channels allocate their full capacity up front.
 const MAX_QUEUE_LENGTH: usize = 4096;
 /// A decoder's batch is not continued after this CPU time, so that its input can turn to other sources.
-pub(crate) const MAX_DECODING_TIME: Duration = Duration::from_millis(200);
+pub const MAX_DECODING_TIME: Duration = Duration::from_millis(200);
 /// A smaller part of a batch is not worth waking another thread, or creating an instance there.
 const MIN_MESSAGES_PER_PART: usize = 16;
 

@@ -7,4 +7,5 @@ mod sun;
 mod tests;
 
 pub(crate) use self::schedule::Schedule;
-pub(crate) use self::site::{Calendar, SiteSettings};
+pub use self::site::Calendar;
+pub use self::site::SiteSettings;

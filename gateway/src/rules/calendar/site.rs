@@ -16,7 +16,7 @@ const NOON: Time = jiff::civil::time(12, 0, 0, 0);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(extend("x-suggest" = true))]
-pub(crate) struct SiteSettings {
+pub struct SiteSettings {
     /// The IANA name of the time zone, such as `Europe/Berlin`. The default is UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_zone: Option<String>,
@@ -30,13 +30,13 @@ pub(crate) struct SiteSettings {
 
 /// Validated [`SiteSettings`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Calendar {
+pub struct Calendar {
     zone: Option<TimeZone>,
     location: Option<Location>,
 }
 
 impl Calendar {
-    pub(crate) fn new(settings: &SiteSettings) -> Result<Self, InvalidInput> {
+    pub fn new(settings: &SiteSettings) -> Result<Self, InvalidInput> {
         let zone = settings.time_zone.as_deref().map(time_zones::find).transpose();
         let zone = zone.map_err(|reason| InvalidInput::new("timeZone", reason))?;
         let location = match (settings.latitude, settings.longitude) {
@@ -49,7 +49,7 @@ impl Calendar {
         Ok(Self { zone, location })
     }
 
-    pub(crate) fn zone(&self) -> &TimeZone {
+    pub fn zone(&self) -> &TimeZone {
         static UTC: TimeZone = TimeZone::UTC;
         self.zone.as_ref().unwrap_or(&UTC)
     }
@@ -59,11 +59,11 @@ impl Calendar {
     }
 
     /// Whether the user has chosen the zone.
-    pub(crate) fn has_zone(&self) -> bool {
+    pub fn has_zone(&self) -> bool {
         self.zone.is_some()
     }
 
-    pub(crate) fn has_location(&self) -> bool {
+    pub fn has_location(&self) -> bool {
         self.location.is_some()
     }
 

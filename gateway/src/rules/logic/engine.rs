@@ -19,20 +19,20 @@ use crate::rules::spec::{Name, Rule, ValueRef};
 /// The new state of an instance. Without bytes, the stored one is to be deleted.
 #[derive(Debug)]
 pub(crate) struct StateChange {
-    pub rule: Name,
-    pub instance: Name,
-    pub bytes: Bytes,
+    pub(crate) rule: Name,
+    pub(crate) instance: Name,
+    pub(crate) bytes: Bytes,
 }
 
 pub(super) struct RunningRule {
-    pub rule: Arc<Rule>,
+    pub(crate) rule: Arc<Rule>,
     /// Boxed, because a map has spare capacity and most rules have one instance.
-    pub instances: FastHashMap<Name, Box<Instance>>,
+    pub(crate) instances: FastHashMap<Name, Box<Instance>>,
     /// The values without `*`, with which the instance for a new device starts.
-    pub common_values: LatestValues,
-    pub common_totals: Vec<DailyTotal>,
+    pub(crate) common_values: LatestValues,
+    pub(crate) common_totals: Vec<DailyTotal>,
     /// When a device last got no instance.
-    pub refused_ms: Option<i64>,
+    pub(crate) refused_ms: Option<i64>,
 }
 
 pub(crate) struct RuleEngine {

@@ -12,25 +12,25 @@ pub(super) const COMMAND_TYPE: &str = "rule-command:";
 
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    pub firings: Vec<Firing>,
+    pub(crate) firings: Vec<Firing>,
     /// The reason for each failed evaluation and for everything that was dropped.
-    pub faults: Vec<&'static str>,
+    pub(crate) faults: Vec<&'static str>,
     /// The sandbox is stopping. The caller must discard the outcome and the engine.
-    pub is_interrupted: bool,
+    pub(crate) is_interrupted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Firing {
-    pub rule: Name,
+    pub(crate) rule: Name,
     /// The device that `*` stands for, or empty.
-    pub instance: Name,
-    pub time_ms: i64,
-    pub cause: Cause,
-    pub branch: Branch,
+    pub(crate) instance: Name,
+    pub(crate) time_ms: i64,
+    pub(crate) cause: Cause,
+    pub(crate) branch: Branch,
     /// The known values, by alias.
-    pub values: Vec<(Name, DeviceValue)>,
+    pub(crate) values: Vec<(Name, DeviceValue)>,
     /// What to do now. A delayed action gets a firing of its own.
-    pub effects: Vec<Effect>,
+    pub(crate) effects: Vec<Effect>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

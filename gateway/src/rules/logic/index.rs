@@ -8,8 +8,8 @@ use crate::rules::spec::{Name, ValueRef, WILDCARD};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct InstanceKey {
-    pub rule: Name,
-    pub instance: Name,
+    pub(crate) rule: Name,
+    pub(crate) instance: Name,
 }
 
 /// The names of rules by value name and device.

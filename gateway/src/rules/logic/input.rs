@@ -6,8 +6,8 @@ use crate::rules::spec::{Name, Rule, ValueRef};
 #[derive(Clone, Debug)]
 pub(crate) struct TimedEvent {
     /// The gateway's time, or the simulated one.
-    pub at_ms: i64,
-    pub event: Event,
+    pub(crate) at_ms: i64,
+    pub(crate) event: Event,
 }
 
 #[derive(Clone, Debug)]
@@ -48,13 +48,13 @@ pub(crate) enum CommandResult {
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     /// The device's usual address, which names its instance in a rule with `*`.
-    pub device: Name,
+    pub(crate) device: Name,
     /// Further addresses by which rules know the device, such as `id:42`.
-    pub other_addresses: Vec<Name>,
-    pub values: Vec<(Name, DeviceValue)>,
+    pub(crate) other_addresses: Vec<Name>,
+    pub(crate) values: Vec<(Name, DeviceValue)>,
     /// When the values were measured.
-    pub time_ms: i64,
-    pub origin: Freshness,
+    pub(crate) time_ms: i64,
+    pub(crate) origin: Freshness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,41 +23,41 @@ const MAX_CLOCK_CORRECTION_MS: i64 = 3 * 60 * MINUTE_MS;
 /// A target of a rule with `manualOverride`.
 #[derive(Debug)]
 pub(super) struct WatchedTarget {
-    pub target: ValueRef,
-    pub reported: Option<DeviceValue>,
+    pub(crate) target: ValueRef,
+    pub(crate) reported: Option<DeviceValue>,
     /// The commands of all rules that the device has not confirmed yet, oldest first, with their deadlines.
-    pub expected: Vec<(DeviceValue, i64)>,
+    pub(crate) expected: Vec<(DeviceValue, i64)>,
 }
 
 #[derive(Debug)]
 pub(super) struct Instance {
     /// The device that `*` stands for, or empty.
-    pub name: Name,
-    pub state: InstanceState,
+    pub(crate) name: Name,
+    pub(crate) state: InstanceState,
     /// The encoded state that the caller has.
-    pub saved: Bytes,
-    pub is_dirty: bool,
-    pub values: LatestValues,
+    pub(crate) saved: Bytes,
+    pub(crate) is_dirty: bool,
+    pub(crate) values: LatestValues,
     /// Whether the last update of the values was a live reading.
-    pub is_live: bool,
-    pub started_ms: i64,
-    pub last_arrival_ms: i64,
-    pub last_step_ms: Option<i64>,
-    pub last_retry_ms: Option<i64>,
+    pub(crate) is_live: bool,
+    pub(crate) started_ms: i64,
+    pub(crate) last_arrival_ms: i64,
+    pub(crate) last_step_ms: Option<i64>,
+    pub(crate) last_retry_ms: Option<i64>,
     /// When the "off" commands that have failed are repeated, if there are any.
     backoff_end_ms: i64,
     next_backoff_ms: i64,
     /// The instance's entry in the engine's timers.
-    pub wake_ms: Option<i64>,
+    pub(crate) wake_ms: Option<i64>,
     /// The next time of `at` or `every`.
-    pub occurrence_ms: Option<i64>,
-    pub rate_window_end_ms: i64,
-    pub rate_window_firings: u32,
-    pub watched: Vec<WatchedTarget>,
+    pub(crate) occurrence_ms: Option<i64>,
+    pub(crate) rate_window_end_ms: i64,
+    pub(crate) rate_window_firings: u32,
+    pub(crate) watched: Vec<WatchedTarget>,
     /// Why the condition or the plugin failed in its last evaluation.
-    pub fault: Option<String>,
+    pub(crate) fault: Option<String>,
     /// The last time that something was dropped or held up, and why.
-    pub incident: Option<(i64, String)>,
+    pub(crate) incident: Option<(i64, String)>,
 }
 
 impl Instance {

@@ -18,65 +18,65 @@ use crate::rules::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text}
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceState {
     #[serde(default, skip_serializing_if = "is_default")]
-    pub is_active: bool,
+    pub(crate) is_active: bool,
     /// When `is_active` was last decided.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub since_ms: Option<i64>,
+    pub(crate) since_ms: Option<i64>,
     /// Since when the condition has been true, for `for`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub true_since_ms: Option<i64>,
+    pub(crate) true_since_ms: Option<i64>,
     /// For how many messages the condition has been true, for `times`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub true_count: u32,
+    pub(crate) true_count: u32,
     /// A change of `is_active` waits for a minimum time, the cooldown or the rate limit.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub is_postponed: bool,
+    pub(crate) is_postponed: bool,
     /// When `then` last ran, for `cooldown`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub fired_ms: Option<i64>,
+    pub(crate) fired_ms: Option<i64>,
     /// The start of the current interval of `repeat`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub repeated_ms: Option<i64>,
+    pub(crate) repeated_ms: Option<i64>,
     /// The time up to which `at` or `every` has been handled.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub scheduled_ms: Option<i64>,
+    pub(crate) scheduled_ms: Option<i64>,
     /// The last manual change, while it suspends the rule.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub overridden_ms: Option<i64>,
+    pub(crate) overridden_ms: Option<i64>,
     /// The targets may differ from what the current branch sets.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub must_resume: bool,
+    pub(crate) must_resume: bool,
     /// Ordered by the time at which they are due.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub delayed: Vec<DelayedAction>,
+    pub(crate) delayed: Vec<DelayedAction>,
     #[serde(rename = "held", default, skip_serializing_if = "is_default")]
-    pub last_commands: Vec<LastCommand>,
+    pub(crate) last_commands: Vec<LastCommand>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub alarms: Vec<OpenAlarm>,
+    pub(crate) alarms: Vec<OpenAlarm>,
     /// The targets for which the alarm for a failed command is open.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub failed: Vec<ValueRef>,
+    pub(crate) failed: Vec<ValueRef>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub totals: Vec<DailyTotal>,
+    pub(crate) totals: Vec<DailyTotal>,
     /// Base64.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub plugin_state: String,
+    pub(crate) plugin_state: String,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub plugin_wake_ms: Option<i64>,
+    pub(crate) plugin_wake_ms: Option<i64>,
 }
 
 /// An action that a firing has decided on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct DelayedAction {
-    pub effect: Effect,
-    pub branch: Branch,
+    pub(crate) effect: Effect,
+    pub(crate) branch: Branch,
     /// The index among the rule's actions, unless the rule has been edited since.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub action: Option<usize>,
-    pub decided_ms: i64,
-    pub after_ms: i64,
+    pub(crate) action: Option<usize>,
+    pub(crate) decided_ms: i64,
+    pub(crate) after_ms: i64,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub ends_sequence: bool,
+    pub(crate) ends_sequence: bool,
 }
 
 impl DelayedAction {
@@ -106,15 +106,15 @@ pub(super) fn count_timers(actions: &[DelayedAction]) -> usize {
 /// The last value that the instance has set a target to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct LastCommand {
-    pub target: ValueRef,
-    pub to: DeviceValue,
+    pub(crate) target: ValueRef,
+    pub(crate) to: DeviceValue,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub timeout_ms: Option<i64>,
-    pub branch: Branch,
+    pub(crate) timeout_ms: Option<i64>,
+    pub(crate) branch: Branch,
     #[serde(rename = "validity")]
-    pub retry_scope: RetryScope,
+    pub(crate) retry_scope: RetryScope,
     #[serde(rename = "delivery", default, skip_serializing_if = "is_default")]
-    pub retry: RetryState,
+    pub(crate) retry: RetryState,
 }
 
 impl LastCommand {
@@ -154,22 +154,22 @@ pub(super) enum RetryState {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct OpenAlarm {
     #[serde(with = "name_as_text")]
-    pub device: Name,
-    pub severity: Severity,
+    pub(crate) device: Name,
+    pub(crate) severity: Severity,
     /// The other branch clears the alarm.
-    pub branch: Branch,
+    pub(crate) branch: Branch,
 }
 
 /// The sum for `increase` or `integrate`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct DailyTotal {
-    pub address: ValueRef,
+    pub(crate) address: ValueRef,
     /// The time of `last` for `integrate`, and `None` for `increase`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub last_ms: Option<i64>,
-    pub last: f64,
-    pub sum: f64,
-    pub day_end_ms: i64,
+    pub(crate) last_ms: Option<i64>,
+    pub(crate) last: f64,
+    pub(crate) sum: f64,
+    pub(crate) day_end_ms: i64,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

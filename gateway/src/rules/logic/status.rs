@@ -19,42 +19,42 @@ const STATES: [&str; 7] = ["failed", "active", "overridden", "pending", "unknown
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RuleState {
-    pub state: &'static str,
+    pub(crate) state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-    pub instance_count: usize,
-    pub active_count: usize,
+    pub(crate) problem: Option<String>,
+    pub(crate) instance_count: usize,
+    pub(crate) active_count: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub next_timer: Option<TimerStatus>,
+    pub(crate) next_timer: Option<TimerStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub instances: Vec<InstanceStatus>,
+    pub(crate) instances: Vec<InstanceStatus>,
 }
 
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct TimerStatus {
-    pub time: String,
-    pub reason: &'static str,
+    pub(crate) time: String,
+    pub(crate) reason: &'static str,
 }
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct InstanceStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub device: Option<String>,
-    pub state: &'static str,
+    pub(crate) device: Option<String>,
+    pub(crate) state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub since: Option<String>,
-    pub values: BTreeMap<String, Option<DeviceValue>>,
+    pub(crate) since: Option<String>,
+    pub(crate) values: BTreeMap<String, Option<DeviceValue>>,
     /// The unknown values, as `DEVICE/VALUE`.
-    pub missing: Vec<String>,
+    pub(crate) missing: Vec<String>,
     /// Those of `missing` that were known once.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub too_old: Vec<String>,
+    pub(crate) too_old: Vec<String>,
     /// The values are stored, retained or late, so the condition waits for a new reading.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub waits_for_reading: bool,
+    pub(crate) waits_for_reading: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub next_timer: Option<TimerStatus>,
+    pub(crate) next_timer: Option<TimerStatus>,
 }
 
 impl RuleState {

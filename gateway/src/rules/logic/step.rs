@@ -10,18 +10,18 @@ use crate::rules::spec::{ActionKind, Branch, Rule};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    pub instances: usize,
+    pub(crate) instances: usize,
     /// Limit on the delayed actions of all instances.
-    pub timers: usize,
+    pub(crate) timers: usize,
     /// For each instance.
-    pub firings_per_minute: u32,
+    pub(crate) firings_per_minute: u32,
 }
 
 /// What the states of instances use of the limits on their sum.
 #[derive(Default)]
 pub(super) struct SharedUsage {
-    pub timers: usize,
-    pub plugin_state_bytes: usize,
+    pub(crate) timers: usize,
+    pub(crate) plugin_state_bytes: usize,
 }
 
 impl SharedUsage {
@@ -38,14 +38,14 @@ impl SharedUsage {
 
 /// What all instances of an engine share.
 pub(super) struct Environment {
-    pub calendar: Calendar,
-    pub is_clock_set: bool,
-    pub is_store_full: bool,
-    pub now_ms: i64,
-    pub limits: Limits,
+    pub(crate) calendar: Calendar,
+    pub(crate) is_clock_set: bool,
+    pub(crate) is_store_full: bool,
+    pub(crate) now_ms: i64,
+    pub(crate) limits: Limits,
     /// During a step, this leaves out the step's instance.
-    pub usage: SharedUsage,
-    pub outcome: Outcome,
+    pub(crate) usage: SharedUsage,
+    pub(crate) outcome: Outcome,
 }
 
 impl Environment {
@@ -59,12 +59,12 @@ impl Environment {
 }
 
 pub(super) struct InstanceStep<'a> {
-    pub rule: &'a Rule,
-    pub instance: &'a mut Instance,
-    pub environment: &'a mut Environment,
+    pub(crate) rule: &'a Rule,
+    pub(crate) instance: &'a mut Instance,
+    pub(crate) environment: &'a mut Environment,
     /// One for each of the rule's expressions, or none if they were not evaluated.
-    pub results: &'a [Evaluated],
-    pub now_ms: i64,
+    pub(crate) results: &'a [Evaluated],
+    pub(crate) now_ms: i64,
 }
 
 impl InstanceStep<'_> {

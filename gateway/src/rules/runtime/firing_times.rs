@@ -33,7 +33,7 @@ pub(super) struct TimeBlocks {
     pub(super) is_complete: bool,
 }
 
-pub(crate) struct FiringTime {
+pub struct FiringTime {
     pub time_ms: i64,
     pub rule: Name,
     pub branch: Branch,
@@ -41,7 +41,7 @@ pub(crate) struct FiringTime {
 
 /// The firings of some rules in a range of time.
 #[derive(Default)]
-pub(crate) struct FiringTimes {
+pub struct FiringTimes {
     /// Newest first.
     pub firings: Vec<FiringTime>,
     /// Firings up to this time may be missing.

@@ -36,5 +36,5 @@ mod store_outage;
 mod tenant;
 mod watched;
 
-pub(crate) use self::registry::Rules;
-pub(crate) use self::status::RuleStatus;
+pub use self::registry::Rules;
+pub use self::status::RuleStatus;

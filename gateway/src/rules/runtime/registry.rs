@@ -27,7 +27,7 @@ use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::{Name, Rule, RuleSpec};
 
 /// The rules of the gateway. The methods that change them must run to completion.
-pub(crate) struct Rules {
+pub struct Rules {
     pub(super) context: Arc<RuleContext>,
     base_url: String,
     /// Only the tenants that have, or have had, rules or site settings.
@@ -39,7 +39,7 @@ pub(crate) struct Rules {
 
 impl Rules {
     /// Loads the stored rules, and lets them and the commands observe reported values.
-    pub(crate) async fn load(
+    pub async fn load(
         app: &Arc<App>,
         commands: Arc<Commands>,
         inputs: Arc<Inputs>,
@@ -86,7 +86,7 @@ impl Rules {
     }
 
     /// Starts the timers. Call it when devices can connect, so that overdue commands get their whole timeout.
-    pub(crate) fn start(self: &Arc<Self>) {
+    pub fn start(self: &Arc<Self>) {
         let _ = self.started.set(());
         let forwarding = self.stopping.clone().run_until_cancelled_owned(self.clone().forward_results());
         self.tasks.spawn(supervised("command results", forwarding));
@@ -109,7 +109,7 @@ impl Rules {
     }
 
     /// Stops the timers, and waits for the steps in progress. Readings that still arrive get their steps.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.stopping.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -119,7 +119,7 @@ impl Rules {
     }
 
     /// Call this under the subscription lock, after the tenant's removal has deleted its rows.
-    pub(crate) fn remove_tenant(&self, tenant: &Tenant) {
+    pub fn remove_tenant(&self, tenant: &Tenant) {
         if let Some(rules) = self.tenants.write().remove(tenant) {
             rules.stop.cancel();
         }
@@ -150,40 +150,40 @@ impl Rules {
     }
 
     /// The number of rules of all tenants.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.all_tenants().iter().map(|rules| rules.committed().definitions.len()).sum()
     }
 
     /// How many more rules the tenant may have.
-    pub(crate) fn remaining_capacity(&self, tenant: &Tenant) -> usize {
+    pub fn remaining_capacity(&self, tenant: &Tenant) -> usize {
         self.context.rules.allowance(tenant).saturating_sub(self.committed(tenant).definitions.len())
     }
 
     /// The tenant's rules, sorted by name.
-    pub(crate) fn list(&self, tenant: &Tenant) -> Vec<(Name, Arc<RuleSpec>)> {
+    pub fn list(&self, tenant: &Tenant) -> Vec<(Name, Arc<RuleSpec>)> {
         let set = self.committed(tenant);
         set.definitions.iter().map(|(name, definition)| (name.clone(), definition.spec.clone())).collect()
     }
 
     /// The tenant's rules that run.
-    pub(crate) fn compiled(&self, tenant: &Tenant) -> Vec<Arc<Rule>> {
+    pub fn compiled(&self, tenant: &Tenant) -> Vec<Arc<Rule>> {
         self.committed(tenant).active().cloned().collect()
     }
 
-    pub(crate) fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<RuleSpec>> {
+    pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<RuleSpec>> {
         Some(self.committed(tenant).definitions.get(name)?.spec.clone())
     }
 
-    pub(crate) fn site_settings(&self, tenant: &Tenant) -> SiteSettings {
+    pub fn site_settings(&self, tenant: &Tenant) -> SiteSettings {
         self.committed(tenant).settings.clone()
     }
 
-    pub(crate) fn calendar(&self, tenant: &Tenant) -> Calendar {
+    pub fn calendar(&self, tenant: &Tenant) -> Calendar {
         self.committed(tenant).calendar.clone()
     }
 
     /// The rules that name this version of a plugin, including disabled ones and those being written.
-    pub(crate) fn plugin_users(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Name> {
+    pub fn plugin_users(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Name> {
         let Some(rules) = self.of_tenant(tenant) else { return Vec::new() };
         let published = rules.published.read();
         let is_plugin = |named: &PluginRef| named.plugin == *plugin.name && named.version == Some(plugin.version);
@@ -194,7 +194,7 @@ impl Rules {
     }
 
     /// Writes and deletes rules in one commit. The caller has checked the principal's rights, and for loops.
-    pub(crate) async fn apply(
+    pub async fn apply(
         &self,
         principal: &Principal,
         puts: Vec<(String, RuleSpec)>,
@@ -206,7 +206,7 @@ impl Rules {
         self.for_edit(&principal.tenant).await?.edit_rules(puts, deletes).await
     }
 
-    pub(crate) async fn set_site_settings(&self, tenant: &Tenant, settings: SiteSettings) -> Result<(), ApiError> {
+    pub async fn set_site_settings(&self, tenant: &Tenant, settings: SiteSettings) -> Result<(), ApiError> {
         self.for_edit(tenant).await?.edit_settings(settings).await
     }
 }

@@ -27,7 +27,7 @@ const NOT_LOADED: &str = "it is still starting, or waiting for the store";
 /// The status of one rule.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RuleStatus {
+pub struct RuleStatus {
     #[serde(flatten)]
     state: RuleState,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,7 +87,7 @@ fn only_forwards(rule: &Rule) -> bool {
 
 impl Rules {
     /// The status of each rule that exists, without its instances and firings.
-    pub(crate) async fn summaries(&self, tenant: &Tenant, names: &[Name]) -> Vec<Option<RuleStatus>> {
+    pub async fn summaries(&self, tenant: &Tenant, names: &[Name]) -> Vec<Option<RuleStatus>> {
         let Some(rules) = self.of_tenant(tenant) else { return names.iter().map(|_| None).collect() };
         let snapshot = Snapshot::take(&rules).await;
         let set = rules.committed();
@@ -95,7 +95,7 @@ impl Rules {
     }
 
     /// The complete status of a rule, with the current results of its commands.
-    pub(crate) async fn status(&self, tenant: &Tenant, name: &str) -> Result<Option<RuleStatus>, ApiError> {
+    pub async fn status(&self, tenant: &Tenant, name: &str) -> Result<Option<RuleStatus>, ApiError> {
         let Some(rules) = self.of_tenant(tenant) else { return Ok(None) };
         let snapshot = Snapshot::take(&rules).await;
         let set = rules.committed();
@@ -118,7 +118,7 @@ impl Rules {
     }
 
     /// When the rules have fired that read or set one of `values`, which are `DEVICE/VALUE` as the rules write them.
-    pub(crate) async fn firing_times(
+    pub async fn firing_times(
         &self,
         tenant: &Tenant,
         values: &[&str],
@@ -153,7 +153,7 @@ impl Rules {
     }
 
     /// The tenant, name and problem of each rule that has one, in one tenant or in all.
-    pub(crate) async fn problems(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, String, String)> {
+    pub async fn problems(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, String, String)> {
         let mut problems = Vec::new();
         for rules in self.all_tenants() {
             if tenant.is_some_and(|tenant| tenant != rules.tenant()) {

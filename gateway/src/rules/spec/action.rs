@@ -17,7 +17,7 @@ const MAX_TEXT_CHARS: usize = 255;
 /// One of a rule's two lists of actions. A plugin's actions count as `then`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Branch {
+pub enum Branch {
     Then,
     Else,
 }
@@ -48,7 +48,7 @@ pub(crate) enum ActionKind {
 
 /// What an action changes, for the check of its author's rights.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Write<'a> {
+pub enum Write<'a> {
     /// The value is given if it is a constant.
     Set(&'a ValueRef, Option<&'a DeviceValue>),
     Store(&'a ValueRef),
@@ -59,17 +59,17 @@ pub(crate) enum Write<'a> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Action {
+pub struct Action {
     /// Such as `then[0]` or `actions.heat`.
-    pub path: String,
+    pub(crate) path: String,
     pub branch: Branch,
-    pub kind: ActionKind,
+    pub(crate) kind: ActionKind,
     pub after_ms: Option<i64>,
-    pub timeout_ms: Option<i64>,
+    pub(crate) timeout_ms: Option<i64>,
     /// Whether the branch has an earlier command for the same target, and no later one: the "off" of an off delay.
-    pub ends_sequence: bool,
+    pub(crate) ends_sequence: bool,
     /// Whether the branch has commands for the same target at other times.
-    pub is_in_sequence: bool,
+    pub(crate) is_in_sequence: bool,
 }
 
 impl Action {
@@ -127,9 +127,9 @@ pub(super) struct ActionParser<'a> {
     spec: &'a RuleSpec,
     sources: &'a [ValueSource],
     /// The rule's own device, for `{device}`, alarms and events.
-    pub device: Option<Name>,
+    pub(crate) device: Option<Name>,
     /// The path and the source of each expression.
-    pub expressions: Vec<(String, &'a str)>,
+    pub(crate) expressions: Vec<(String, &'a str)>,
 }
 
 impl<'a> ActionParser<'a> {

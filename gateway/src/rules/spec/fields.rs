@@ -17,14 +17,14 @@ pub(super) const MAX_ACTIONS: usize = 64;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(deny_unknown_fields, extend("x-suggest" = true))]
-pub(crate) struct RuleSpec {
+pub struct RuleSpec {
     /// Whether the rule runs. Default: `true`.
     #[serde(default = "enabled_by_default", skip_serializing_if = "Clone::clone")]
     pub enabled: bool,
     /// A note on what the rule is for.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1000))]
-    pub description: Option<String>,
+    pub(crate) description: Option<String>,
     /// The values that the rule reads, each under an alias, as in `{ t = "inside/temperature" }`. The device `*` gives
     /// the rule one instance for each device with that value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -16,7 +16,7 @@ use crate::plugin::DeviceValue;
 
 /// Rules of which each triggers the next, and the last the first.
 #[derive(Debug)]
-pub(crate) struct RuleLoop {
+pub struct RuleLoop {
     pub rules: Vec<Name>,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Display for RuleLoop {
 }
 
 /// Returns one loop among the enabled rules.
-pub(crate) fn find_loop<'a>(rules: impl IntoIterator<Item = &'a Rule>) -> Option<RuleLoop> {
+pub fn find_loop<'a>(rules: impl IntoIterator<Item = &'a Rule>) -> Option<RuleLoop> {
     let rules: Vec<_> = rules.into_iter().filter(|rule| rule.enabled && reacts_at_once(rule)).collect();
     let is_cyclic = Graph::new(&rules, |_| true).cyclic_nodes();
     let suspects: Vec<_> = rules.into_iter().zip(is_cyclic).filter(|pair| pair.1).map(|pair| pair.0).collect();

@@ -17,7 +17,7 @@ const DEFAULT_MAX_LATE_READING_MS: i64 = 2 * 60_000;
 const DEFAULT_MAX_LATE_TIMER_MS: i64 = 15 * 60_000;
 
 /// A name has no colon, which separates it from the instance in the type of an alarm.
-pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
+pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     if name.is_empty() || name.len() > MAX_NAME_CHARS || !name.chars().all(|c| is_identifier_char(c) || c == '-') {
         return Err(InvalidInput::new("name", format!("must have 1 to {MAX_NAME_CHARS} letters, digits, '-' and '_'")));
     }
@@ -26,38 +26,38 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
 
 /// See [`RuleSpec`] for the meaning of the fields.
 #[derive(Debug)]
-pub(crate) struct Rule {
+pub struct Rule {
     pub name: Name,
     pub enabled: bool,
     pub plugin: Option<PluginRef>,
     /// Tells whether a stored state comes from this definition.
-    pub fingerprint: u32,
-    pub sources: Vec<ValueSource>,
+    pub(crate) fingerprint: u32,
+    pub(crate) sources: Vec<ValueSource>,
     /// What `{device}` stands for.
-    pub device: Option<Name>,
-    pub trigger: Trigger,
+    pub(crate) device: Option<Name>,
+    pub(crate) trigger: Trigger,
     /// Indexes into the expressions.
-    pub when: Option<usize>,
+    pub(crate) when: Option<usize>,
     pub until: Option<usize>,
     /// Whether the expressions also take the hour and the weekday.
-    pub reads_clock: bool,
-    pub hold_ms: Option<i64>,
-    pub times: u32,
-    pub max_late_reading_ms: i64,
-    pub max_late_timer_ms: i64,
-    pub min_on_ms: Option<i64>,
-    pub min_off_ms: Option<i64>,
+    pub(crate) reads_clock: bool,
+    pub(crate) hold_ms: Option<i64>,
+    pub(crate) times: u32,
+    pub(crate) max_late_reading_ms: i64,
+    pub(crate) max_late_timer_ms: i64,
+    pub(crate) min_on_ms: Option<i64>,
+    pub(crate) min_off_ms: Option<i64>,
     /// Whether the rule is active while its condition is unknown. `None` keeps the state.
-    pub on_unknown: Option<bool>,
-    pub cooldown_ms: Option<i64>,
-    pub repeat_ms: Option<i64>,
-    pub override_ms: Option<i64>,
+    pub(crate) on_unknown: Option<bool>,
+    pub(crate) cooldown_ms: Option<i64>,
+    pub(crate) repeat_ms: Option<i64>,
+    pub(crate) override_ms: Option<i64>,
     pub actions: Vec<Action>,
     expressions: Vec<(String, Expression)>,
 }
 
 impl Rule {
-    pub(crate) fn new(name: &str, spec: &RuleSpec) -> Result<Self, InvalidInput> {
+    pub fn new(name: &str, spec: &RuleSpec) -> Result<Self, InvalidInput> {
         check_name(name)?;
         let sources = ValueSource::parse_all(spec)?;
         let trigger = Trigger::parse(spec, &sources)?;
@@ -128,7 +128,7 @@ impl Rule {
     }
 
     /// Each alias with its value.
-    pub(crate) fn reads(&self) -> impl Iterator<Item = (&str, &ValueRef)> {
+    pub fn reads(&self) -> impl Iterator<Item = (&str, &ValueRef)> {
         self.sources.iter().map(|source| (&*source.alias, &source.address))
     }
 
@@ -140,7 +140,7 @@ impl Rule {
         values
     }
 
-    pub(crate) fn set_targets(&self) -> impl Iterator<Item = &ValueRef> {
+    pub fn set_targets(&self) -> impl Iterator<Item = &ValueRef> {
         self.actions.iter().filter_map(Action::set_target)
     }
 
@@ -150,12 +150,12 @@ impl Rule {
     }
 
     /// What each action changes, with the path of its field.
-    pub(crate) fn writes(&self) -> Vec<(String, Write<'_>)> {
+    pub fn writes(&self) -> Vec<(String, Write<'_>)> {
         self.actions.iter().map(Action::write).collect()
     }
 
     /// Each expression with the path of its field.
-    pub(crate) fn expressions(&self) -> &[(String, Expression)] {
+    pub fn expressions(&self) -> &[(String, Expression)] {
         &self.expressions
     }
 
@@ -163,7 +163,7 @@ impl Rule {
         self.device.as_deref() == Some(WILDCARD)
     }
 
-    pub(crate) fn needs_location(&self) -> bool {
+    pub fn needs_location(&self) -> bool {
         matches!(&self.trigger, Trigger::Schedule(schedule) if schedule.needs_location())
     }
 
@@ -171,7 +171,7 @@ impl Rule {
         self.reads_clock || matches!(self.trigger, Trigger::Schedule(_))
     }
 
-    pub(crate) fn uses_local_time(&self) -> bool {
+    pub fn uses_local_time(&self) -> bool {
         self.needs_clock() || self.sources.iter().any(ValueSource::is_daily)
     }
 

@@ -10,7 +10,7 @@ use crate::base::json::InvalidInput;
 use crate::plugin::DeviceValue;
 
 /// The name of a rule, device, value or alias.
-pub(crate) type Name = Arc<str>;
+pub type Name = Arc<str>;
 
 /// For `#[serde(with)]`, because serde is built without support for `Arc`.
 pub(crate) mod name_as_text {
@@ -33,7 +33,7 @@ const MAX_NAME_BYTES: usize = 512;
 
 /// A value of a device.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct ValueRef {
+pub struct ValueRef {
     #[serde(with = "name_as_text")]
     pub device: Name,
     #[serde(with = "name_as_text")]
@@ -42,7 +42,7 @@ pub(crate) struct ValueRef {
 
 impl ValueRef {
     /// Shortens a name such as `power.power` to `power`, as devices show it.
-    pub(crate) fn new(device: &str, value: &str) -> Self {
+    pub fn new(device: &str, value: &str) -> Self {
         let halves = value.split_once('.').filter(|(fragment, series)| fragment == series);
         Self { device: device.into(), value: halves.map_or(value, |(fragment, _)| fragment).into() }
     }
@@ -60,7 +60,7 @@ impl ValueRef {
         Ok(Self::new(device, value))
     }
 
-    pub(crate) fn is_wildcard(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         &*self.device == WILDCARD
     }
 
@@ -104,10 +104,10 @@ pub(crate) enum Derivation {
 /// An entry of a rule's `values`.
 #[derive(Debug)]
 pub(crate) struct ValueSource {
-    pub alias: Name,
-    pub address: ValueRef,
-    pub max_age_ms: Option<i64>,
-    pub derivation: Derivation,
+    pub(crate) alias: Name,
+    pub(crate) address: ValueRef,
+    pub(crate) max_age_ms: Option<i64>,
+    pub(crate) derivation: Derivation,
 }
 
 impl ValueSource {

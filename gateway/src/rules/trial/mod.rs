@@ -48,7 +48,7 @@ const BULK_BYTES_PER_CSV_VALUE: usize = 10;
 const TIME_LIMIT_FACTOR: u32 = 12;
 
 /// Limits concurrent trials.
-pub(crate) struct TrialPermits(KeyedSemaphore<Tenant>);
+pub struct TrialPermits(KeyedSemaphore<Tenant>);
 
 impl Default for TrialPermits {
     fn default() -> Self {
@@ -57,12 +57,12 @@ impl Default for TrialPermits {
 }
 
 impl TrialPermits {
-    pub(crate) fn acquire(&self, tenant: &Tenant) -> Result<KeyedPermit<'_, Tenant>, Problem> {
+    pub fn acquire(&self, tenant: &Tenant) -> Result<KeyedPermit<'_, Tenant>, Problem> {
         self.0.try_acquire(tenant).ok_or_else(|| Problem::unavailable("Another rule is being tried. Try again later."))
     }
 }
 
-pub(crate) struct RuleTrialRequest<'a> {
+pub struct RuleTrialRequest<'a> {
     pub rule: Rule,
     pub calendar: Calendar,
     /// Like `to`, a time, or a duration before now or before the end of `csv`.
@@ -103,13 +103,13 @@ impl RuleTrialRequest<'_> {
 }
 
 /// A trial that is ready to run.
-pub(crate) struct Trial {
+pub struct Trial {
     simulation: Simulation,
     time_limit: Duration,
 }
 
 impl Trial {
-    pub(crate) async fn prepare(app: &App, tenant: &Tenant, request: RuleTrialRequest<'_>) -> Result<Self, ApiError> {
+    pub async fn prepare(app: &App, tenant: &Tenant, request: RuleTrialRequest<'_>) -> Result<Self, ApiError> {
         let source = request.open_source(app, tenant).await?;
         let RuleTrialRequest { rule, calendar, .. } = request;
         let mut evaluator = SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Trial);
@@ -130,7 +130,7 @@ impl Trial {
     }
 
     /// Sends how many percent of the period are done to `progress`.
-    pub(crate) async fn run(mut self, progress: &watch::Sender<i64>) -> Result<RuleTrialReport, ApiError> {
+    pub async fn run(mut self, progress: &watch::Sender<i64>) -> Result<RuleTrialReport, ApiError> {
         let started = Instant::now();
         while !self.simulation.is_finished() && started.elapsed() < self.time_limit {
             progress.send_replace(self.simulation.percent());

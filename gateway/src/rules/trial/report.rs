@@ -19,7 +19,7 @@ const MAX_READ_SERIES: usize = 12;
 const MAX_WRITTEN_SERIES: usize = 4;
 const ACTIVITY_BUCKETS: i64 = 500;
 
-pub(crate) struct RuleTrialReport {
+pub struct RuleTrialReport {
     period: Period,
     zone_name: String,
     value_count: u64,
@@ -120,7 +120,7 @@ impl RuleTrialReport {
     }
 
     /// Without the warnings, which the caller joins with its own.
-    pub(crate) fn to_json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         json!({
             "from": format_ms(self.period.from_ms),
             "to": format_ms(self.period.to_ms),

@@ -81,7 +81,7 @@ fn record(recorded: &mut Vec<DamagedChunk>, chunk: DamagedChunk) -> bool {
 }
 
 /// The chunks that were reported since startup, in the order of their discovery.
-pub(crate) fn damaged_chunks() -> Vec<DamagedChunk> {
+pub fn damaged_chunks() -> Vec<DamagedChunk> {
     RECORDED.lock().clone()
 }
 
@@ -93,7 +93,7 @@ pub fn is_reported_as_damaged(source: u64, first_ms: i64, last_ms: i64) -> bool 
 }
 
 /// Removes the chunks that no longer exist from [`damaged_chunks`], so that the warning ends without a restart.
-pub(crate) async fn refresh_damaged_chunks(store: &SqlitePool) {
+pub async fn refresh_damaged_chunks(store: &SqlitePool) {
     const FIND: &str = "SELECT 1 FROM measurement_chunk WHERE source = ? AND first_time = ? AND last_time = ?";
     let deadline = tokio::time::Instant::now() + LOOKUP_TIMEOUT;
     for DamagedChunk { extent, .. } in damaged_chunks() {

@@ -24,19 +24,19 @@ pub struct Encoded {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedChunk {
     /// The position of the first row.
-    pub first: Position,
+    pub(crate) first: Position,
     /// The position of the last row.
-    pub last: Position,
+    pub(crate) last: Position,
     /// The smallest id.
-    pub min_id: u64,
+    pub(crate) min_id: u64,
     /// The largest id.
-    pub max_id: u64,
+    pub(crate) max_id: u64,
     /// The number of rows.
-    pub count: usize,
+    pub(crate) count: usize,
     /// The blob for [`Summary::decode`].
-    pub summary: Vec<u8>,
+    pub(crate) summary: Vec<u8>,
     /// The blob for [`Chunk::open`].
-    pub data: Vec<u8>,
+    pub(crate) data: Vec<u8>,
 }
 
 impl EncodedChunk {
@@ -70,7 +70,7 @@ pub fn encode(source: u64, rows: &[ChunkRow]) -> Encoded {
 ///
 /// # Errors
 /// If either blob is damaged, or they do not belong together.
-pub fn verify(source: u64, summary: &[u8], data: &[u8]) -> Result<EncodedChunk, ChunkError> {
+pub(crate) fn verify(source: u64, summary: &[u8], data: &[u8]) -> Result<EncodedChunk, ChunkError> {
     let chunk = Chunk::open(source, data.to_vec())?;
     let body_bytes = chunk.rows()?.iter().map(|row| row.body.len()).sum();
     ensure(Summary::decode(source, summary)? == Summary::compute(&chunk, body_bytes)?)?;

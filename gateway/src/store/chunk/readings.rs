@@ -64,7 +64,7 @@ impl SeriesReadings {
 
     /// Whether the chunk lacks the series.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.times.is_empty()
     }
 

@@ -169,18 +169,18 @@ fn is_reset(previous: f64, next: f64) -> bool {
 /// Neumaier's summation, so that ten times 0.1 is 1. It has twice the precision of an `f64`, so the total does not
 /// depend on how the terms were grouped, unless their magnitudes are extremely different.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct CompensatedSum {
+pub struct CompensatedSum {
     rounded: f64,
     /// The accumulated rounding error.
     error: f64,
 }
 
 impl CompensatedSum {
-    pub(crate) fn new(first: f64) -> Self {
+    pub fn new(first: f64) -> Self {
         Self { rounded: first, error: 0.0 }
     }
 
-    pub(crate) fn add(&mut self, term: f64) {
+    pub fn add(&mut self, term: f64) {
         let (large, small) = if self.rounded.abs() >= term.abs() { (self.rounded, term) } else { (term, self.rounded) };
         self.rounded = large + small;
         // After an overflow the error would be NaN, and the statistics would no longer equal themselves.
@@ -194,7 +194,7 @@ impl CompensatedSum {
         self.error += other.error;
     }
 
-    pub(crate) fn total(self) -> f64 {
+    pub fn total(self) -> f64 {
         self.rounded + self.error
     }
 }

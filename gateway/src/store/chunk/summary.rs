@@ -15,7 +15,7 @@ pub struct Summary {
     /// The total length of the bodies.
     pub body_bytes: usize,
     /// Each type, with its number of rows.
-    pub kinds: Vec<(Box<str>, usize)>,
+    pub(crate) kinds: Vec<(Box<str>, usize)>,
     /// Each series.
     pub series: Vec<SeriesSummary>,
 }
@@ -24,9 +24,9 @@ pub struct Summary {
 #[derive(Clone, Debug, PartialEq)]
 pub struct SeriesSummary {
     /// The field of the measurement.
-    pub fragment: Box<str>,
+    pub(crate) fragment: Box<str>,
     /// The field of the fragment.
-    pub series: Box<str>,
+    pub(crate) series: Box<str>,
     /// The unit of the last reading. Empty if it has none.
     pub unit: Box<str>,
     /// The id of the measurement with the last reading.
@@ -75,7 +75,7 @@ impl Summary {
 
     /// Finds a series by its name.
     #[must_use]
-    pub fn find(&self, name: ValueName<'_>) -> Option<&SeriesSummary> {
+    pub(crate) fn find(&self, name: ValueName<'_>) -> Option<&SeriesSummary> {
         self.series.iter().find(|series| series.name() == name)
     }
 

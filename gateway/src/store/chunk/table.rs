@@ -9,7 +9,7 @@ const MAX_SPAN: u64 = 1 << 62;
 
 /// Rounds the length of a range up to a value of the view `chunk_span`, which lists the powers of four.
 #[must_use]
-pub fn span(length: u64) -> i64 {
+pub(crate) fn span(length: u64) -> i64 {
     let bits = length.min(MAX_SPAN).next_power_of_two().ilog2();
     1 << bits.next_multiple_of(2)
 }
@@ -39,13 +39,13 @@ pub fn insert(tenant: &str, source: u64, chunk: EncodedChunk) -> Statement {
     }
 }
 
-pub(crate) fn delete(chunk_id: i64) -> Statement {
+pub fn delete(chunk_id: i64) -> Statement {
     Statement { sql: "DELETE FROM measurement_chunk WHERE id = ?", values: vec![Value::Int(chunk_id)] }
 }
 
 /// Takes rows of one source out of `measurement_place`, and marks them for the sweep. `positions` must ascend.
 /// `has_recent` says whether some of them were not yet in `measurement_by_source` when they were read.
-pub(crate) fn supersede(tenant: &str, source: u64, positions: &[Position], has_recent: bool) -> Vec<Statement> {
+pub fn supersede(tenant: &str, source: u64, positions: &[Position], has_recent: bool) -> Vec<Statement> {
     let (Some(first), Some(last)) = (positions.first(), positions.last()) else { return Vec::new() };
     let ids: Vec<u64> = positions.iter().map(|position| position.id).collect();
     let ids = json_array(&ids);
@@ -80,7 +80,7 @@ pub(crate) fn supersede(tenant: &str, source: u64, positions: &[Position], has_r
 }
 
 /// Deletes rows of `measurement`. Ids without a row are ignored.
-pub(crate) fn delete_rows(ids: &[u64]) -> Statement {
+pub fn delete_rows(ids: &[u64]) -> Statement {
     Statement {
         sql: "DELETE FROM measurement WHERE id IN (SELECT value FROM json_each(?))",
         values: vec![json_array(ids)],
@@ -88,7 +88,7 @@ pub(crate) fn delete_rows(ids: &[u64]) -> Statement {
 }
 
 /// Deletes a source's superseded rows. This scans those of all sources, so prefer [`delete_rows`].
-pub(crate) fn delete_superseded(source: u64) -> Statement {
+pub fn delete_superseded(source: u64) -> Statement {
     Statement {
         sql: "DELETE FROM measurement WHERE id IN (SELECT id FROM measurement_superseded WHERE source = ?)",
         values: vec![Value::Int(source.cast_signed())],
@@ -96,7 +96,7 @@ pub(crate) fn delete_superseded(source: u64) -> Statement {
 }
 
 /// Records that the tenant has no superseded rows before `time_ms`, or none at all.
-pub(crate) fn advance_sweep(tenant: &str, time_ms: Option<i64>) -> Statement {
+pub fn advance_sweep(tenant: &str, time_ms: Option<i64>) -> Statement {
     let tenant = Value::Text(tenant.to_owned());
     match time_ms {
         Some(time_ms) => Statement {

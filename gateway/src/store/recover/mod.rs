@@ -35,7 +35,7 @@ use tokio::time::{Instant, interval_at};
 use self::file_swap::RecoveryFiles;
 use self::page_usage::PageUsage;
 use self::pages::PageReader;
-pub use self::report::RecoveryReport;
+pub(crate) use self::report::RecoveryReport;
 use self::schema::RecoveredSchema;
 use super::backup::detach_copy;
 use super::disk_space::{available_bytes, file_len};

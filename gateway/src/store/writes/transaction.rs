@@ -136,7 +136,7 @@ pub struct Transaction {
     /// Statements to run in order, before the rows below are written.
     pub statements: Vec<Statement>,
     /// The statements move rows between tables, which changes many more pages than their values suggest.
-    pub moves_rows: bool,
+    pub(crate) moves_rows: bool,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
     /// New events.

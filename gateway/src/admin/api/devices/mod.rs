@@ -5,6 +5,6 @@ pub(crate) mod device_json;
 pub(crate) mod handlers;
 pub(crate) mod pins;
 
-pub(crate) const DEVICES_PATH: &str = "/tidegate/v1/devices";
-pub(crate) const PINS_PATH: &str = "/tidegate/v1/pins";
-pub(crate) const CHARTS_PATH: &str = "/tidegate/v1/pins/charts";
+pub const DEVICES_PATH: &str = "/tidegate/v1/devices";
+pub const PINS_PATH: &str = "/tidegate/v1/pins";
+pub const CHARTS_PATH: &str = "/tidegate/v1/pins/charts";

@@ -7,6 +7,6 @@ mod values;
 
 pub(crate) use self::export::get;
 
-pub(crate) const HISTORY_PATH: &str = "/tidegate/v1/history";
+pub const HISTORY_PATH: &str = "/tidegate/v1/history";
 /// Starts the last line of a response that has failed after its status was sent.
-pub(crate) const FAILURE_PREFIX: &str = "ERROR: the history is incomplete: ";
+pub const FAILURE_PREFIX: &str = "ERROR: the history is incomplete: ";

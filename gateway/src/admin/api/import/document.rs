@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::broker::TopicPermissions;
 
 /// Maximum number of users, bridges and retained messages in one request.
-pub(crate) const MAX_ITEMS: usize = 1_000;
+pub const MAX_ITEMS: usize = 1_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -18,43 +18,43 @@ pub(super) struct ImportRequest {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ImportedUser {
-    pub(crate) name: String,
+pub struct ImportedUser {
+    pub name: String,
     /// Guests have none.
-    pub(crate) password_hash: Option<String>,
-    pub(crate) permissions: TopicPermissions,
+    pub password_hash: Option<String>,
+    pub permissions: TopicPermissions,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ImportedBridge {
-    pub(crate) name: String,
-    pub(crate) definition: Value,
+pub struct ImportedBridge {
+    pub name: String,
+    pub definition: Value,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ImportedMessage {
-    pub(crate) topic: String,
-    pub(crate) payload_base64: String,
-    pub(crate) qos: u8,
+pub struct ImportedMessage {
+    pub topic: String,
+    pub payload_base64: String,
+    pub qos: u8,
     /// The time that remains.
-    pub(crate) expiry_seconds: Option<u32>,
+    pub expiry_seconds: Option<u32>,
     /// The MQTT 5 properties as in a PUBLISH packet, starting with their length.
-    pub(crate) properties_base64: Option<String>,
+    pub properties_base64: Option<String>,
 }
 
 /// What became of one item. A response has one for each item of the request, in the same order.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ItemResult {
-    pub(crate) outcome: ImportOutcome,
+pub struct ItemResult {
+    pub outcome: ImportOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) note: Option<String>,
+    pub note: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum ImportOutcome {
+pub enum ImportOutcome {
     Created,
     /// It was imported earlier, or the topic already has a retained message.
     Unchanged,
@@ -64,7 +64,7 @@ pub(crate) enum ImportOutcome {
 }
 
 impl ImportOutcome {
-    pub(crate) fn with_note(self, note: impl Into<String>) -> ItemResult {
+    pub fn with_note(self, note: impl Into<String>) -> ItemResult {
         ItemResult { outcome: self, note: Some(note.into()) }
     }
 }

@@ -5,7 +5,7 @@
 //! and repeating an interrupted one completes it. An invalid item does not affect the others.
 
 mod bridges;
-pub(crate) mod document;
+pub mod document;
 mod retained;
 mod users;
 
@@ -24,7 +24,7 @@ use crate::http::caller::{Caller, require_password_login};
 use crate::http::json_response::ok;
 use crate::http::request::{json_limits, query, read_body};
 
-pub(crate) const IMPORT_PATH: &str = "/tidegate/v1/import";
+pub const IMPORT_PATH: &str = "/tidegate/v1/import";
 
 /// POST: adds what does not exist yet, and returns the result for each item.
 pub(crate) async fn create(

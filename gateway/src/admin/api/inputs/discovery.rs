@@ -20,9 +20,9 @@ use crate::http::json_response::ok;
 use crate::http::request::{PathParams, parameter, query};
 use crate::input::{CatalogEntry, Discovery, DiscoveryFormat, EntryState, Input};
 
-pub(crate) const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";
+pub const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";
 /// In the order of the list: first what needs attention.
-pub(crate) const ENTITY_STATES: [&str; 4] = ["waiting", "refused", "unusable", "active"];
+pub const ENTITY_STATES: [&str; 4] = ["waiting", "refused", "unusable", "active"];
 
 #[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -15,13 +15,13 @@ use crate::input::{Input, InputFault, InputNotice, InputStatistics};
 
 /// An input as the API renders and accepts it.
 #[derive(Deserialize)]
-pub(crate) struct InputJson {
+pub struct InputJson {
     /// All fields but the decoder or driver.
     #[serde(flatten)]
-    pub(crate) fields: Value,
+    pub fields: Value,
     /// Kept apart, because a [`Value`] would change the digits of the numbers in its settings.
     #[serde(alias = "driver")]
-    pub(crate) decoder: PluginRef,
+    pub decoder: PluginRef,
 }
 
 impl Serialize for InputJson {
@@ -75,7 +75,7 @@ impl InputJson {
         visible_json(viewer, ROLE, &self)
     }
 
-    pub(crate) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         serde_json::to_string(self).expect("invariant: the fields are an object")
     }
 }

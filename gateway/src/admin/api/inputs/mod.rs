@@ -1,12 +1,12 @@
 //! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `admin::plugins` has the routes for explain and canaries.
 
-pub(crate) mod discovery;
+pub mod discovery;
 pub(crate) mod drivers;
 pub(crate) mod handlers;
-pub(crate) mod input_json;
+pub mod input_json;
 pub(crate) mod metrics;
-pub(crate) mod raw_json;
-pub(crate) mod serial_ports;
+pub mod raw_json;
+pub mod serial_ports;
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::input::Input;
 
-pub(crate) const INPUTS_PATH: &str = "/tidegate/v1/inputs";
+pub const INPUTS_PATH: &str = "/tidegate/v1/inputs";
 const ROLE: Role = Role::TidegateInputAdmin;
 
 /// Checks that the caller may manage inputs, and looks one up in the caller's tenant.

@@ -17,7 +17,7 @@ const DEFAULT_TRANSPORT: &str = "mqtt";
 const DEFAULT_CLIENT_ID: &str = "sample";
 
 /// Renders a message in a form from which [`parse_raw`] restores it.
-pub(crate) fn render_raw(message: &RawMessage) -> Value {
+pub fn render_raw(message: &RawMessage) -> Value {
     let mut rendered = json!({
         "topic": message.topic,
         "clientId": message.client_id,
@@ -59,7 +59,7 @@ fn render_properties(properties: &[RawProperty]) -> Map<String, Value> {
 }
 
 /// Parses a message. Only the topic and a payload are required, and the time defaults to `now_ms`.
-pub(crate) fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessage, InvalidInput> {
+pub fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessage, InvalidInput> {
     fields.without(&HELD_FIELDS).reject_unknown(&FIELDS)?;
     let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name).map(String::from)).transpose();
     let parse_time =

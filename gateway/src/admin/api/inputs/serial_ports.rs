@@ -21,7 +21,7 @@ use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::input::{Input, InputSpec};
 
-pub(crate) const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";
+pub const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";
 /// The directories of udev's links, best first. Identical adapters without a serial number share one id.
 const LINK_DIRECTORIES: [&str; 2] = ["dev/serial/by-id", "dev/serial/by-path"];
 

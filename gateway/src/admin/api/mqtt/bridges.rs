@@ -21,7 +21,7 @@ use crate::http::json_response::ok;
 use crate::http::request::PathParams;
 use crate::store::StoreError;
 
-pub(crate) const BRIDGES_PATH: &str = "/tidegate/v1/bridges";
+pub const BRIDGES_PATH: &str = "/tidegate/v1/bridges";
 const ROLE: Role = Role::TidegateMqttAdmin;
 /// A request can have these fields, so that a response can be edited and sent back.
 const RESPONSE_FIELDS: [&str; 2] = ["name", "status"];

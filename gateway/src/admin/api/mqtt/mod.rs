@@ -1,5 +1,5 @@
 //! `/tidegate/v1/mqtt` and `/tidegate/v1/bridges`: the broker and its bridges.
 
-pub(crate) mod bridges;
+pub mod bridges;
 pub(crate) mod broker;
 pub(crate) mod publish;

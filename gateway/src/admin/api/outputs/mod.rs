@@ -2,4 +2,4 @@
 
 pub(crate) mod dead_letters;
 pub(crate) mod handlers;
-pub(crate) mod queues;
+pub mod queues;

@@ -42,7 +42,7 @@ use crate::http::routes::{HttpRoute, route};
 
 /// What the overview keeps between requests. It is only in memory.
 #[derive(Default)]
-pub(crate) struct OverviewState {
+pub struct OverviewState {
     traffic: Arc<Mutex<TrafficHistory>>,
     stored_totals: StoredTotalsCache,
 }
@@ -56,7 +56,7 @@ pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
 }
 
 /// Samples the counters of all tenants until the gateway stops.
-pub(crate) async fn record_history(app: Arc<AdminState>) {
+pub async fn record_history(app: Arc<AdminState>) {
     let record = async {
         let mut traffic = app.overview.traffic.lock().await;
         traffic.start(Readings::collect(&app, None).persistent_counters());

@@ -115,7 +115,7 @@ pub(crate) async fn promote(
 }
 
 /// Rolls back the canaries of subscriptions and inputs that fail too often. Runs until the gateway stops.
-pub(crate) async fn roll_back_failing_canaries(app: Arc<AdminState>) {
+pub async fn roll_back_failing_canaries(app: Arc<AdminState>) {
     let limits = CanaryLimits {
         min_messages: app.config.plugins.canary_messages,
         max_fault_percent: app.config.plugins.canary_fault_percent,

@@ -16,7 +16,7 @@ use crate::mqtt::topics::{check_filter, filters_overlap};
 use crate::plugin::{PluginError, SourceKey, StatefulEvent, TrialRunner, Verdict, World};
 
 /// Refuses a rule plugin, which needs a rule's values and actions instead of messages.
-pub(crate) fn check_takes_samples(world: World) -> Result<(), InvalidInput> {
+pub fn check_takes_samples(world: World) -> Result<(), InvalidInput> {
     if world == World::Rule {
         let text = "A rule plugin does not take messages. Name it in a rule, and try that with 'tidegate rule try'.";
         return Err(InvalidInput::new("", text));
@@ -25,14 +25,14 @@ pub(crate) fn check_takes_samples(world: World) -> Result<(), InvalidInput> {
 }
 
 /// A message to try.
-pub(crate) enum Sample {
+pub enum Sample {
     Message(Arc<Message>),
     /// For a decoder.
     Raw(Arc<RawMessage>),
 }
 
 /// The fields of an input that affect how its decoder is called.
-pub(crate) struct DecoderOptions {
+pub struct DecoderOptions {
     filter: Arc<str>,
     /// Overrides the decoder's own key.
     source_key: Option<SourceKey>,
@@ -45,7 +45,7 @@ impl Default for DecoderOptions {
 }
 
 impl DecoderOptions {
-    pub(crate) fn new(filter: Option<&str>, source_key: Option<&str>) -> Result<Self, InvalidInput> {
+    pub fn new(filter: Option<&str>, source_key: Option<&str>) -> Result<Self, InvalidInput> {
         let mut options = Self::default();
         if let Some(filter) = filter {
             let invalid = |reason| InvalidInput::new("topic", format!("is not a valid MQTT filter: {reason}"));
@@ -58,7 +58,7 @@ impl DecoderOptions {
     }
 
     /// Parses a raw message. Its topic must match the filter, or the wildcards would be arbitrary.
-    pub(crate) fn parse_sample(&self, sample: &JsonFields<'_>, now_ms: i64) -> Result<Sample, InvalidInput> {
+    pub fn parse_sample(&self, sample: &JsonFields<'_>, now_ms: i64) -> Result<Sample, InvalidInput> {
         let message = parse_raw(sample, now_ms)?;
         if !filters_overlap(&self.filter, &message.topic) {
             return Err(InvalidInput::new("topic", format!("does not match the filter '{}'", self.filter)));
@@ -69,10 +69,10 @@ impl DecoderOptions {
 
 /// The result of a processor's timer.
 #[derive(Serialize)]
-pub(crate) struct TimerResult {
+pub struct TimerResult {
     timer: RenderedTimer,
     #[serde(flatten)]
-    pub(crate) outcome: TrialOutcome,
+    pub outcome: TrialOutcome,
 }
 
 #[derive(Serialize)]
@@ -83,7 +83,7 @@ struct RenderedTimer {
 }
 
 /// Runs samples in order, so that state carries over.
-pub(crate) struct SampleRunner<'a> {
+pub struct SampleRunner<'a> {
     trials: TrialRunner,
     world: World,
     decoder: &'a DecoderOptions,
@@ -92,12 +92,12 @@ pub(crate) struct SampleRunner<'a> {
 }
 
 impl<'a> SampleRunner<'a> {
-    pub(crate) fn new(trials: TrialRunner, world: World, decoder: &'a DecoderOptions, config: &'a Config) -> Self {
+    pub fn new(trials: TrialRunner, world: World, decoder: &'a DecoderOptions, config: &'a Config) -> Self {
         Self { trials, world, decoder, config }
     }
 
     /// Runs one sample. Also returns the source key of a raw message.
-    pub(crate) async fn run(&mut self, sample: &Sample) -> Result<(Option<String>, TrialOutcome), PluginError> {
+    pub async fn run(&mut self, sample: &Sample) -> Result<(Option<String>, TrialOutcome), PluginError> {
         let message = match sample {
             Sample::Message(message) => {
                 let outcome = TrialOutcome::from_trial(&self.trials.run(message.clone()).await?, self.world);
@@ -119,21 +119,21 @@ impl<'a> SampleRunner<'a> {
     }
 
     /// The timers that the samples have left, in the order in which they are due.
-    pub(crate) fn timers(&self) -> Vec<(SourceId, i64)> {
+    pub fn timers(&self) -> Vec<(SourceId, i64)> {
         let mut timers = self.trials.timers();
         timers.sort_by_key(|(_, due_ms)| *due_ms);
         timers
     }
 
     /// Runs one of [`SampleRunner::timers`], with the clock set to its time.
-    pub(crate) async fn run_timer(&mut self, (source, due_ms): (SourceId, i64)) -> Result<TimerResult, PluginError> {
+    pub async fn run_timer(&mut self, (source, due_ms): (SourceId, i64)) -> Result<TimerResult, PluginError> {
         let timer = RenderedTimer { source: source.to_string(), time: timestamps::format_ms(due_ms) };
         let trial = self.trials.run_stateful(source, StatefulEvent::Wake, due_ms).await?;
         Ok(TimerResult { timer, outcome: TrialOutcome::from_timer(&trial).with_position(self.trials.script()) })
     }
 
     /// Returns how the results in batches differed from the single results, if they did.
-    pub(crate) async fn finish(self) -> Result<Option<BatchFault>, PluginError> {
+    pub async fn finish(self) -> Result<Option<BatchFault>, PluginError> {
         Ok(self.trials.finish().await?.map(|fault| BatchFault { fault }))
     }
 }

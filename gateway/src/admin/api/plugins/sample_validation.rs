@@ -25,11 +25,11 @@ use crate::http::request::json_limits;
 
 /// The error that the API would return for an invalid message.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct ValidationFailure {
+pub struct ValidationFailure {
     #[serde(default)]
-    pub(crate) status: u16,
+    pub status: u16,
     error: String,
-    pub(crate) message: String,
+    pub message: String,
 }
 
 /// Returns the POST body that a sample represents, or `None` if the sample only describes a notification. That is the

@@ -33,7 +33,7 @@ use crate::plugin::{
 ///
 /// # Errors
 /// The error names the first invalid field.
-pub fn parse_message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) -> Result<Message, InvalidInput> {
+pub(crate) fn parse_message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) -> Result<Message, InvalidInput> {
     const FIELDS: [&str; 6] = ["api", "action", "source", "type", "time", "body"];
     if let Some(unknown) = sample.iter().find(|field| !FIELDS.contains(&&*field.name)) {
         return Err(InvalidInput::new(&unknown.name, "is not a known field of a message"));
@@ -104,7 +104,7 @@ fn parse_variant<T: Copy>(
 
 /// A message's metadata.
 #[derive(Serialize)]
-pub struct MessageMeta<'a> {
+pub(crate) struct MessageMeta<'a> {
     /// The id of the object that the message is about, if the body has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<Cow<'a, str>>,
@@ -120,7 +120,7 @@ pub struct MessageMeta<'a> {
 impl<'a> MessageMeta<'a> {
     /// Extracts the metadata of `message`.
     #[must_use]
-    pub fn from_message(message: &'a Message) -> Self {
+    pub(crate) fn from_message(message: &'a Message) -> Self {
         let Message { api, action, source, kind, time, body, .. } = message;
         let id = std::str::from_utf8(body).ok().and_then(|body| raw_field(body, "id")).and_then(id_text);
         Self { id, api: api.as_str(), action: action.as_str(), source: source.as_str(), kind: kind.as_deref(), time }
@@ -129,7 +129,7 @@ impl<'a> MessageMeta<'a> {
 
 /// A message body, rendered as `body` if it is JSON, as `text` if it is other UTF-8, and as `base64` otherwise.
 #[derive(Serialize, Default)]
-pub struct RenderedBody {
+pub(crate) struct RenderedBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -141,7 +141,7 @@ pub struct RenderedBody {
 impl RenderedBody {
     /// Renders `body` in the first form that fits.
     #[must_use]
-    pub fn from_bytes(body: &[u8]) -> Self {
+    pub(crate) fn from_bytes(body: &[u8]) -> Self {
         match (serde_json::from_slice(body), std::str::from_utf8(body)) {
             (Ok(json), _) => Self { body: Some(json), ..Self::default() },
             (_, Ok(text)) => Self { text: Some(text.to_owned()), ..Self::default() },
@@ -257,7 +257,7 @@ impl RenderedResults {
 #[serde(rename_all = "camelCase")]
 pub struct TrialOutcome {
     /// `pass`, `drop`, `shaped`, `decoded`, `processed`, `woken` or `fault`.
-    pub verdict: &'static str,
+    pub(crate) verdict: &'static str,
     #[serde(flatten)]
     content: RenderedBody,
     #[serde(flatten)]
@@ -268,9 +268,9 @@ pub struct TrialOutcome {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     log: Vec<LogLine>,
     /// CPU time used.
-    pub processor_microseconds: u64,
+    pub(crate) processor_microseconds: u64,
     /// The instance's linear memory afterwards, or 0 if a fault destroyed the instance.
-    pub memory_bytes: usize,
+    pub(crate) memory_bytes: usize,
 }
 
 #[derive(Serialize)]
@@ -284,7 +284,7 @@ struct RenderedFault {
 impl TrialOutcome {
     /// Renders the result of `trial`, which ran a plugin of this world.
     #[must_use]
-    pub fn from_trial(trial: &TrialResult, world: World) -> Self {
+    pub(crate) fn from_trial(trial: &TrialResult, world: World) -> Self {
         let TrialResult { outcome, cpu_time, memory_bytes, log } = trial;
         let mut rendered = Self {
             verdict: PASS,
@@ -332,7 +332,7 @@ impl TrialOutcome {
 
     /// Whether the plugin failed.
     #[must_use]
-    pub fn is_fault(&self) -> bool {
+    pub(crate) fn is_fault(&self) -> bool {
         self.verdict == FAULT
     }
 }

@@ -50,7 +50,7 @@ const MAX_CONCURRENT_TRIALS: usize = 4;
 const MAX_CONCURRENT_TRIALS_PER_TENANT: usize = 2;
 
 /// Creates the permits that limit concurrent trials.
-pub(crate) fn new_permits() -> KeyedSemaphore<Tenant> {
+pub fn new_permits() -> KeyedSemaphore<Tenant> {
     KeyedSemaphore::new(MAX_CONCURRENT_TRIALS, MAX_CONCURRENT_TRIALS_PER_TENANT)
 }
 

@@ -13,16 +13,16 @@ use serde_json::Value;
 use crate::access::Role;
 use crate::core::error::ApiError;
 
-pub(crate) const RULES_PATH: &str = "/tidegate/v1/rules";
-pub(crate) const TRIALS_PATH: &str = "/tidegate/v1/rule-trials";
-pub(crate) const SITE_SETTINGS_PATH: &str = "/tidegate/v1/site/settings";
+pub const RULES_PATH: &str = "/tidegate/v1/rules";
+pub const TRIALS_PATH: &str = "/tidegate/v1/rule-trials";
+pub const SITE_SETTINGS_PATH: &str = "/tidegate/v1/site/settings";
 
 const ROLE: Role = Role::TidegateRuleAdmin;
 /// What responses add to a rule. A request may have these fields too, so that a client can send back what it has read.
 const RESPONSE_FIELDS: [&str; 4] = ["name", "self", "status", "warnings"];
 
 /// The definition of a rule, from a response.
-pub(crate) fn spec_fields(mut rule: Value) -> Value {
+pub fn spec_fields(mut rule: Value) -> Value {
     if let Value::Object(fields) = &mut rule {
         fields.retain(|name, _| !RESPONSE_FIELDS.contains(&name.as_str()));
     }

@@ -23,10 +23,10 @@ use crate::rules::spec::{Rule, RuleSpec, Write, find_loop};
 
 /// A rule that is valid in itself.
 pub(in crate::admin) struct Candidate {
-    pub path: SitePath,
-    pub rule: Rule,
+    pub(crate) path: SitePath,
+    pub(crate) rule: Rule,
     /// See [`is_changed`].
-    pub is_changed: bool,
+    pub(crate) is_changed: bool,
 }
 
 pub(in crate::admin) fn parse_rule(name: &str, text: &str) -> Result<(RuleSpec, Rule), InvalidInput> {
@@ -63,12 +63,12 @@ pub(in crate::admin) fn check_location<'a>(
 
 /// Collects the errors and warnings of rules.
 pub(in crate::admin) struct RuleValidator<'a> {
-    pub app: &'a AdminState,
-    pub principal: &'a Principal,
+    pub(crate) app: &'a AdminState,
+    pub(crate) principal: &'a Principal,
     /// The calendar that the rules will run with.
-    pub calendar: &'a Calendar,
-    pub errors: &'a mut FieldErrors,
-    pub warnings: &'a mut FieldErrors,
+    pub(crate) calendar: &'a Calendar,
+    pub(crate) errors: &'a mut FieldErrors,
+    pub(crate) warnings: &'a mut FieldErrors,
 }
 
 impl RuleValidator<'_> {

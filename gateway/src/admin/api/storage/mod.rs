@@ -2,4 +2,4 @@
 
 pub(crate) mod backup;
 pub(crate) mod compaction;
-pub(crate) mod retention;
+pub mod retention;

@@ -26,7 +26,7 @@ use crate::http::json_response::ok;
 use crate::http::request::query;
 use crate::http::routes::{HttpRoute, route};
 
-pub(crate) const RETENTION_PATH: &str = "/tidegate/v1/retention";
+pub const RETENTION_PATH: &str = "/tidegate/v1/retention";
 const ROLE: Role = Role::TidegateOperator;
 const READ_ONLY_FIELDS: &[&str] = &[
     "guaranteedDays",
@@ -94,7 +94,7 @@ pub(in crate::admin) async fn apply(app: &AdminState, caller: &Caller, spec: Ret
 
 /// The history that expires at once under a shorter time.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ExpiringHistory {
+pub struct ExpiringHistory {
     /// An estimate of the number of measurements and value changes.
     readings: u64,
     before: String,

@@ -20,7 +20,7 @@ pub(crate) struct StreamLimits {
 }
 
 #[derive(Default)]
-pub(crate) struct OpenStreams {
+pub struct OpenStreams {
     /// Once for each stream.
     users: Mutex<Vec<Arc<Principal>>>,
     closed: Notify,

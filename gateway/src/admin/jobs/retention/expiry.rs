@@ -110,7 +110,7 @@ const OBJECT_TABLES: [RetentionTable; 3] = [
 ];
 
 /// The background task that deletes expired and orphaned objects.
-pub(crate) struct RetentionTask {
+pub struct RetentionTask {
     store: SqlitePool,
     writer: Writer,
     clock: Clock,
@@ -121,7 +121,7 @@ pub(crate) struct RetentionTask {
 
 impl RetentionTask {
     /// Creates the task. Nothing is deleted until [`RetentionTask::run`] is called.
-    pub(crate) fn new(app: &App) -> Self {
+    pub fn new(app: &App) -> Self {
         Self {
             store: app.store.clone(),
             writer: app.writer.clone(),
@@ -133,7 +133,7 @@ impl RetentionTask {
     }
 
     /// Runs until `stop` is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub async fn run(self, stop: CancellationToken) {
         let runs = async {
             loop {
                 if let Err(error) = self.run_once().await {

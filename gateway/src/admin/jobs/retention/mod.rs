@@ -3,6 +3,6 @@
 //! Measurements are deleted under the history lock. Otherwise sealing could bring back those that it has already read.
 
 pub(crate) mod eviction_batch;
-pub(crate) mod expiry;
+pub mod expiry;
 pub(crate) mod history_size;
 pub(crate) mod old_history;

@@ -601,7 +601,7 @@ pub(super) fn abbreviate_list(items: &[String]) -> String {
 }
 
 /// Formats a size with a binary unit.
-pub(crate) fn format_bytes(bytes: u64) -> String {
+pub fn format_bytes(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {
         return format!("{bytes} bytes");

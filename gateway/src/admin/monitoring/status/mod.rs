@@ -17,8 +17,12 @@ mod storage_checks;
 use self::checks::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, percent, pluralize, tenant_suffix,
 };
-pub(crate) use self::checks::{
-    consumer_state, format_bytes, get, reads_statistics, report, sees_all_tenants, topic_state,
-};
+pub(crate) use self::checks::consumer_state;
+pub use self::checks::format_bytes;
+pub(crate) use self::checks::get;
+pub(crate) use self::checks::reads_statistics;
+pub(crate) use self::checks::report;
+pub(crate) use self::checks::sees_all_tenants;
+pub(crate) use self::checks::topic_state;
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;

@@ -4,7 +4,7 @@
 //! The time of a device's last message is kept in memory, so a message causes no write. The stored object is updated
 //! when the status changes, and at least once an hour while messages arrive.
 
-pub(crate) mod silence;
+pub mod silence;
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -41,7 +41,7 @@ const LONG_AGO_MS: i64 = i64::MIN / 2;
 
 /// Whether a device sends data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AvailabilityStatus {
+pub(crate) enum AvailabilityStatus {
     /// The device sent a message within its interval.
     Available,
     /// The device has been silent for longer than its interval.
@@ -52,11 +52,11 @@ pub enum AvailabilityStatus {
 
 /// The availability that is reported for a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AvailabilityState {
+pub(crate) struct AvailabilityState {
     /// Whether the device sends data.
-    pub status: AvailabilityStatus,
+    pub(crate) status: AvailabilityStatus,
     /// The wall-clock time of the last message.
-    pub last_message_ms: i64,
+    pub(crate) last_message_ms: i64,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl AvailabilityStatus {
 impl AvailabilityState {
     /// Whether the device has an unavailability alarm.
     #[must_use]
-    pub fn is_unavailable(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         self.status == AvailabilityStatus::Unavailable
     }
 
@@ -176,7 +176,7 @@ impl AvailabilityMonitor {
 
     /// The availability of a device, or `None` if it is not monitored.
     #[must_use]
-    pub fn state(&self, id: u64, clock: &Clock) -> Option<AvailabilityState> {
+    pub(crate) fn state(&self, id: u64, clock: &Clock) -> Option<AvailabilityState> {
         self.read().get(&id)?.current_state(clock)
     }
 
@@ -238,7 +238,7 @@ impl AvailabilityMonitor {
     }
 
     /// Updates the monitor after an object was stored with this body, or was loaded at startup.
-    pub fn on_stored(&self, tenant: &Tenant, id: u64, body: &[u8], clock: &Clock) {
+    pub(crate) fn on_stored(&self, tenant: &Tenant, id: u64, body: &[u8], clock: &Clock) {
         let parsed = parse_object(body);
         let mut monitored = self.write();
         let Some((interval_ms, stored)) = parsed else {
@@ -265,7 +265,7 @@ impl AvailabilityMonitor {
 
     /// Returns the devices whose stored availability is out of date.
     #[must_use]
-    pub fn outdated_devices(&self, clock: &Clock) -> Vec<(Tenant, u64)> {
+    pub(crate) fn outdated_devices(&self, clock: &Clock) -> Vec<(Tenant, u64)> {
         let monitored = self.read();
         let outdated = monitored.iter().filter(|(_, device)| device.is_outdated(clock));
         outdated.map(|(id, device)| (device.tenant.clone(), *id)).collect()
@@ -273,7 +273,7 @@ impl AvailabilityMonitor {
 
     /// Returns the stored and the current state of a device, if the stored one is out of date.
     #[must_use]
-    pub fn pending_change(
+    pub(crate) fn pending_change(
         &self,
         id: u64,
         clock: &Clock,
@@ -286,7 +286,7 @@ impl AvailabilityMonitor {
     }
 
     /// Records the state that was just stored for a device.
-    pub fn set_stored_state(&self, id: u64, current: Option<AvailabilityState>) {
+    pub(crate) fn set_stored_state(&self, id: u64, current: Option<AvailabilityState>) {
         let mut monitored = self.write();
         match monitored.get_mut(&id) {
             Some(device) if current.is_some() => device.stored = current,
@@ -295,7 +295,7 @@ impl AvailabilityMonitor {
     }
 
     /// Stops monitoring a deleted device.
-    pub fn forget(&self, id: u64) {
+    pub(crate) fn forget(&self, id: u64) {
         self.set_stored_state(id, None);
     }
 

@@ -38,7 +38,7 @@ struct SilenceState {
 
 /// Restores how long devices were silent in earlier runs, and keeps saving how long they are silent in this one. Call
 /// it before the listeners open.
-pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
+pub fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
     let started_ms = app.clock.monotonic_ms();
     async move {
         let mut state = match SilenceState::restore(&app, started_ms).await {

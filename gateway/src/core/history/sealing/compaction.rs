@@ -14,7 +14,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The state of a compaction. `sealed` and `unsealable` count measurements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub(crate) enum CompactionProgress {
+pub enum CompactionProgress {
     Waiting,
     Sealing { sealed: u64 },
     Shrinking { sealed: u64 },
@@ -31,14 +31,14 @@ impl CompactionProgress {
 /// The queue between callers and the sealing job. A running compaction may have passed a caller's data, so callers wait
 /// for the next one, which they all share.
 #[derive(Clone, Default)]
-pub(crate) struct Compactions {
+pub struct Compactions {
     next: Arc<Mutex<Option<watch::Sender<CompactionProgress>>>>,
     requested: Arc<Notify>,
 }
 
 impl Compactions {
     /// Requests a compaction and follows it to its result. Dropping the stream does not cancel the compaction.
-    pub(crate) fn request(&self) -> impl Stream<Item = CompactionProgress> + use<> {
+    pub fn request(&self) -> impl Stream<Item = CompactionProgress> + use<> {
         let receiver =
             self.next.lock().get_or_insert_with(|| watch::Sender::new(CompactionProgress::Waiting)).subscribe();
         self.requested.notify_one();

@@ -26,7 +26,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) struct SealingJob {
+pub struct SealingJob {
     history: History,
     space: SpaceGauge,
     clock: Clock,
@@ -39,7 +39,7 @@ pub(crate) struct SealingJob {
 }
 
 impl SealingJob {
-    pub(crate) fn new(history: History, readers: SqlitePool, config: &StoreConfig, clock: Clock) -> Self {
+    pub fn new(history: History, readers: SqlitePool, config: &StoreConfig, clock: Clock) -> Self {
         Self {
             history,
             space: SpaceGauge { readers, config: config.clone() },
@@ -53,7 +53,7 @@ impl SealingJob {
     }
 
     /// Runs until the future is dropped. A compaction interrupts a background pass, and takes over its work.
-    pub(crate) async fn run(mut self, compactions: Compactions) -> Infallible {
+    pub async fn run(mut self, compactions: Compactions) -> Infallible {
         loop {
             let progress = tokio::select! {
                 biased;

@@ -14,10 +14,10 @@
 //! on either.
 
 mod boundaries;
-pub(crate) mod compaction;
+pub mod compaction;
 mod draft;
 mod gathering;
-pub(crate) mod job;
+pub mod job;
 mod pacing;
 mod pass;
 mod sweep;
@@ -33,7 +33,7 @@ use super::lock::History;
 use crate::base::config::StoreConfig;
 
 /// Seals all rows before a time, for the tests of other crates.
-pub(crate) async fn seal_for_test(history: &History, before_ms: i64) {
+pub async fn seal_for_test(history: &History, before_ms: i64) {
     let readers = SqlitePool::connect("sqlite::memory:").await.expect("an empty database opens");
     let space = SpaceGauge { readers, config: StoreConfig::default() };
     let mut records = PassRecords::new();

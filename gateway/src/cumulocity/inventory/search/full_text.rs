@@ -18,7 +18,7 @@ const STOP_WORDS: &str = "\
 
 /// The terms of a full-text search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SearchTerms {
+pub(crate) struct SearchTerms {
     /// At least one of these words must occur. Ignored if there are phrases.
     any_words: BTreeSet<String>,
     /// All of these phrases must occur.
@@ -32,7 +32,7 @@ impl SearchTerms {
     ///
     /// # Errors
     /// If it has too many words.
-    pub fn parse(text: &str) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidInput> {
         let mut search = Self::default();
         let mut rest = text;
         while !rest.is_empty() {
@@ -74,7 +74,7 @@ impl SearchTerms {
 
     /// Returns the query for SQLite's full-text search, or `None` if nothing can match.
     #[must_use]
-    pub fn to_fts_query(&self) -> Option<String> {
+    pub(crate) fn to_fts_query(&self) -> Option<String> {
         // Terms contain only letters, digits, `_` and spaces, so they need no escaping.
         let join = |terms: &BTreeSet<String>, operator: &str| {
             terms.iter().map(|term| format!("\"{term}\"")).collect::<Vec<_>>().join(operator)

@@ -29,7 +29,7 @@ const OBJECTS_PER_CHUNK: usize = 200;
 ///
 /// # Errors
 /// See [`ListError`].
-pub async fn list(
+pub(crate) async fn list(
     store: &LongReads,
     tenant: &str,
     filter: &InventoryFilter,
@@ -45,7 +45,7 @@ pub async fn list(
 ///
 /// # Errors
 /// See [`ListError`].
-pub async fn count(store: &LongReads, tenant: &str, filter: &InventoryFilter) -> Result<u64, ListError> {
+pub(crate) async fn count(store: &LongReads, tenant: &str, filter: &InventoryFilter) -> Result<u64, ListError> {
     let page = PageRequest { with_total_elements: true, ..PageRequest::first(1) };
     Ok(find_page_ids(store, tenant, filter, &page).await?.total.unwrap_or_default())
 }

@@ -18,19 +18,19 @@ const MAX_IDS: usize = 2000;
 
 /// Selects and orders managed objects of a tenant.
 #[derive(Clone, Debug, Default)]
-pub struct InventoryFilter {
+pub(crate) struct InventoryFilter {
     /// The conditions that must all hold.
-    pub conditions: Vec<Expression>,
+    pub(crate) conditions: Vec<Expression>,
     /// `onlyRoots`: only objects without a parent.
-    pub only_roots: bool,
+    pub(crate) only_roots: bool,
     /// The sort keys. Ties are broken by id.
-    pub order: Vec<SortOrder>,
+    pub(crate) order: Vec<SortOrder>,
 }
 
 impl InventoryFilter {
     /// Selects all objects, newest first.
     #[must_use]
-    pub fn newest_first() -> Self {
+    pub(crate) fn newest_first() -> Self {
         Self { order: vec![SortOrder { property: Property::Id, descending: true }], ..Self::default() }
     }
 
@@ -39,7 +39,7 @@ impl InventoryFilter {
     ///
     /// # Errors
     /// Names the parameter with an invalid value.
-    pub fn parse(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         let mut filter = Self::parse_query(query, inventory)?;
         let terms = text_parameter(query, "text")?.map(|text| SearchTerms::parse(&text)).transpose()?;
         filter.conditions.extend(terms.map(Expression::TextSearch));
@@ -77,7 +77,7 @@ impl InventoryFilter {
     ///
     /// # Errors
     /// Describes the syntax error and its position.
-    pub fn parse_query(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse_query(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         let (text, only_devices) = match (parameter(query, "query"), parameter(query, "q")) {
             (Some(text), _) => (text, false),
             (None, Some(text)) => (text, true),
@@ -89,13 +89,13 @@ impl InventoryFilter {
     }
 
     /// Restricts the result to these ids.
-    pub fn restrict_to(&mut self, ids: BTreeSet<u64>) {
+    pub(crate) fn restrict_to(&mut self, ids: BTreeSet<u64>) {
         self.conditions.push(Expression::IdIn(Arc::new(ids)));
     }
 }
 
 /// Parses comma-separated ids.
-pub(crate) fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
+pub fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
     let mut ids = BTreeSet::new();
     for id in text.split(',') {
         ids.insert(

@@ -1,13 +1,14 @@
 //! Inventory search: filters, the query language, and paging through the results.
 
-pub mod full_text;
-pub mod list;
-pub mod list_parameters;
-pub mod property;
-pub mod query_language;
-pub mod query_sql;
-pub mod wildcard;
+pub(crate) mod full_text;
+pub(crate) mod list;
+pub(crate) mod list_parameters;
+pub(crate) mod property;
+pub(crate) mod query_language;
+pub(crate) mod query_sql;
+pub(crate) mod wildcard;
 
-pub use self::list::{count, list};
-pub use self::list_parameters::InventoryFilter;
-pub(crate) use self::list_parameters::parse_ids;
+pub(crate) use self::list::count;
+pub(crate) use self::list::list;
+pub(crate) use self::list_parameters::InventoryFilter;
+pub use self::list_parameters::parse_ids;

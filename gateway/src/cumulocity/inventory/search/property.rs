@@ -14,20 +14,20 @@ const DATE_SUFFIX: &str = ".date";
 
 /// A borrowed view of the object that a query is evaluated on.
 #[derive(Clone, Copy, Debug)]
-pub struct ObjectView<'a> {
+pub(crate) struct ObjectView<'a> {
     /// The object id.
-    pub id: u64,
+    pub(crate) id: u64,
     /// Creation time, in milliseconds since 1970.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// Time of the last change.
-    pub updated_ms: i64,
+    pub(crate) updated_ms: i64,
     /// The client's fields, as a JSON object.
-    pub text: &'a str,
+    pub(crate) text: &'a str,
 }
 
 /// A property of a managed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Property {
+pub(crate) enum Property {
     /// `id`
     Id,
     /// `creationTime.date`
@@ -40,7 +40,7 @@ pub enum Property {
 
 /// The value of a property. The variants are in Cumulocity's sort order. Values of different types are never equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PropertyValue<'a> {
+pub(crate) enum PropertyValue<'a> {
     /// JSON null. When sorting, also a missing value.
     Null,
     /// A number.
@@ -55,19 +55,19 @@ pub enum PropertyValue<'a> {
 
 /// A number in its original text form, compared without loss of precision.
 #[derive(Clone, Debug)]
-pub struct JsonNumber<'a>(Cow<'a, str>);
+pub(crate) struct JsonNumber<'a>(Cow<'a, str>);
 
 impl<'a> JsonNumber<'a> {
     /// Parses a JSON number.
     #[must_use]
-    pub fn parse(text: &'a str) -> Option<Self> {
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
         text.trim_start_matches('-').starts_with(|first: char| first.is_ascii_digit()).then_some(())?;
         text.parse::<f64>().ok().map(|_| Self(text.into()))
     }
 
     /// Converts the number to a database id, saturating if it is too large.
     #[must_use]
-    pub fn to_id(&self) -> i64 {
+    pub(crate) fn to_id(&self) -> i64 {
         self.0.parse().unwrap_or(i64::MAX)
     }
 
@@ -132,7 +132,7 @@ impl<'a> PropertyValue<'a> {
 
     /// Whether both values have the same type.
     #[must_use]
-    pub fn has_same_type(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_type(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 
@@ -153,7 +153,7 @@ impl<'a> PropertyValue<'a> {
 impl Property {
     /// Returns the property that a path in a query refers to.
     #[must_use]
-    pub fn from_path(path: &str) -> Self {
+    pub(crate) fn from_path(path: &str) -> Self {
         match path {
             // go-c8y-cli pages by `_id`, the name of the id in Cumulocity's database.
             "id" | "_id" => Self::Id,
@@ -181,7 +181,7 @@ impl Property {
     ///
     /// # Errors
     /// If the literal is an invalid date or time.
-    pub fn parse_literal(&self, text: String, is_quoted: bool) -> Result<PropertyValue<'static>, InvalidInput> {
+    pub(crate) fn parse_literal(&self, text: String, is_quoted: bool) -> Result<PropertyValue<'static>, InvalidInput> {
         if *self == Self::Id {
             return Ok(text
                 .parse::<u64>()
@@ -207,7 +207,7 @@ impl Property {
     }
 
     /// Calls `visit` with each value of the property. Arrays are flattened.
-    pub fn for_each_value(&self, object: &ObjectView<'_>, visit: &mut dyn FnMut(PropertyValue<'_>)) {
+    pub(crate) fn for_each_value(&self, object: &ObjectView<'_>, visit: &mut dyn FnMut(PropertyValue<'_>)) {
         match self {
             Self::Id => visit(PropertyValue::JsonNumber(object.id.into())),
             Self::Created => visit(PropertyValue::Time(object.created_ms)),
@@ -228,7 +228,7 @@ impl Property {
 
     /// Returns the object's sort key. If the property has several values, this is the one that sorts first.
     #[must_use]
-    pub fn sort_key(&self, object: &ObjectView<'_>, descending: bool) -> PropertyValue<'static> {
+    pub(crate) fn sort_key(&self, object: &ObjectView<'_>, descending: bool) -> PropertyValue<'static> {
         let mut first = None;
         self.for_each_value(object, &mut |value| {
             let value = value.into_sort_key();
@@ -242,7 +242,7 @@ impl Property {
 
 /// Whether the object has a value at this path.
 #[must_use]
-pub fn has_path(object: &ObjectView<'_>, path: &str) -> bool {
+pub(crate) fn has_path(object: &ObjectView<'_>, path: &str) -> bool {
     let mut found = false;
     visit_path(object.text, path, &mut |_| found = true);
     found

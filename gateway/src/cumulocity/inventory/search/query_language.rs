@@ -33,25 +33,25 @@ const PARAMETER: &str = "query";
 
 /// A parsed query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct InventoryQuery {
+pub(crate) struct InventoryQuery {
     /// The condition that objects must meet. `None` matches all objects.
-    pub filter: Option<Expression>,
+    pub(crate) filter: Option<Expression>,
     /// The sort keys. Ties are broken by id.
-    pub order: Vec<SortOrder>,
+    pub(crate) order: Vec<SortOrder>,
 }
 
 /// One sort key and its direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SortOrder {
+pub(crate) struct SortOrder {
     /// The property to sort by.
-    pub property: Property,
+    pub(crate) property: Property,
     /// Whether the largest value comes first.
-    pub descending: bool,
+    pub(crate) descending: bool,
 }
 
 /// A condition on a managed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expression {
+pub(crate) enum Expression {
     /// All conditions hold.
     And(Vec<Expression>),
     /// At least one condition holds.
@@ -72,7 +72,7 @@ pub enum Expression {
 
 /// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
+pub(crate) enum Comparison {
     /// `eq`
     Equal,
     /// `gt`
@@ -87,7 +87,7 @@ pub enum Comparison {
 
 impl Comparison {
     /// All operators, with their keywords.
-    pub const ALL: [(&'static str, Self); 5] = [
+    pub(crate) const ALL: [(&'static str, Self); 5] = [
         ("eq", Self::Equal),
         ("gt", Self::Greater),
         ("ge", Self::GreaterOrEqual),
@@ -109,7 +109,7 @@ impl Comparison {
 impl Expression {
     /// Evaluates the condition on `object`.
     #[must_use]
-    pub fn matches(&self, object: &ObjectView<'_>) -> bool {
+    pub(crate) fn matches(&self, object: &ObjectView<'_>) -> bool {
         let any_value = |property: &Property, predicate: &dyn Fn(&PropertyValue<'_>) -> bool| {
             let mut found = false;
             property.for_each_value(object, &mut |value| found = found || predicate(&value));
@@ -149,7 +149,7 @@ impl InventoryQuery {
     ///
     /// # Errors
     /// Says what was expected and where, such as `query: a value is expected at character 8`.
-    pub fn parse(text: &str, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(text: &str, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         if text.len() > MAX_QUERY_BYTES {
             return Err(InvalidInput::new(PARAMETER, format!("is longer than {MAX_QUERY_BYTES} bytes")));
         }

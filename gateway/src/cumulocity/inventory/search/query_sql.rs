@@ -12,16 +12,16 @@ use crate::core::device_data::table_mapping::id_list;
 
 /// An expression split into two parts whose conjunction is equivalent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SplitExpression {
+pub(crate) struct SplitExpression {
     /// The part that SQL evaluates.
-    pub pushdown: Option<Expression>,
+    pub(crate) pushdown: Option<Expression>,
     /// The part to evaluate on each object that SQL returns. It may overlap with `pushdown`.
-    pub residual: Option<Expression>,
+    pub(crate) residual: Option<Expression>,
 }
 
 /// Splits an expression into the part for SQL and the rest.
 #[must_use]
-pub fn split(expression: &Expression) -> SplitExpression {
+pub(crate) fn split(expression: &Expression) -> SplitExpression {
     let whole = || Some(expression.clone());
     let push_down_if = |is_in_sql| {
         if is_in_sql {
@@ -59,7 +59,7 @@ pub fn split(expression: &Expression) -> SplitExpression {
 
 /// Returns the property as SQL over `managed_object_key AS key`, if it is available in SQL.
 #[must_use]
-pub fn column(property: &Property) -> Option<&'static str> {
+pub(crate) fn column(property: &Property) -> Option<&'static str> {
     match property {
         Property::Id => Some("key.id"),
         Property::Created => Some("(SELECT created FROM managed_object WHERE id = key.id)"),
@@ -74,7 +74,7 @@ pub fn column(property: &Property) -> Option<&'static str> {
 }
 
 /// Appends a condition on the tenant's objects. `expression` must be the `pushdown` part from [`split`].
-pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
+pub(crate) fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
     match expression {
         Expression::And(operands) => push_chain(operands, (" AND ", "1"), tenant, sql),
         Expression::Or(operands) => push_chain(operands, (" OR ", "0"), tenant, sql),
@@ -147,7 +147,7 @@ fn push_comparison(
 }
 
 /// Appends ORDER BY. All properties must be available in SQL.
-pub fn push_order(order: &[SortOrder], sql: &mut QueryBuilder<Sqlite>) {
+pub(crate) fn push_order(order: &[SortOrder], sql: &mut QueryBuilder<Sqlite>) {
     sql.push(" ORDER BY ");
     for SortOrder { property, descending } in order {
         sql.push(column(property).unwrap_or("NULL")).push(if *descending { " DESC" } else { "" });

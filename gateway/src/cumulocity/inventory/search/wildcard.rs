@@ -3,7 +3,7 @@
 /// A wildcard pattern. As in Cumulocity, matching is case-insensitive, and a pattern with stars only in the middle may
 /// match anywhere in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wildcard {
+pub(crate) struct Wildcard {
     /// The literal parts between the stars, after [`fold_case`].
     parts: Vec<Box<str>>,
     anchored_at_start: bool,
@@ -13,7 +13,7 @@ pub struct Wildcard {
 impl Wildcard {
     /// Parses a pattern. Returns `None` if the text has no star.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         text.contains('*').then(|| {
             let (starts_with_star, ends_with_star) = (text.starts_with('*'), text.ends_with('*'));
             Self {
@@ -26,7 +26,7 @@ impl Wildcard {
 
     /// Whether `text` matches.
     #[must_use]
-    pub fn matches(&self, text: &str) -> bool {
+    pub(crate) fn matches(&self, text: &str) -> bool {
         let text = fold_case(text);
         let mut rest = &*text;
         let mut parts = &*self.parts;
@@ -53,7 +53,7 @@ impl Wildcard {
     /// Returns the pattern for SQLite's LIKE, with `\` as the escape character. LIKE only folds the case of ASCII
     /// letters, so every other character becomes `_`.
     #[must_use]
-    pub fn to_like_pattern(&self) -> String {
+    pub(crate) fn to_like_pattern(&self) -> String {
         let mut pattern = String::from(if self.anchored_at_start { "" } else { "%" });
         for (index, part) in self.parts.iter().enumerate() {
             pattern.push_str(if index > 0 { "%" } else { "" });
@@ -71,7 +71,7 @@ impl Wildcard {
 
     /// Whether the LIKE pattern matches exactly the same texts, rather than a superset.
     #[must_use]
-    pub fn is_like_exact(&self) -> bool {
+    pub(crate) fn is_like_exact(&self) -> bool {
         self.parts.iter().all(|part| part.is_ascii())
     }
 }

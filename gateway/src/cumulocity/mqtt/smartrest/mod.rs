@@ -25,9 +25,15 @@ mod tests;
 
 pub(in crate::cumulocity::mqtt) use self::csv::write_row;
 use self::executor::object_path;
-pub(in crate::cumulocity::mqtt) use self::executor::{
-    DOWNSTREAM_TOPIC, ERROR_TOPIC, RowPublisher, RowReply, RowResults, TargetDevice, child_row, declared_name_and_type,
-    error_reply, execute,
-};
+pub(in crate::cumulocity::mqtt) use self::executor::DOWNSTREAM_TOPIC;
+pub(in crate::cumulocity::mqtt) use self::executor::ERROR_TOPIC;
+pub(in crate::cumulocity::mqtt) use self::executor::RowPublisher;
+pub(in crate::cumulocity::mqtt) use self::executor::RowReply;
+pub(in crate::cumulocity::mqtt) use self::executor::RowResults;
+pub(in crate::cumulocity::mqtt) use self::executor::TargetDevice;
+pub(in crate::cumulocity::mqtt) use self::executor::child_row;
+pub(in crate::cumulocity::mqtt) use self::executor::declared_name_and_type;
+pub(in crate::cumulocity::mqtt) use self::executor::error_reply;
+pub(in crate::cumulocity::mqtt) use self::executor::execute;
 pub(in crate::cumulocity::mqtt) use self::outgoing_operations::operation_row;
 pub(in crate::cumulocity::mqtt) use self::template_table::has_only_measurements;

@@ -40,7 +40,7 @@ mod group_commit;
 mod key_index;
 mod maintenance;
 mod reading;
-pub mod replication;
+pub(crate) mod replication;
 mod startup;
 #[cfg(test)]
 mod tests;
@@ -211,7 +211,7 @@ struct PartitionOrder {
 
 /// A handle to the log of one stream.
 #[derive(Clone)]
-pub struct SqliteLog(Arc<StreamLog>);
+pub(crate) struct SqliteLog(Arc<StreamLog>);
 
 impl RecordLog for SqliteLog {
     fn append(&self, origin: &Arc<str>, partition: u32, record: RecordEntry) -> PendingAppend {

@@ -70,7 +70,7 @@ impl SqliteLogs {
     ///
     /// # Errors
     /// Fails if the database cannot be read, or the start of a run with Kafka cannot be written.
-    pub async fn open_stream(
+    pub(crate) async fn open_stream(
         &self,
         row: i64,
         keeps_latest: bool,
@@ -114,7 +114,7 @@ impl SqliteLogs {
 
 impl SqliteLogs {
     /// Waits until all earlier appends have been committed or have failed.
-    pub async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         self.0.flush().await;
     }
 }

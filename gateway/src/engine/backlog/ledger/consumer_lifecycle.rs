@@ -15,7 +15,7 @@ use crate::store::{CursorRow, Statement, StoreError, Transaction, Value, WriteCo
 
 impl Ledger {
     /// Unparks a consumer that connects, so that it gets every message from now on.
-    pub async fn unpark(
+    pub(crate) async fn unpark(
         &self,
         write_connection: &mut WriteConnection,
         request: &AttachRequest,
@@ -41,7 +41,7 @@ impl Ledger {
 
     /// Attaches to a consumer. Returns `None` if it does not exist; see [`Ledger::create_consumer`].
     #[must_use]
-    pub fn attach(
+    pub(crate) fn attach(
         &self,
         request: &AttachRequest,
         limits: GroupLimits,
@@ -51,7 +51,7 @@ impl Ledger {
 
     /// Creates a consumer, and its topic if necessary. A consumer is created when it first connects, and gets every
     /// message from then on.
-    pub async fn create_consumer(
+    pub(crate) async fn create_consumer(
         &mut self,
         write_connection: &mut WriteConnection,
         key: &Arc<TopicKey>,
@@ -99,7 +99,7 @@ impl Ledger {
 
     /// Removes a consumer and the messages that only it needs. Removing the last consumer also removes the topic.
     /// Returns false if the consumer does not exist.
-    pub async fn remove_consumer(
+    pub(crate) async fn remove_consumer(
         &mut self,
         write_connection: &mut WriteConnection,
         key: &TopicKey,

@@ -74,7 +74,7 @@ impl Ledger {
     }
 
     /// Divides the store's space among the topics again, if that is due. Call this between batches.
-    pub fn update_shared_quota(&mut self, write_connection: &WriteConnection) {
+    pub(crate) fn update_shared_quota(&mut self, write_connection: &WriteConnection) {
         // Garbage would count as other data, and take space from the remaining topics. If the store cannot be measured,
         // the commit reports the error.
         if self.garbage.is_empty()
@@ -86,7 +86,7 @@ impl Ledger {
     }
 
     /// Starts a batch. It deletes some of the garbage and is otherwise empty.
-    pub fn stage(&mut self) -> StagedBatch {
+    pub(crate) fn stage(&mut self) -> StagedBatch {
         let now_ms = self.topics.now_ms();
         self.next_non_persistent_id = self.next_non_persistent_id.max(now_ms.cast_unsigned() << NON_PERSISTENT_ID_BITS);
         let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(MAX_GARBAGE_PER_COMMIT));
@@ -98,7 +98,7 @@ impl Ledger {
     /// How long an idle writer may wait before it commits to delete garbage or expired messages. `None` if there is
     /// nothing to delete.
     #[must_use]
-    pub fn next_cleanup_in(&self) -> Option<Duration> {
+    pub(crate) fn next_cleanup_in(&self) -> Option<Duration> {
         let until_sweep = self.next_sweep_ms.saturating_sub(self.topics.now_ms()).max(0).cast_unsigned();
         match (self.garbage.is_empty(), self.may_expire) {
             (false, _) => Some(Duration::ZERO),
@@ -112,7 +112,7 @@ impl Ledger {
     ///
     /// Messages are not stored for topics that have no consumer, or only parked ones. Non-persistent topics are never
     /// full.
-    pub fn append(
+    pub(crate) fn append(
         &self,
         staged: &mut StagedBatch,
         messages: &[TopicMessage],
@@ -213,7 +213,7 @@ impl Ledger {
 
     /// Returns a sealed batch that releases held messages of a topic, ignoring the quota. Messages that were deleted in
     /// the meantime are skipped. The batch does nothing else, so it cannot also expire or evict these messages.
-    pub fn release(&mut self, topic: &Arc<Topic>, releases: Vec<HeldRelease>) -> StagedBatch {
+    pub(crate) fn release(&mut self, topic: &Arc<Topic>, releases: Vec<HeldRelease>) -> StagedBatch {
         let mut staged = self.stage();
         let mut released = Vec::with_capacity(releases.len());
         for HeldRelease { id, body } in releases {
@@ -240,7 +240,7 @@ impl Ledger {
     }
 
     /// Completes a batch: stages expiry if it is due, and adds the rows for cursors, gaps and the clock.
-    pub fn seal(&mut self, staged: &mut StagedBatch) {
+    pub(crate) fn seal(&mut self, staged: &mut StagedBatch) {
         if staged.transaction.now_ms >= self.next_sweep_ms {
             self.expire(staged);
         }
@@ -259,7 +259,7 @@ impl Ledger {
     }
 
     /// Applies a committed batch to memory and wakes the consumers.
-    pub fn apply(&mut self, staged: StagedBatch) {
+    pub(crate) fn apply(&mut self, staged: StagedBatch) {
         self.notify_watchers(&staged);
         self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
         for (missed, rejection) in staged.reports {
@@ -332,13 +332,13 @@ impl Ledger {
     }
 
     /// Discards a batch whose commit failed. Its garbage and withdrawn gaps are put back.
-    pub fn roll_back(&mut self, staged: StagedBatch) {
+    pub(crate) fn roll_back(&mut self, staged: StagedBatch) {
         self.garbage.extend(staged.garbage);
         staged.consumer_updates.into_values().for_each(ConsumerUpdate::roll_back);
     }
 
     /// Stores and activates settings. Lowering a quota does not delete messages.
-    pub async fn store_settings(
+    pub(crate) async fn store_settings(
         &self,
         write_connection: &mut WriteConnection,
         scope: SettingsScope,

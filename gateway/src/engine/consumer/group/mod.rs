@@ -14,17 +14,17 @@ use crate::engine::id_map::IdMap;
 
 /// Limit on open messages: those that the group has read from the topic and that are not acknowledged. At this limit, a
 /// member with a full window blocks the others. It also bounds the holes of a `Cursor`.
-pub const MAX_OPEN_MESSAGES: usize = 10_000;
+pub(crate) const MAX_OPEN_MESSAGES: usize = 10_000;
 
 /// The properties of a message that a group needs to assign it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MessageRef {
+pub(crate) struct MessageRef {
     /// The message id.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The hash of the message's source.
-    pub slot: Slot,
+    pub(crate) slot: Slot,
     /// Size of the stored message in bytes.
-    pub len: u32,
+    pub(crate) len: u32,
 }
 
 /// Whether a consumer has one connection or several.
@@ -64,7 +64,7 @@ pub enum JoinError {
 
 /// The outcome of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AckOutcome {
+pub(crate) enum AckOutcome {
     /// The message is not in flight at this member.
     Unknown,
     /// The message is now acknowledged.
@@ -75,7 +75,7 @@ pub enum AckOutcome {
 }
 
 /// Identifies a member within its group.
-pub type MemberId = u64;
+pub(crate) type MemberId = u64;
 
 /// Assigns a consumer's messages to its connections, which are the members of the group.
 ///
@@ -83,7 +83,7 @@ pub type MemberId = u64;
 /// source moves to a new member only when none of its messages is in flight at the old one. Until then its next
 /// messages wait, while those of other sources continue.
 #[derive(Clone, Debug)]
-pub struct ConsumerGroup {
+pub(crate) struct ConsumerGroup {
     kind: ConsumerKind,
     limits: GroupLimits,
     max_open: usize,
@@ -129,7 +129,7 @@ struct InFlightSlot {
 impl ConsumerGroup {
     /// Creates an empty group that needs `holes` and every message from `next` on.
     #[must_use]
-    pub fn new(kind: ConsumerKind, limits: GroupLimits, next_id: u64, holes: impl Iterator<Item = MessageRef>) -> Self {
+    pub(crate) fn new(kind: ConsumerKind, limits: GroupLimits, next_id: u64, holes: impl Iterator<Item = MessageRef>) -> Self {
         let mut open = IdMap::new();
         holes.for_each(|MessageRef { id, slot, len }| open.insert(id, OpenMessage { slot, len, delivered_to: None }));
         Self {
@@ -147,29 +147,29 @@ impl ConsumerGroup {
 
     /// Whether the group has no members.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
     /// Number of connected members.
     #[must_use]
-    pub fn member_count(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         self.members.len()
     }
 
     /// The next id to read from the topic. Every unacknowledged message below it is open.
     #[must_use]
-    pub fn next_id(&self) -> u64 {
+    pub(crate) fn next_id(&self) -> u64 {
         self.next_id
     }
 
     /// The messages that were read from the topic and are not acknowledged, in ascending order.
-    pub fn open_messages(&self) -> impl Iterator<Item = MessageRef> + '_ {
+    pub(crate) fn open_messages(&self) -> impl Iterator<Item = MessageRef> + '_ {
         self.open.iter().map(|(id, OpenMessage { slot, len, .. })| MessageRef { id, slot: *slot, len: *len })
     }
 
     /// Adds a member with a unique name, and rebalances the sources.
-    pub fn join(&mut self, kind: ConsumerKind, name: &str) -> Result<MemberId, JoinError> {
+    pub(crate) fn join(&mut self, kind: ConsumerKind, name: &str) -> Result<MemberId, JoinError> {
         if kind != self.kind {
             return Err(JoinError::KindMismatch);
         }
@@ -191,7 +191,7 @@ impl ConsumerGroup {
 
     /// Removes a member. Its unacknowledged messages are reassigned to the others, oldest first, and their ids are
     /// returned.
-    pub fn leave(&mut self, member: MemberId) -> Vec<u64> {
+    pub(crate) fn leave(&mut self, member: MemberId) -> Vec<u64> {
         let mut returned = Vec::new();
         if self.members.remove(&member).is_none() {
             return returned;
@@ -208,7 +208,7 @@ impl ConsumerGroup {
     /// Claims the next messages for `member`, in ascending order, limited by its window, `max_messages` and
     /// `max_bytes`. The first message may exceed `max_bytes`. `list` iterates over the topic from a given id. Messages
     /// that it yields for other members are queued for them.
-    pub fn claim<I>(
+    pub(crate) fn claim<I>(
         &mut self,
         member: MemberId,
         max_messages: usize,
@@ -259,7 +259,7 @@ impl ConsumerGroup {
     }
 
     /// Acknowledges message `id` for `member`.
-    pub fn acknowledge(&mut self, member: MemberId, id: u64) -> AckOutcome {
+    pub(crate) fn acknowledge(&mut self, member: MemberId, id: u64) -> AckOutcome {
         let Some(&OpenMessage { slot, delivered_to: Some(delivered_to), .. }) = self.open.get(id) else {
             return AckOutcome::Unknown;
         };
@@ -274,7 +274,7 @@ impl ConsumerGroup {
 
     /// Whether message `id` is in flight at `member`.
     #[must_use]
-    pub fn is_in_flight(&self, member: MemberId, id: u64) -> bool {
+    pub(crate) fn is_in_flight(&self, member: MemberId, id: u64) -> bool {
         self.open.get(id).is_some_and(|open| open.delivered_to == Some(member))
     }
 
@@ -298,14 +298,14 @@ impl ConsumerGroup {
     }
 
     /// Adds a message whose id is below `next`, and assigns it by its slot.
-    pub fn offer(&mut self, MessageRef { id, slot, len }: MessageRef) {
+    pub(crate) fn offer(&mut self, MessageRef { id, slot, len }: MessageRef) {
         self.open.insert(id, OpenMessage { slot, len, delivered_to: None });
         self.assign(id, slot);
     }
 
     /// Discards the messages below `below`, including those in flight, unless `keep` returns true. Afterwards any
     /// member may be able to claim more.
-    pub fn discard_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
+    pub(crate) fn discard_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
         self.next_id = self.next_id.max(below);
         let discarded = self
             .open
@@ -323,7 +323,7 @@ impl ConsumerGroup {
     }
 
     /// Discards message `id` unless it has been delivered. Returns true if it had not been.
-    pub fn discard(&mut self, id: u64) -> bool {
+    pub(crate) fn discard(&mut self, id: u64) -> bool {
         if id >= self.next_id {
             return true;
         }

@@ -86,7 +86,7 @@ impl InputSource for WebhookSource {
 }
 
 /// Whether `source` is a webhook with this secret. It takes the same time if there is no webhook.
-pub(crate) fn verify_secret(source: Option<&(dyn InputSource + 'static)>, secret: &[u8]) -> bool {
+pub fn verify_secret(source: Option<&(dyn InputSource + 'static)>, secret: &[u8]) -> bool {
     let webhook = source.and_then(<dyn InputSource>::downcast::<WebhookSource>);
     let hash = hash_secret(secret);
     let expected = webhook.map_or(&hash, |webhook| &webhook.secret_sha256);

@@ -34,11 +34,11 @@ type FieldSet = BTreeMap<String, String>;
 
 /// Renders one message of an output.
 pub(super) struct LineRenderer<'a> {
-    pub precision: Precision,
-    pub points: &'a InfluxPoints,
-    pub message_id: i64,
-    pub api: &'a str,
-    pub device: &'a str,
+    pub(crate) precision: Precision,
+    pub(crate) points: &'a InfluxPoints,
+    pub(crate) message_id: i64,
+    pub(crate) api: &'a str,
+    pub(crate) device: &'a str,
 }
 
 impl LineRenderer<'_> {

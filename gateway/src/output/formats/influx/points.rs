@@ -22,11 +22,11 @@ pub(super) const FIRST_PART: i64 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PointKey {
     /// A hash of the API and the tags.
-    pub series: i64,
+    pub(crate) series: i64,
     /// Rounded down to the output's precision.
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
     /// The id of the event or alarm, or else the negated message id.
-    pub owner: i64,
+    pub(crate) owner: i64,
 }
 
 impl PointKey {

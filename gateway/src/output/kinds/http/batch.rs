@@ -29,7 +29,7 @@ pub(super) struct BatchFields {
     /// `array` sends a JSON array (`application/json`), and `lines` one message per line (`application/x-ndjson`). Not
     /// allowed with a format that always sends batches. Default: `array`.
     #[schemars(extend("x-error" = "must be array or lines"))]
-    pub encoding: Option<BatchEncoding>,
+    pub(crate) encoding: Option<BatchEncoding>,
 }
 
 impl BatchFields {

@@ -26,11 +26,11 @@ const MAX_INLINE_GZIP_BYTES: usize = 16 << 10;
 /// One consumer's transport to an HTTP endpoint. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct HttpTransport {
-    pub client: EndpointClient,
-    pub uri: Uri,
-    pub gzip: bool,
+    pub(crate) client: EndpointClient,
+    pub(crate) uri: Uri,
+    pub(crate) gzip: bool,
     /// Whether every 4xx status that is not temporary counts as a refusal of the message, as NGSI-LD needs.
-    pub blames_message_for_client_errors: bool,
+    pub(crate) blames_message_for_client_errors: bool,
 }
 
 impl HttpTransport {
@@ -108,9 +108,9 @@ async fn compress(body: Bytes) -> Bytes {
 
 /// Posts several messages in one request.
 pub(super) struct HttpBatchTransport {
-    pub http: HttpTransport,
-    pub encoding: BatchEncoding,
-    pub media_type: Arc<str>,
+    pub(crate) http: HttpTransport,
+    pub(crate) encoding: BatchEncoding,
+    pub(crate) media_type: Arc<str>,
 }
 
 impl BatchTransport for HttpBatchTransport {

@@ -1,6 +1,6 @@
 //! Outputs to a Kafka topic.
 
-pub(crate) mod transport;
+pub mod transport;
 
 use std::sync::Arc;
 

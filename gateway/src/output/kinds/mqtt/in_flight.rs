@@ -22,15 +22,15 @@ static QOS_0_WARNINGS: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new
 
 /// A message to publish.
 pub(super) struct BrokerPublication {
-    pub message: RemoteMessage,
+    pub(crate) message: RemoteMessage,
     /// Whether the topic was made from the message, so that other messages may have an acceptable one.
-    pub is_topic_variable: bool,
+    pub(crate) is_topic_variable: bool,
     /// The consumer asked for QoS 0, and uses QoS 1 only to share a connection.
-    pub is_qos_raised: bool,
+    pub(crate) is_qos_raised: bool,
     /// No other publication may be in flight together with this one.
-    pub is_lone: bool,
+    pub(crate) is_lone: bool,
     /// Receives the outcome.
-    pub reply: oneshot::Sender<PublishOutcome>,
+    pub(crate) reply: oneshot::Sender<PublishOutcome>,
 }
 
 /// The outcome of a publication.
@@ -68,9 +68,9 @@ pub(super) struct InFlightPublications {
     has_unwritten_qos_0: bool,
     timeout: Duration,
     /// The last acknowledgement, or the first publication after an idle period.
-    pub last_progress: Instant,
+    pub(crate) last_progress: Instant,
     /// Longer than `timeout` while a large message is in flight.
-    pub time_limit: Duration,
+    pub(crate) time_limit: Duration,
 }
 
 impl InFlightPublications {

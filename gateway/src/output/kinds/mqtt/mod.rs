@@ -14,7 +14,7 @@
 mod client_id_locks;
 pub(super) mod config;
 mod in_flight;
-pub(crate) mod payload;
+pub mod payload;
 mod publish_loop;
 
 use std::collections::HashMap;

@@ -8,7 +8,7 @@ use crate::base::json::{write_string, write_string_field};
 use crate::output::transport::OutgoingMessage;
 
 /// `extra_headers` are the consumer's own headers.
-pub(crate) fn encode_payload<'a>(
+pub fn encode_payload<'a>(
     outgoing: &'a OutgoingMessage,
     extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Vec<u8> {

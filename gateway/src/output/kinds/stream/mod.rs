@@ -1,6 +1,6 @@
 //! Outputs to a stream of this gateway.
 
-pub(crate) mod transport;
+pub mod transport;
 
 use std::sync::Arc;
 

@@ -27,9 +27,9 @@ pub(super) fn ms(minute: i64) -> i64 {
 /// Stands in for the sandbox. It knows expressions with one operator, and one plugin.
 #[derive(Default)]
 pub(super) struct FakeEvaluator {
-    pub calls: usize,
-    pub state_padding: usize,
-    pub fault: Option<PluginFault>,
+    pub(crate) calls: usize,
+    pub(crate) state_padding: usize,
+    pub(crate) fault: Option<PluginFault>,
 }
 
 fn calculate(source: &str, rule: &Rule, row: &Row) -> Option<DeviceValue> {
@@ -82,12 +82,12 @@ fn new_engine() -> RuleEngine {
 }
 
 pub(super) struct Site {
-    pub engine: RuleEngine,
-    pub evaluator: FakeEvaluator,
-    pub firings: Vec<Firing>,
-    pub faults: Vec<&'static str>,
-    pub stored: BTreeMap<(Name, Name), Bytes>,
-    pub writes: usize,
+    pub(crate) engine: RuleEngine,
+    pub(crate) evaluator: FakeEvaluator,
+    pub(crate) firings: Vec<Firing>,
+    pub(crate) faults: Vec<&'static str>,
+    pub(crate) stored: BTreeMap<(Name, Name), Bytes>,
+    pub(crate) writes: usize,
     rules: BTreeMap<Name, Arc<Rule>>,
     current: BTreeMap<(Name, Name), Report>,
 }

@@ -109,7 +109,7 @@ pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &s
 /// Removes what a crash has left of outputs that were being created or deleted. Runs before clients can connect.
 ///
 /// It asks the database and not the push manager, so that an output that failed to resume keeps its messages.
-pub(crate) async fn remove_leftovers(app: &AdminState) -> sqlx::Result<()> {
+pub async fn remove_leftovers(app: &AdminState) -> sqlx::Result<()> {
     let sql = "SELECT tenant, body ->> 'subscription' FROM subscription
                UNION SELECT tenant, name FROM topic_setting
                EXCEPT SELECT tenant, topic FROM push";

@@ -8,6 +8,6 @@
 //! nothing, so the output exists exactly as long as its consumer does. The other parts are removed after a refusal, and
 //! at the start after a crash.
 
-pub(crate) mod changes;
+pub mod changes;
 pub(crate) mod limits;
-pub(crate) mod spec;
+pub mod spec;

@@ -28,7 +28,7 @@ pub(crate) const ALWAYS_PERSISTENT: &str = "is not for an output with its own qu
 /// What an output sends, and how much its queue on disk keeps. A full queue drops its oldest messages.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct OutputQueueSpec {
+pub struct OutputQueueSpec {
     /// The kinds of data to send. `managedobjects` means new, changed and deleted devices. Default: `measurements`, and
     /// with the format `cumulocity` also `events`, `alarms` and `managedobjects`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -74,7 +74,7 @@ fn max_of(setting: &str) -> u64 {
 }
 
 impl OutputQueueSpec {
-    pub(crate) fn field_names() -> Vec<&'static str> {
+    pub fn field_names() -> Vec<&'static str> {
         static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(spec::schema::<OutputQueueSpec>);
         spec::field_names(&SCHEMA)
     }

@@ -11,15 +11,15 @@ use crate::dsh::log::{RecordAppendError, RecordEntry};
 use crate::store::Statement;
 
 /// A record that was read from Kafka.
-pub struct ImportedRecord {
+pub(crate) struct ImportedRecord {
     /// The record, which must be valid.
-    pub entry: RecordEntry,
+    pub(crate) entry: RecordEntry,
     /// The record's timestamp in Kafka.
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
     /// Local records of the partition up to this `seq` precede it in Kafka, and all others follow it.
-    pub echoed_seq: i64,
+    pub(crate) echoed_seq: i64,
     /// Whether the record predates the opening of the stream. If so, it is delivered only if it changes a latest value.
-    pub is_backfill: bool,
+    pub(crate) is_backfill: bool,
 }
 
 impl StreamLog {

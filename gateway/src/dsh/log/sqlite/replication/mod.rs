@@ -35,10 +35,12 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
 
-pub use self::import::ImportedRecord;
+pub(crate) use self::import::ImportedRecord;
 use self::runs::Runs;
 use self::spool::Spool;
-pub use self::spool::{PartitionSpool, RecordId, SpooledRecord};
+pub(crate) use self::spool::PartitionSpool;
+pub(crate) use self::spool::RecordId;
+pub(crate) use self::spool::SpooledRecord;
 use self::versions::Version;
 pub(super) use self::versions::Versions;
 use super::{QueuedRecord, RecordSource, SharedLogState, SqliteLog, StreamLog, changes_latest};
@@ -47,17 +49,17 @@ use crate::engine::writer::{BackgroundJobError, WriteError};
 use crate::store::{Statement, StoreError, Value};
 
 /// An origin and a partition number.
-pub type PartitionId = (Arc<str>, u32);
+pub(crate) type PartitionId = (Arc<str>, u32);
 
 /// The settings that apply to the logs of all streams when Kafka is configured.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicationOptions {
     /// `kafka.spool_bytes`
-    pub max_spool_bytes: usize,
+    pub(crate) max_spool_bytes: usize,
     /// Whether a receipt waits until Kafka has the record.
-    pub waits_for_cluster: bool,
+    pub(crate) waits_for_cluster: bool,
     /// `kafka.timeout_seconds`
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// The Kafka-related state of one stream's log.
@@ -137,7 +139,7 @@ impl Replication {
 
 /// Gives the Kafka client access to one stream's log and spool.
 #[derive(Clone)]
-pub struct Replica {
+pub(crate) struct Replica {
     log: Arc<StreamLog>,
     state: Arc<Replication>,
 }
@@ -145,7 +147,7 @@ pub struct Replica {
 impl SqliteLog {
     /// Returns `None` unless Kafka is configured.
     #[must_use]
-    pub fn replica(&self) -> Option<Replica> {
+    pub(crate) fn replica(&self) -> Option<Replica> {
         Some(Replica { log: self.0.clone(), state: self.0.replication.clone()? })
     }
 }
@@ -153,64 +155,64 @@ impl SqliteLog {
 impl Replica {
     /// Whether a record from Kafka was spooled by this log, and so must not be imported.
     #[must_use]
-    pub fn is_local(&self, id: RecordId) -> bool {
+    pub(crate) fn is_local(&self, id: RecordId) -> bool {
         self.state.runs.contains(id)
     }
 
     /// Whether `run` is the run that began when the stream was last opened.
     #[must_use]
-    pub fn is_current_run(&self, run: u64) -> bool {
+    pub(crate) fn is_current_run(&self, run: u64) -> bool {
         self.state.runs.current() == run
     }
 
     /// Returns the spool of a partition.
     #[must_use]
-    pub fn partition_spool(&self, partition: &PartitionId) -> Arc<PartitionSpool> {
+    pub(crate) fn partition_spool(&self, partition: &PartitionId) -> Arc<PartitionSpool> {
         self.state.spool.partition(partition)
     }
 
     /// The origins that have written to the spool.
     #[must_use]
-    pub fn spooled_origins(&self) -> Vec<Arc<str>> {
+    pub(crate) fn spooled_origins(&self) -> Vec<Arc<str>> {
         self.state.spool.origins()
     }
 
     /// Resolves when [`Self::spooled_origins`] may have grown. Supports only one caller.
-    pub async fn origin_added(&self) {
+    pub(crate) async fn origin_added(&self) {
         self.state.spool.origin_added.notified().await;
     }
 
     /// The number of records that Kafka does not have yet, and the size of the spool.
     #[must_use]
-    pub fn spool_usage(&self) -> (u64, usize) {
+    pub(crate) fn spool_usage(&self) -> (u64, usize) {
         self.state.spool.usage()
     }
 
     /// Whether the spool should drop sent records without waiting for their echo.
     #[must_use]
-    pub fn is_spool_half_full(&self) -> bool {
+    pub(crate) fn is_spool_half_full(&self) -> bool {
         self.state.spool.is_half_full()
     }
 
     /// Makes the log refuse an origin's records above this size.
-    pub fn set_max_record_bytes(&self, origin: &Arc<str>, max_bytes: usize) {
+    pub(crate) fn set_max_record_bytes(&self, origin: &Arc<str>, max_bytes: usize) {
         self.state.spool.set_max_record_bytes(origin, max_bytes);
     }
 
     /// Notes that Kafka has refused a record or batch for its size.
-    pub fn note_size_refusal(&self) {
+    pub(crate) fn note_size_refusal(&self) {
         self.state.spool.note_size_refusal();
     }
 
     /// Whether the log or Kafka has refused a record for its size since the last call. The known size limits of the
     /// topics may then be out of date.
     #[must_use]
-    pub fn take_size_refusal(&self) -> bool {
+    pub(crate) fn take_size_refusal(&self) -> bool {
         self.state.spool.take_size_refusal()
     }
 
     /// Fails the receipts that have waited too long for Kafka.
-    pub fn expire_receipts(&self) {
+    pub(crate) fn expire_receipts(&self) {
         self.state.spool.fail_receipts(Some(tokio::time::Instant::now()), &RecordAppendError::Unconfirmed);
     }
 
@@ -218,7 +220,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn read_spool(
+    pub(crate) async fn read_spool(
         &self,
         (origin, number): &PartitionId,
         seqs: RangeInclusive<i64>,
@@ -243,7 +245,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the commit fails, in which case nothing is stored.
-    pub async fn import(
+    pub(crate) async fn import(
         &self,
         partition: &PartitionId,
         records: Vec<ImportedRecord>,
@@ -256,7 +258,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn load_position(&self, (origin, number): &PartitionId) -> Result<Option<Vec<u8>>, StoreError> {
+    pub(crate) async fn load_position(&self, (origin, number): &PartitionId) -> Result<Option<Vec<u8>>, StoreError> {
         let sql = "SELECT position FROM kafka_position WHERE stream = ? AND origin = ? AND number = ?";
         let query = sqlx::query_scalar(sql).bind(self.log.row).bind(&**origin).bind(number);
         Ok(query.fetch_optional(&self.log.shared.store).await?)
@@ -266,7 +268,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the database cannot be read or written.
-    pub async fn save_position(
+    pub(crate) async fn save_position(
         &self,
         partition: &PartitionId,
         position: Bytes,

@@ -22,31 +22,31 @@ use crate::store::{Statement, StoreError, Value};
 
 /// Identifies a gateway's record in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordId {
+pub(crate) struct RecordId {
     /// The run that wrote the record.
-    pub run: u64,
+    pub(crate) run: u64,
     /// Ascends within a run and a partition.
-    pub seq: i64,
+    pub(crate) seq: i64,
 }
 
 /// A local record that is to be sent to Kafka.
 #[derive(Clone, PartialEq, Message)]
-pub struct SpooledRecord {
+pub(crate) struct SpooledRecord {
     /// See [`RecordId::run`].
     #[prost(fixed64, tag = "1")]
-    pub run: u64,
+    pub(crate) run: u64,
     /// See [`RecordId::seq`].
     #[prost(int64, tag = "2")]
-    pub seq: i64,
+    pub(crate) seq: i64,
     /// Milliseconds since the epoch.
     #[prost(int64, tag = "3")]
-    pub time_ms: i64,
+    pub(crate) time_ms: i64,
     /// An encoded `KeyEnvelope`.
     #[prost(bytes = "bytes", tag = "4")]
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// An encoded `DataEnvelope`.
     #[prost(bytes = "bytes", tag = "5")]
-    pub data: Bytes,
+    pub(crate) data: Bytes,
 }
 
 impl SpooledRecord {
@@ -94,7 +94,7 @@ pub(in crate::dsh::log::sqlite) struct Spool {
 
 /// The spool of one partition.
 #[derive(Default)]
-pub struct PartitionSpool {
+pub(crate) struct PartitionSpool {
     /// The `seq` of the last committed record.
     newest_seq: watch::Sender<i64>,
     /// The number of records that have not been passed to [`Self::settle`].
@@ -112,12 +112,12 @@ struct WaitingReceipt {
 
 impl PartitionSpool {
     /// Watches the `seq` of the newest spooled record.
-    pub fn watch_newest(&self) -> watch::Receiver<i64> {
+    pub(crate) fn watch_newest(&self) -> watch::Receiver<i64> {
         self.newest_seq.subscribe()
     }
 
     /// Reports the outcome of the next `count` records, the last of which has `last_seq`.
-    pub fn settle(&self, count: usize, last_seq: i64, outcome: &Result<(), RecordAppendError>) {
+    pub(crate) fn settle(&self, count: usize, last_seq: i64, outcome: &Result<(), RecordAppendError>) {
         self.unsettled.fetch_sub(count as u64, Ordering::Relaxed);
         let mut receipts = self.receipts.lock();
         while let Some(receipt) = receipts.pop_front_if(|receipt| receipt.seq <= last_seq) {
