@@ -26,7 +26,6 @@
 
 pub mod access;
 pub mod admin;
-pub mod base;
 pub mod broker;
 pub mod cli;
 pub mod client;

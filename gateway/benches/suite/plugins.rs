@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use tidegate::base::config::PluginEngine;
-use tidegate::base::message::{Action, Message, Tenant};
+use tidegate_base::config::PluginEngine;
+use tidegate_base::message::{Action, Message, Tenant};
 use tidegate::core::api::Api;
 use tidegate::plugin::compiler::Compiler;
 use tidegate::plugin::{PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World};

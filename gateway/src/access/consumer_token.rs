@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::jwt::{JwtCodec, JwtError, MAX_TOKEN_BYTES, is_unexpired};
 use super::signing_keys::SigningKey;
 use crate::access::limits::ConnectionOwner;
-use crate::base::clock::Clock;
-use crate::base::message::Tenant;
-use crate::base::random::random;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
 
 /// Maximum token lifetime: 100 years. Longer requests are capped rather than refused, because one Cumulocity client
 /// asks for 60 times the intended time when it renews a token.

@@ -9,7 +9,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use super::passwords::{MAX_PASSWORD_BYTES, dummy_hash, verify};
 use super::user_map::{UserMap, UserRecord};
 use super::{AuthError, DEFAULT_TENANT, Principal};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::signing_keys::SigningKey;
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 
 /// Maximum length of a token. Longer ones are rejected without being parsed.
 pub(crate) const MAX_TOKEN_BYTES: usize = 4_096;

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::base::message::Tenant;
-use crate::base::random::random;
+use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
 
 /// How long a login lasts without a renewal.
 const LIFETIME_MS: i64 = 15 * 60_000;

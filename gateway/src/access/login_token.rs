@@ -17,7 +17,7 @@ use super::login_table::{LoginId, LoginTable, UserKey};
 use super::signing_keys::SigningKey;
 use super::stored_hash::StoredHash;
 use super::{AuthError, Authenticator, Principal, SessionLogin};
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 
 /// The lifetime of a device's token; the same as in Cumulocity.
 const LIFETIME_SECONDS: i64 = 3_600;

@@ -62,7 +62,7 @@ pub use user_map::UserRow;
 pub use user_map::check_name as check_user_name;
 pub use user_map::is_guest;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// The tenant that is assumed for a user name without a tenant prefix.
 pub const DEFAULT_TENANT: &str = "edge";

@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::AuthError;
 use super::stored_hash::{HashAlgorithm, StoredHash, argon2id};
-use crate::base::process::memory;
-use crate::base::random::random;
+use tidegate_base::process::memory;
+use tidegate_base::random::random;
 
 /// Minimum length of a new password, in characters.
 pub(crate) const MIN_PASSWORD_CHARS: usize = 8;

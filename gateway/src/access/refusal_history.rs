@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 const MAX_GROUPS: usize = 256;
 /// Keeps a client that tries many names from pushing the other addresses out.

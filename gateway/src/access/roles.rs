@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::DEFAULT_TENANT;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 macro_rules! roles {
     ($($role:ident = $name:literal, $doc:literal;)+) => {

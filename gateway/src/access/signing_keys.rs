@@ -8,8 +8,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::base::process::data_dir::{KEYS_DIR, create_private_dir};
-use crate::base::random::random;
+use tidegate_base::process::data_dir::KEYS_DIR;
+use tidegate_base::process::data_dir::create_private_dir;
+use tidegate_base::random::random;
 
 /// The key length equals the hash length of HS256 (RFC 7518, section 3.2).
 const KEY_BYTES: usize = 32;

@@ -7,7 +7,7 @@ use siphasher::sip::SipHasher24;
 
 use super::roles::Roles;
 use super::stored_hash::StoredHash;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// Maximum length of a tenant or user name, in characters.
 pub(crate) const MAX_USER_CHARS: usize = 255;

@@ -15,9 +15,10 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use crate::base::locks::{KeyedLocks, KeyedSemaphore};
-use crate::base::message::Tenant;
-use crate::base::telemetry::MetricsExporter;
+use tidegate_base::locks::KeyedLocks;
+use tidegate_base::locks::KeyedSemaphore;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::MetricsExporter;
 use crate::broker::bridge::Bridges;
 use crate::core::App;
 use crate::core::error::ApiError;

@@ -11,7 +11,7 @@ use super::session_state::SessionState;
 use super::stored::statements;
 use super::topics::retained::{KnownPublisher, RetainedMessage};
 use super::topics::subscriptions::SessionId;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;

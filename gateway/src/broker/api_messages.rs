@@ -11,7 +11,7 @@ use super::service::Broker;
 use super::session_state::ClientSignals;
 use super::topics::retained::RetainedImport;
 use crate::access::Principal;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::WriteError;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::mqtt::codec::{Reason, ReasonCode};

@@ -11,8 +11,8 @@ use tempfile::NamedTempFile;
 
 use super::terminal::{eprint, print, print_text};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
-use crate::base::process::data_dir;
-use crate::base::process::data_dir::lock;
+use tidegate_base::process::data_dir;
+use tidegate_base::process::data_dir::lock;
 use crate::store;
 use crate::store::{FILE_NAME, Installation, RecoverError};
 

@@ -12,7 +12,7 @@ use hyper::Method;
 use super::client::MAX_RESPONSE_BYTES;
 use super::terminal::{eprint, print};
 use super::users_and_tenants::{OfflineStore, ResolvedTarget, TargetArgs};
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::core::history::lock::History;
 use crate::core::history::sealing::compaction::{CompactionProgress, Compactions};
 use crate::core::history::sealing::job::SealingJob;

@@ -98,7 +98,7 @@ fn read_document(file: &Path) -> anyhow::Result<String> {
     } else {
         bytes = std::fs::read(file)?;
     }
-    Ok(crate::base::text::text_encoding::decode(bytes)?)
+    Ok(tidegate_base::text::text_encoding::decode(bytes)?)
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {

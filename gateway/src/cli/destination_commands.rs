@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::client::ClientArgs;
 use super::terminal::{cell, print, table};
 use crate::admin::api::destinations::DESTINATIONS_PATH;
-use crate::base::net::allowed_destinations::Destination;
+use tidegate_base::net::allowed_destinations::Destination;
 use crate::http::request::encode_path_segment;
 
 /// `tidegate destination`

@@ -15,8 +15,8 @@ use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, 
 use super::client::retry::{ConnectError, MAX_BACKOFF, RECONNECT_BACKOFF, next_delay};
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{eprint, escape_line};
-use crate::base::net::backoff::ExponentialBackoff;
-use crate::base::random::random;
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_base::random::random;
 use crate::core::fields::parse_id;
 use crate::http::request::encode_path_segment;
 

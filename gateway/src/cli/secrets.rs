@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::base::text::text_encoding::read_small_text;
+use tidegate_base::text::text_encoding::read_small_text;
 
 /// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for
 /// it, because it may still be set from an earlier command.

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsConnector;
 
 use super::endpoint::PushEndpoint;
-use crate::base::json::InvalidInput;
-use crate::base::net::http_proxy::HttpProxy;
-use crate::base::tls;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::net::http_proxy::HttpProxy;
+use tidegate_base::tls;
 
 /// Large enough for a system's whole list of CAs.
 const MAX_PEM_CHARS: usize = 256 << 10;
@@ -206,7 +206,7 @@ mod tests {
 
     fn parse(scheme: &'static str, target: &Value) -> Result<ConnectionOptions, String> {
         let endpoint = PushEndpoint { scheme, host: "h".to_owned(), port: 1 };
-        let fields = crate::base::spec::parse::<ConnectionFields>(&target.to_string());
+        let fields = tidegate_base::spec::parse::<ConnectionFields>(&target.to_string());
         fields.and_then(|fields| fields.to_options(&endpoint)).map_err(|error| error.to_string())
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hyper::header::{HeaderName, HeaderValue};
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 pub const MAX_URI_BYTES: usize = 2048;
 /// Limits on a consumer's own headers: their number, and the total size of names and values.

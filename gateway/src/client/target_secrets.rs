@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::secret_filter::{SecretFilter, login_secrets};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 pub const REDACTED: &str = "***";
 /// The parameters in which InfluxDB 1, webhooks and others expect a secret.

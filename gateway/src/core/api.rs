@@ -1,6 +1,6 @@
 //! The kinds of objects that produce notifications, under the names that subscriptions use.
 
-use crate::base::message::ApiName;
+use tidegate_base::message::ApiName;
 
 /// An API that produces notifications. Its name appears in subscriptions and in line 2 of a notification frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
-use crate::base::net::allowed_destinations::Destination;
+use tidegate_base::net::allowed_destinations::Destination;
 use crate::http::problem::{Problem, ProblemKind};
 
 const INFO_URL: &str = "https://cumulocity.com/api/core/";

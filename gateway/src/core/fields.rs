@@ -4,7 +4,10 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::base::json::{self, InvalidInput, MAX_NAME_CHARS, is_too_long};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::MAX_NAME_CHARS;
+use tidegate_base::json::is_too_long;
 
 /// Includes the trailing slash.
 pub const MANAGED_OBJECT_PATH: &str = "/inventory/managedObjects/";

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::error::ApiError;
 use super::fields::push_decimal;
 use super::parameters::{QueryParameters, flag_or, parameter};
-use crate::base::json;
+use tidegate_base::json;
 use crate::http::request::encode_path_segment;
 
 /// Maximum size of one page in bytes.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 /// The decoded query parameters of a request, in their original order.
 pub type QueryParameters<'a> = [(Cow<'a, str>, Cow<'a, str>)];

@@ -7,9 +7,11 @@ use super::device_data::object::{Arrival, NewObject};
 use super::devices::managed_object;
 use super::events::event;
 use super::measurements::measurement;
-use crate::base::config::Config;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::time::timestamps;
+use tidegate_base::config::Config;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::time::timestamps;
 use crate::http::request::json_limits;
 
 /// Satisfies the parsers until the device is known.

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::engine::backlog::MissedTopics;
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;

@@ -13,8 +13,9 @@ use super::device_data::object::NewObject;
 use super::discrete::cache::DiscreteReport;
 use super::error::ApiError;
 use super::parsed_object::ParsedObject;
-use crate::base::message::Tenant;
-use crate::base::reading::{ValueName, for_each_value};
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::ValueName;
+use tidegate_base::reading::for_each_value;
 use crate::engine::pipeline::PipelineRequest;
 use crate::plugin::DeviceValue;
 

@@ -10,9 +10,10 @@ use serde::Serialize;
 use sqlx::SqlitePool;
 use tokio::sync::Notify;
 
-use crate::base::clock::Clock;
-use crate::base::config::allowed_range;
-use crate::base::time::timestamps::{DAY_MS, HOUR_MS};
+use tidegate_base::clock::Clock;
+use tidegate_base::config::allowed_range;
+use tidegate_base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::HOUR_MS;
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value};
 

@@ -8,8 +8,10 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
 
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::fields::{missing_fields_error, parse_id};

@@ -10,7 +10,10 @@ use parking_lot::Mutex;
 
 use super::consumer::Slot;
 use super::subscription_extension::{CanarySpec, PluginPosition, PluginRef, PluginSettings, SubscriptionExtension};
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::plugin::{BuiltInPlugin, PluginFault, PluginInstance, Verdict, World};
 
 const SLOT_COUNT: f64 = 65_536.0;

@@ -16,9 +16,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::backlog::{self, BodyCache, ConsumerConnection, HeldMetadata};
-use crate::base::message::{Action, Message, Tenant};
-use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, ParsedNotification, find_blank_line};
-use crate::base::random::random;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
+use tidegate_base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::notification_frame::find_blank_line;
+use tidegate_base::random::random;
 use crate::store::StoreError;
 
 /// Limit on messages that are read and rendered at a time.
@@ -207,7 +211,8 @@ impl Delivery {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::notification_frame::{encode_message, frame_bytes};
+    use tidegate_base::notification_frame::encode_message;
+    use tidegate_base::notification_frame::frame_bytes;
 
     #[test]
     fn json_body_is_always_json() {

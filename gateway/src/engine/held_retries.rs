@@ -13,11 +13,13 @@ use super::backlog::{HeldRelease, Topic, TopicRegistry};
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
 use super::writer::{WriteError, Writer};
-use crate::base::message::Tenant;
-use crate::base::net::backoff::{ExponentialBackoff, equal_jitter};
-use crate::base::process::supervisor::supervised;
-use crate::base::random::random_fraction;
-use crate::base::telemetry::{CORRUPT_REASON, messages_dropped};
+use tidegate_base::message::Tenant;
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_base::net::backoff::equal_jitter;
+use tidegate_base::process::supervisor::supervised;
+use tidegate_base::random::random_fraction;
+use tidegate_base::telemetry::CORRUPT_REASON;
+use tidegate_base::telemetry::messages_dropped;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the first attempt. It doubles after each attempt that releases nothing.

@@ -13,9 +13,11 @@ use serde::de::IgnoredAny;
 use sqlx::SqlitePool;
 
 use super::writer::{WriteError, Writer};
-use crate::base::json::{self, InvalidInput};
-use crate::base::locks::{KeyedLocks, KeyedSemaphore};
-use crate::base::message::Tenant;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::locks::KeyedLocks;
+use tidegate_base::locks::KeyedSemaphore;
+use tidegate_base::message::Tenant;
 use crate::plugin;
 use crate::plugin::{Plugin, PluginError, PluginFault, PluginId, PluginSource, Plugins, WeakPlugin, World};
 use crate::store::{Statement, StoreError, Value};

@@ -18,8 +18,8 @@ use futures_util::TryStreamExt;
 use prost::Message as _;
 use sqlx::SqlitePool;
 
-use crate::base::config::Config;
-use crate::base::message::SourceId;
+use tidegate_base::config::Config;
+use tidegate_base::message::SourceId;
 use crate::plugin::PluginFault;
 use crate::store::{Statement, StoreError, Value};
 

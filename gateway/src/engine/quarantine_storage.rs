@@ -4,7 +4,7 @@ use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
 
 use super::writer::Writer;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::plugin::{PluginId, Plugins, QuarantineChange, QuarantineEntry};
 use crate::store::{Statement, Value};
 

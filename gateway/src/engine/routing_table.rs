@@ -12,8 +12,9 @@ use super::canary::ActiveCanary;
 use super::consumer::slot_of;
 use super::plugin_state::StateTable;
 use super::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginPosition, SubscriptionExtension};
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::{SourceId, Tenant};
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::SourceId;
+use tidegate_base::message::Tenant;
 use crate::plugin::{PluginFault, PluginId, PluginInstance, World};
 use crate::store::StoreError;
 

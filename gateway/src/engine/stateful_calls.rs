@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::canary::{ActiveCanary, TimedResult};
 use super::consumer::slot_of;
-use crate::base::message::SourceId;
+use tidegate_base::message::SourceId;
 use crate::plugin::{
     BatchResults, MAX_DECODING_TIME, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome,
 };

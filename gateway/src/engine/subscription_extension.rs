@@ -9,8 +9,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
-use crate::base::spec;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_element;
+use tidegate_base::spec;
 use crate::plugin::World;
 
 /// Limit on a subscription's filters, and separately on its transforms.

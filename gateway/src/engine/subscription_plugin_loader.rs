@@ -2,8 +2,8 @@
 
 use super::plugin_registry::{PluginRegistry, RegistryError};
 use super::subscription_extension::{CanarySpec, PluginRef};
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, TrialRunner, World};
 
 /// How strictly plugins are loaded.

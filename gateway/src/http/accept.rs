@@ -13,7 +13,7 @@ use super::dead_and_slow_peers::{MonitoredSocket, ReadRateCheck};
 use crate::access::ClientConnection;
 use crate::access::limits::{ConnectionMemory, ConnectionSlots};
 use crate::access::refusal_history::LoginProtocol;
-use crate::base::telemetry::tls_handshakes_failed;
+use tidegate_base::telemetry::tls_handshakes_failed;
 
 /// Delay after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -13,8 +13,8 @@ use super::problem::{Problem, ProblemKind};
 use super::shared_state::HandlerState;
 use crate::access::limits::ConnectionOwner;
 use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, Principal, Role, Roles, decode_basic};
-use crate::base::config::Config;
-use crate::base::message::Tenant;
+use tidegate_base::config::Config;
+use tidegate_base::message::Tenant;
 
 /// The default `WWW-Authenticate` challenge of a 401.
 const BASIC_CHALLENGE: &str = "Basic realm=\"Tidegate\"";

@@ -12,7 +12,7 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 use tower_layer::Layer as _;
 use tower_service::Service as _;
 
-use crate::base::config::HttpConfig;
+use tidegate_base::config::HttpConfig;
 
 /// The response headers that the APIs use, and that browsers hide from scripts unless they are listed.
 const EXPOSED_HEADERS: [&str; 13] = [

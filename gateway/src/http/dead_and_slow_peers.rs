@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::access::limits::ConnectionSlot;
-use crate::base::telemetry::responses_lost;
+use tidegate_base::telemetry::responses_lost;
 
 /// Limits the unsent bytes that the kernel queues per connection, so that an urgent frame (the reply to a consumer's
 /// ping) is not stuck behind megabytes.

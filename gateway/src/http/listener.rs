@@ -32,7 +32,8 @@ use super::response_budget::ResponseBudget;
 use super::router_bypass::HttpHandlers;
 use crate::access::ClientConnection;
 use crate::access::refusal_history::LoginProtocol;
-use crate::base::telemetry::{ConnectionGuard, counters};
+use tidegate_base::telemetry::ConnectionGuard;
+use tidegate_base::telemetry::counters;
 
 /// How long requests may take to finish when the gateway stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);

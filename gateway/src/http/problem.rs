@@ -6,8 +6,9 @@ use hyper::StatusCode;
 
 use crate::access::accounts::AccountError;
 use crate::access::{AuthError, ConsumerTokenError};
-use crate::base::json::{InvalidInput, TreeError};
-use crate::base::net::allowed_destinations::Destination;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::TreeError;
+use tidegate_base::net::allowed_destinations::Destination;
 use crate::engine::consumer::JoinError;
 use crate::engine::plugin_registry::RegistryError;
 use crate::engine::subscription_plugin_loader::PluginLoadError;

@@ -9,9 +9,10 @@ use crate::access::refusal_history::{
     AcceptedLogin, LoginFailure, LoginProtocol, RefusalGroup, RefusalHistory, RefusalKey,
 };
 use crate::access::{Authenticator, ClientConnection, LoginThrottle, MIN_PASSWORD_CHARS, check_user_name, split_login};
-use crate::base::message::Tenant;
-use crate::base::telemetry::{LogThrottle, logins_refused};
-use crate::base::text::shorten;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::LogThrottle;
+use tidegate_base::telemetry::logins_refused;
+use tidegate_base::text::shorten;
 
 /// Maximum log lines per second about throttled addresses.
 const BACKOFF_LINES_PER_SECOND: u32 = 5;

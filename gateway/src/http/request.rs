@@ -19,9 +19,9 @@ use sqlx::pool::PoolConnection;
 use super::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use super::problem::{Problem, ProblemKind};
 use super::shared_state::{HandlerState, SharedState};
-use crate::base::config::Config;
-use crate::base::json;
-use crate::base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_base::config::Config;
+use tidegate_base::json;
+use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 
 /// The maximum size of a request body.
 #[derive(Clone, Copy)]

@@ -18,7 +18,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body_budget::SMALL_BODY_BYTES;
 use super::problem::Problem;
-use crate::base::telemetry::{UnsentBytesGuard, responses_lost};
+use tidegate_base::telemetry::UnsentBytesGuard;
+use tidegate_base::telemetry::responses_lost;
 
 /// How much is handed to the connection at a time. The connection copies each chunk, and keeps the buffer afterwards.
 pub const CHUNK_BYTES: usize = 16 << 10;

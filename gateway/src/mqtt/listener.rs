@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::MqttServer;
 use super::refusal_log::report_failed_handshake;
 use crate::access::refusal_history::{LoginFailure, LoginProtocol};
-use crate::base::tls::client_certificates::rejection_reason;
-use crate::base::tls::common_name::common_name;
+use tidegate_base::tls::client_certificates::rejection_reason;
+use tidegate_base::tls::common_name::common_name;
 use crate::http::accept::{self, Acceptor, ConnectionLimits};
 
 /// A bound listener.

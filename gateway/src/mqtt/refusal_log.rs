@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::session::MqttLogin;
 use crate::access::ClientConnection;
 use crate::access::refusal_history::LoginFailure;
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::telemetry::LogThrottle;
 use crate::http::refused_logins::{ClaimedUser, RefusedLogins};
 
 /// Limits the log lines about refused clients and subscriptions.

@@ -12,7 +12,7 @@ use super::codec::{Reason, ReasonCode};
 use super::connection;
 use super::session::{MqttLogin, OpenedSession, SessionFactory};
 use crate::access::ClientConnection;
-use crate::base::telemetry::ConnectionGuard;
+use tidegate_base::telemetry::ConnectionGuard;
 use crate::http::refused_logins::RefusedLogins;
 use crate::http::shared_state::SharedState;
 

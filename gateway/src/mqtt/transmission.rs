@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 
 /// A message for the gateway to publish. It is never retained.
 pub struct Outbound {

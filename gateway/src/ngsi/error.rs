@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::http::problem::{Problem, ProblemKind as Common};
 
 const ERROR_TYPE_PREFIX: &str = "https://uri.etsi.org/ngsi-ld/errors/";
@@ -151,7 +151,7 @@ macro_rules! impl_from_via_problem {
 
 impl_from_via_problem!(
     crate::access::AuthError,
-    crate::base::json::TreeError,
+    tidegate_base::json::TreeError,
     crate::engine::subscription_plugin_loader::PluginLoadError,
     crate::engine::writer::AttachError,
     crate::engine::writer::WriteError,

@@ -27,8 +27,8 @@ use self::entities::EntityStore;
 use self::error::Error;
 use self::subscriptions::index::NgsiSubscriptionIndex;
 use self::tenants::{HeaderTenants, NgsiTenantData};
-use crate::base::json::TreeBudget;
-use crate::base::process::supervisor::supervised;
+use tidegate_base::json::TreeBudget;
+use tidegate_base::process::supervisor::supervised;
 use crate::http::shared_state::{HandlerState, SharedState};
 
 /// The shared state of the NGSI-LD handlers.

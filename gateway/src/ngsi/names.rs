@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::context::JsonLdContext;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 /// Hangul fillers, which count as letters but are invisible.
 const INVISIBLE: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];

@@ -11,7 +11,7 @@ use super::entities::query_parameters::QueryParameters;
 use super::error::Error;
 use super::request::{ReadAccess, context_from_headers, negotiate_media_type, ok_response};
 use super::subscriptions::endpoint::MediaType;
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 
 /// GET (GS CIM 009, 5.15.1).
 pub(super) async fn get(

@@ -12,7 +12,7 @@ use super::entities::EntityStore;
 use super::error::{Error, ErrorKind};
 use super::subscriptions::index::NgsiSubscriptionIndex;
 use crate::access::DEFAULT_TENANT;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, Value};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use sqlx::{QueryBuilder, Sqlite, SqlitePool};
 
 use crate::access::{Principal, Role};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::store::StoreError;
 
 /// The id of a mirrored entity is this prefix and the id of its managed object.

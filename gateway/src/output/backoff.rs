@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::net::backoff::{ExponentialBackoff, equal_jitter};
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_base::net::backoff::equal_jitter;
 use crate::client::failure::PushFailure;
 
 /// Upper bound of the backoff after the first failure.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value, estimate_table_bytes};
 

@@ -27,10 +27,11 @@ use super::transport::{
     BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, RefusalPolicy,
     Transport,
 };
-use crate::base::clock::Clock;
-use crate::base::notification_frame::ParsedNotification;
-use crate::base::random::random_fraction;
-use crate::base::telemetry::{LogThrottle, push_requests};
+use tidegate_base::clock::Clock;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::random::random_fraction;
+use tidegate_base::telemetry::LogThrottle;
+use tidegate_base::telemetry::push_requests;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
 use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};

@@ -16,9 +16,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::base::json::{self, JsonFields, JsonLimits};
-use crate::base::message::Tenant;
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
 use crate::client::endpoint::PushEndpoint;
 
 const TABLE_SLOTS: usize = 1 << 15;

@@ -9,7 +9,10 @@ use percent_encoding::{percent_decode_str, percent_encode_byte, utf8_percent_enc
 
 use crate::client::mqtt::strings::is_disallowed;
 use super::transport::OutgoingMessage;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::client::http::uri::URL_ESCAPES;
 
 /// Replaces a missing or empty value, which would give an empty topic level or path segment.

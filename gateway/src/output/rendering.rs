@@ -13,9 +13,9 @@ use super::target_options::PushTarget;
 use super::transport::{
     ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, TEST_API, text_headers,
 };
-use crate::base::message::Action;
-use crate::base::notification_frame::ParsedNotification;
-use crate::base::time::timestamps;
+use tidegate_base::message::Action;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::time::timestamps;
 use crate::client::failure::PushFailure;
 use crate::engine::backlog::TopicKey;
 use crate::plugin::SourceDirectory;

@@ -8,7 +8,7 @@ use super::formats::cumulocity::UplinkFactory;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
 use super::kinds::stream::transport::StreamSink;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::client::connector::PushConnector;
 use crate::client::http::HttpPushClient;
 use crate::client::secret_filter::SecretFilter;

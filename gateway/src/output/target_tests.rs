@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::kinds;
 use super::target_options::PushTarget;
-use crate::base::config;
-use crate::base::json::JsonLimits;
+use tidegate_base::config;
+use tidegate_base::json::JsonLimits;
 use crate::client::connector::PushConnector;
 use crate::client::target_secrets::sent_secrets;
 

@@ -11,7 +11,8 @@ use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
 use super::sandbox::instance_cache::StatefulPermit;
 use super::{Plugin, PluginUsage};
-use crate::base::message::{SourceId, Tenant};
+use tidegate_base::message::SourceId;
+use tidegate_base::message::Tenant;
 
 /// A plugin with its settings, in one tenant. Subscriptions with the same plugin, settings and tenant share one live
 /// instance. A stateful plugin instead gets one per subscription, and holds a permit from the limit on stateful

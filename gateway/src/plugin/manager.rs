@@ -24,7 +24,8 @@ use super::{
     BatchResults, BuiltInPlugin, CachedVerdicts, Plugin, PluginError, PluginFault, PluginId, PluginInstance,
     PluginLimits, PluginUsage, Quarantine, SourceDirectory, StatefulOutcome, TrialResult, TrialRunner, World, digest,
 };
-use crate::base::message::{Message, Tenant};
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
 
 /// The limit on the text of a script.
 pub const MAX_SCRIPT_BYTES: usize = 256 << 10;

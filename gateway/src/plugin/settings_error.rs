@@ -2,7 +2,7 @@
 
 use serde::de::IgnoredAny;
 
-use crate::base::json::for_each_field;
+use tidegate_base::json::for_each_field;
 
 /// Prefixes an error with the path of the field that it refers to. Plugins that parse their settings with serde only
 /// report a position, as in `invalid type: string "80", expected f64 at line 1 column 29`.

@@ -13,7 +13,7 @@ use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
 use super::{DAMAGED_PREFIX, PAGE_BYTES, StoreError, UPGRADE_BACKUP_PREFIX, wal_path};
-use crate::base::config;
+use tidegate_base::config;
 
 /// The gateway reserves disk space in this file, so that it can restart, delete data and replace retained messages even
 /// if other programs have filled the disk.
@@ -185,7 +185,7 @@ mod tests {
     #[tokio::test]
     async fn size_reflects_writes_and_deletes() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
+        let store = Store::open(dir.path(), &tidegate_base::config::StoreConfig::default()).await.unwrap();
         let Store { writer: mut write_connection, readers, .. } = store;
         for name in ["damaged-1.db", "damaged-1.db-wal", "before-upgrade-0042.db", "other.db"] {
             std::fs::write(dir.path().join(name), [0; 100]).unwrap();

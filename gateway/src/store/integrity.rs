@@ -14,7 +14,7 @@ use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 use super::chunk::check::{CHUNK_MIGRATION, ChunkCheck};
 use super::migrations::MIGRATIONS;
 use super::{StoreError, connect_options, wal_path, with_suffix};
-use crate::base::process::data_dir::KEYS_DIR;
+use tidegate_base::process::data_dir::KEYS_DIR;
 
 /// Time limit for the check at startup. It is enough to check a small database completely.
 const STARTUP_CHECK_BUDGET: Duration = Duration::from_millis(250);

@@ -70,8 +70,8 @@ pub use self::writes::transaction::Transaction;
 pub use self::writes::transaction::Value;
 pub use self::writes::transaction::WriteEffect;
 pub use self::writes::write_connection::WriteConnection;
-use crate::base::config;
-use crate::base::process::fault_points;
+use tidegate_base::config;
+use tidegate_base::process::fault_points;
 
 /// Name of the database file in the data directory.
 pub const FILE_NAME: &str = "tidegate.db";

@@ -13,7 +13,7 @@ use sqlx::sqlite::SqliteConnection;
 
 use super::backup::{BackupError, TEMP_DIR_NAME, back_up_stopped, ensure_free_space, remove_leftovers};
 use super::{FILE_NAME, StoreError, UPGRADE_BACKUP_PREFIX};
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 
 /// Backs up the database in `dir`, whose newest migration is `format`, unless an interrupted upgrade has already done
 /// so.

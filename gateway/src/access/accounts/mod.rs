@@ -20,7 +20,7 @@ pub use users::UserTable;
 pub use users::device_user_name;
 pub use users::load as load_users;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::store::StoreError;
 
 /// Why a change to tenants or users failed. The text is safe to show to the client, except for store errors.

@@ -7,8 +7,8 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::{Account, AccountError};
 use crate::access::DEFAULT_TENANT;
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::store::{Statement, StoreError, Value};
 
 /// Length of a tenant's name in characters.

@@ -8,9 +8,12 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::{AccountError, TenantTable};
 use crate::access::{DEFAULT_TENANT, Role, Roles, UserRow, check_password_hash, is_guest};
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, short_string};
-use crate::base::message::Tenant;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::short_string;
+use tidegate_base::message::Tenant;
 use crate::store::{Statement, StoreError, Value};
 
 /// The optional fields that describe the person.

@@ -32,8 +32,8 @@ use crate::access::user_map::{ANONYMOUS_USER, UNKNOWN_USER, UserError, UserMap, 
 use crate::access::{
     AuthError, ClientConnection, DEFAULT_TENANT, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal, Roles,
 };
-use crate::base::message::Tenant;
-use crate::base::random::random;
+use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
 
 /// How long an outcome stays in the cache.
 const CACHE_TTL: Duration = Duration::from_secs(60);

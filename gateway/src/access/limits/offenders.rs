@@ -9,8 +9,9 @@ use std::time::Instant;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-use crate::base::message::Tenant;
-use crate::base::telemetry::{LogThrottle, connections_limited};
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::LogThrottle;
+use tidegate_base::telemetry::connections_limited;
 
 /// The least recent offender is forgotten first.
 const MAX_OFFENDERS: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");

@@ -12,9 +12,11 @@ use serde_json::json;
 
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::InvalidInput;
-use crate::base::net::allowed_destinations::{AllowedDestinations, Destination};
-use crate::base::net::outgoing_connections::{is_private, lookup};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::net::allowed_destinations::AllowedDestinations;
+use tidegate_base::net::allowed_destinations::Destination;
+use tidegate_base::net::outgoing_connections::is_private;
+use tidegate_base::net::outgoing_connections::lookup;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::outputs::dead_letters::render_stored_message;
 use super::support::pagination::parse_limit;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::parameters::reject_unknown_parameters;

@@ -10,9 +10,10 @@ use serde::Deserialize;
 
 use crate::access::{AuthError, LoginTokens};
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
-use crate::base::raw_message::{RawMessage, RawProperty};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawProperty;
 use crate::core::error::ApiError;
 use crate::http::caller::client_connection;
 use crate::http::problem::{Problem, ProblemKind};

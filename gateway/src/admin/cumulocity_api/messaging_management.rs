@@ -17,8 +17,8 @@ use crate::admin::api::topics::{
 };
 use crate::admin::site::queue_policy::defaults_key;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::message::Tenant;
-use crate::base::time::timestamps;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
 use crate::engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::retention::eviction_batch::EvictionBatch;
 use super::retention::old_history::OldHistory;
 use crate::admin::AdminState;
-use crate::base::config::FullStorePolicy;
+use tidegate_base::config::FullStorePolicy;
 use crate::core::retention_period::GUARANTEED_DAYS;
 use crate::engine::writer::BackgroundJobError;
 use crate::store::{DatabaseSize, estimate_table_bytes_without_rowid, kept_copy_bytes};

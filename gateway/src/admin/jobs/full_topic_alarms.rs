@@ -12,7 +12,8 @@ use serde_json::json;
 use sqlx::SqlitePool;
 use tokio::time::Instant;
 
-use crate::base::message::{Action, Tenant};
+use tidegate_base::message::Action;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::alarms::raising;
 use crate::core::devices::external_id::{ExternalId, find};

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::accounts;
 use crate::access::accounts::RemovedTenant;
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::devices::managed_object as inventory;
 use crate::dsh::streams::StreamRegistry;
@@ -143,7 +143,7 @@ mod tests {
     /// Sets up a newly removed tenant with objects and settings, and a second tenant.
     async fn set_up(dir: &std::path::Path, setup_sql: &'static str) -> TenantCleanup {
         let Store { mut writer, readers, .. } =
-            Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
+            Store::open(dir, &tidegate_base::config::StoreConfig::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
         let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, ..BacklogLimits::default() };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();

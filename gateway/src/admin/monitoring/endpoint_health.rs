@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::Map;
 
 use crate::admin::AdminState;
-use crate::base::clock::Clock;
-use crate::base::message::Tenant;
-use crate::base::time::timestamps;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 use crate::output::PushConsumer;

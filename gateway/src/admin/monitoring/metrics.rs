@@ -18,8 +18,8 @@ use crate::admin::api::inputs::metrics::observe_inputs;
 use crate::admin::api::mqtt::bridges::observe_bridges;
 use crate::admin::api::topics::monitored_statistics;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::config::FullStorePolicy;
-use crate::base::telemetry::escape_label;
+use tidegate_base::config::FullStorePolicy;
+use tidegate_base::telemetry::escape_label;
 use crate::broker::TenantStatistics;
 use crate::core::error::ApiError;
 use crate::dsh::kafka::{ConnectionState, KafkaStatus};
@@ -279,7 +279,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::base::telemetry::render_snapshot;
+    use tidegate_base::telemetry::render_snapshot;
     use crate::dsh::kafka::StreamStatus;
     use crate::engine::backlog::{HeldStatistics, TopicPolicy};
 

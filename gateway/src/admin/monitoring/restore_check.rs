@@ -8,10 +8,10 @@ use std::path::Path;
 
 use sqlx::SqlitePool;
 
-use crate::base::clock::Clock;
-use crate::base::config::Config;
-use crate::base::process::data_dir::KEYS_DIR;
-use crate::base::time::timestamps;
+use tidegate_base::clock::Clock;
+use tidegate_base::config::Config;
+use tidegate_base::process::data_dir::KEYS_DIR;
+use tidegate_base::time::timestamps;
 use crate::core::retention_period::{DEFAULT_DAYS, GUARANTEED_DAYS, RETENTION_KEY};
 use crate::engine::writer::Writer;
 use crate::store::{Installation, StoreError};

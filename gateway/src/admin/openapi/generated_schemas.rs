@@ -4,9 +4,10 @@
 use serde_json::{Map, Value, json};
 
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
-use crate::base::generated_docs::check_file;
-use crate::base::json::{JsonFields, JsonLimits};
-use crate::base::spec;
+use tidegate_base::generated_docs::check_file;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::spec;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::engine::subscription_extension::PluginRef;

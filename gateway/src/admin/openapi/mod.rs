@@ -51,8 +51,9 @@ mod tests {
     use super::*;
     use crate::admin::console;
     use crate::admin::routes::families;
-    use crate::base::json;
-    use crate::base::json::{JsonFields, JsonLimits};
+    use tidegate_base::json;
+    use tidegate_base::json::JsonFields;
+    use tidegate_base::json::JsonLimits;
     use crate::cumulocity::{alarms, events, measurements, operations};
     use crate::mqtt::websocket;
 

@@ -8,7 +8,7 @@ use super::plan::Planner;
 use super::secrets::SecretPath;
 use crate::admin::AdminState;
 use crate::admin::api::mqtt::bridges::{remove, store};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::bridge::BridgeDefinition;
 
 const KIND: ItemKind = ItemKind::Bridge;

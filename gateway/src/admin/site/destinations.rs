@@ -5,7 +5,7 @@ use super::field_errors::Fields;
 use super::plan::Planner;
 use crate::admin::AdminState;
 use crate::admin::api::destinations::{MAX_DESTINATIONS, allowed, check_without_lookup, store};
-use crate::base::net::allowed_destinations::Destination;
+use tidegate_base::net::allowed_destinations::Destination;
 
 const KIND: ItemKind = ItemKind::Destination;
 

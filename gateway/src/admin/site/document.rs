@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::access::Role;
-use crate::base::json::{MAX_NAME_CHARS, is_too_long};
+use tidegate_base::json::MAX_NAME_CHARS;
+use tidegate_base::json::is_too_long;
 
 /// The name of the one item that `[site]` or `[retention]` describes.
 pub(super) const SETTINGS_NAME: &str = "settings";

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::error::ApiError;
 use crate::input::sources;
 

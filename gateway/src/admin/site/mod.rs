@@ -48,7 +48,7 @@ use self::field_errors::DocumentError;
 pub use self::field_errors::FieldError;
 use crate::access::{DEFAULT_TENANT, Roles};
 use crate::admin::AdminState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::http::caller::Caller;
 
 /// The field that carries a plugin's file in the JSON form.

@@ -12,7 +12,7 @@ use crate::access::{Role, Roles, UserRow, is_guest, unusable_password_hash};
 use crate::admin::AdminState;
 use crate::admin::api::mqtt::broker::{parse_permissions, store_permissions};
 use crate::admin::cumulocity_api::users::{add_users, check_guest_right, user_table};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::TopicPermissions;
 use crate::core::error::ApiError;
 use crate::http::request::json_limits;

@@ -15,7 +15,7 @@ use crate::admin::AdminState;
 use crate::admin::api::outputs::queues::changes::OwnQueue;
 use crate::admin::api::outputs::queues::limits::queue_settings;
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::engine::backlog::{TopicKey, TopicSettings};
 use crate::engine::subscription_extension::PluginRef;

@@ -17,7 +17,7 @@ use crate::admin::api::outputs::handlers::check_access;
 use crate::admin::api::outputs::queues::changes;
 use crate::admin::api::outputs::queues::changes::OutputDefinition;
 use crate::admin::api::outputs::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::check_name;
 use crate::engine::backlog::{ConsumerStatistics, TopicKey};

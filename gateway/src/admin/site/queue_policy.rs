@@ -1,7 +1,7 @@
 //! The default settings of the topics that a site file or an output creates, and the protection of their backlog.
 
 use crate::admin::AdminState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::engine::backlog::{OnFull, TopicKey, TopicPolicy, TopicSettings};
 
 /// The default quota of a topic with an output, which has to outlast an outage of the network.

@@ -3,9 +3,10 @@
 use serde_json::Value;
 
 use super::schema::output_queue_schema;
-use crate::base::generated_docs::check_section;
-use crate::base::spec;
-use crate::base::spec::markdown::{rows, table};
+use tidegate_base::generated_docs::check_section;
+use tidegate_base::spec;
+use tidegate_base::spec::markdown::rows;
+use tidegate_base::spec::markdown::table;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;

@@ -7,7 +7,7 @@ use super::field_errors::{Fields, into_fields, to_text};
 use super::plan::Planner;
 use crate::admin::AdminState;
 use crate::admin::api::storage::retention::{RetentionSpec, apply, preview};
-use crate::base::spec;
+use tidegate_base::spec;
 use crate::core::error::ApiError;
 
 /// `--prune` does not reset the retention time, because all tenants share it. An empty table resets it.

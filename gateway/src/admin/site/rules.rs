@@ -16,7 +16,7 @@ use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
 use super::settings;
 use crate::admin::AdminState;
 use crate::admin::api::rules::validation::{Candidate, RuleValidator, parse_rule};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::plugin::World;
 use crate::rules::spec::{Name, Rule, RuleSpec, check_name};

@@ -10,7 +10,7 @@ use super::document::ItemKind;
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use crate::admin::api::storage::retention::RetentionSpec;
 use crate::admin::openapi;
-use crate::base::spec;
+use tidegate_base::spec;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;

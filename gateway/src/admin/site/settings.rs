@@ -7,7 +7,7 @@ use super::field_errors::{Fields, into_fields, to_text};
 use super::plan::Planner;
 use crate::admin::AdminState;
 use crate::admin::api::rules::validation::{check_location, parse_settings};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::Rule;
 

@@ -4,7 +4,7 @@ use super::field_errors::{Fields, SitePath};
 use super::plan::{Planner, SiteChange};
 use crate::access::Role;
 use crate::admin::AdminState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::devices::creation::create_objects;
 use crate::core::devices::external_id;
 use crate::core::devices::external_id::ExternalId;

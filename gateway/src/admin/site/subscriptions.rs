@@ -11,7 +11,7 @@ use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
 use super::subscription_source::SubscriptionSource;
 use crate::admin::AdminState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::{Subscription, check_name};
 use crate::core::subscriptions::subscription_changes;

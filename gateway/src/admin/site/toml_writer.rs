@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use serde_json::{Map, Value};
 
-use crate::base::telemetry::escape_controls;
+use tidegate_base::telemetry::escape_controls;
 
 /// Longer values are spread over several lines.
 const MAX_LINE_CHARS: usize = 120;

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::routes::{RouteFields, Routes};
-use crate::base::json::InvalidInput;
-use crate::base::spec;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::spec;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
 use crate::client::mqtt::login_options::LoginFields;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::definition::BridgeDefinition;
 use super::status::BridgeStatus;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::client::BrokerSession;
 use crate::broker::permissions::refusing_session::RefusingSession;
 use crate::broker::service::Broker;

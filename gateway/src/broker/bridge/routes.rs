@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::broker::permissions::reserved_topics::{SHARE_PREFIX, is_reserved};
 use crate::mqtt::topics::{check_filter, filters_overlap};
 

@@ -6,8 +6,8 @@ use std::time::Instant;
 use serde::Serialize;
 
 use super::definition::BridgeDefinition;
-use crate::base::message::Tenant;
-use crate::base::text::shorten;
+use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
 use crate::broker::permissions::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]

@@ -17,7 +17,7 @@ use super::local_session::LocalSession;
 use super::outgoing::OutgoingMessages;
 use super::status::{BridgeState, BridgeStatus};
 use super::suspects::Suspects;
-use crate::base::config::PushConfig;
+use tidegate_base::config::PushConfig;
 use crate::client::connector::PushConnector;
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, Reconnection};

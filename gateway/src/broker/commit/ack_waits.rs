@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 
 /// Enough for a round trip over Wi-Fi, and less than a flush of an SD card.
 const ACK_TIMEOUT: Duration = Duration::from_millis(20);

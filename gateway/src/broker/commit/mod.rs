@@ -27,7 +27,7 @@ use super::state::BrokerState;
 use super::stored::statements;
 use super::topics::retained::RetainedMessage;
 use super::topics::subscriptions::SessionId;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
 use crate::store::Statement;
 

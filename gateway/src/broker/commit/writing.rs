@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::pending_writes::QueuedWrite;
 use super::{Commit, CommitOutcome, PlannedWrite};
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::broker::durable_subscribers::{DurableSubscriber, Handover};
 use crate::broker::stored::statements;
 use crate::engine::writer::{Change, CommitReply, WriteError, Writer};

@@ -11,7 +11,8 @@
 //! Messages are not charged to sessions as they arrive, because one message is shared by all its receivers, and because
 //! that would slow down every delivery.
 
-use crate::base::config::{FullStorePolicy, MqttConfig};
+use tidegate_base::config::FullStorePolicy;
+use tidegate_base::config::MqttConfig;
 use crate::broker::session_state::SessionState;
 
 /// Even a tiny store has space for one message of the default maximum size.

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use metrics::{Counter, counter};
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// Why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::topics::subscriptions::SessionId;
 
 /// What one session uses.

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use metrics::{Counter, counter};
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// A limit on the sum of several clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

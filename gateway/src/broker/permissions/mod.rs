@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use self::acl::{AccessRule, Grant, acl_rules, check_acl_line, denied_filter, insert_names};
 use self::reserved_topics::is_reserved;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::mqtt::topics::{check_filter, filter_covers, filters_overlap};
 
 const MAX_FILTERS: usize = 100;

@@ -8,8 +8,9 @@ use std::future::{pending, ready};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use crate::base::message::Tenant;
-use crate::base::telemetry::{RefusalReason, RefusedPublication};
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::RefusalReason;
+use tidegate_base::telemetry::RefusedPublication;
 use crate::mqtt::codec::{IncomingPublication, Reason, ReasonCode, SubscribeRequest};
 use crate::mqtt::session::{DeliveryTag, SendQuota, Session, SessionEvent, SubscribeError};
 

@@ -1,6 +1,6 @@
 //! Tells the topics of the gateway's other APIs from ordinary ones.
 
-use crate::base::text::shorten;
+use tidegate_base::text::shorten;
 use crate::mqtt::topics::{SYS_PREFIX, check_name};
 
 /// Error messages shorten longer topics.

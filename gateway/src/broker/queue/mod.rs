@@ -17,7 +17,7 @@ pub(super) use self::waiting::Span;
 pub(super) use self::waiting::SpanRow;
 pub(super) use self::waiting::WaitingMessages;
 use super::commit::released_rows::{RowSummary, StoredMessage};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::mqtt::codec::{AckType, PacketAck, Reason};
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
 use crate::mqtt::session::SessionEvent;

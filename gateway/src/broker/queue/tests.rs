@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::broker::commit::released_rows::SharedReleasedRows;
 use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::transmission::Outbound;

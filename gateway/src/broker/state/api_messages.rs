@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::BrokerState;
 use super::own_messages::NO_SESSION;
 use crate::access::Principal;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::commit::receipt::Receipt;
 use crate::broker::permissions::reserved_topics::check_ordinary_topic;
 use crate::broker::session_state::{ClientSignals, SessionState};

@@ -3,7 +3,7 @@
 use super::limits::MemoryRequest;
 use super::{BrokerState, session_removed};
 use crate::access::Principal;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::commit::pending_writes::QueuedWrite;
 use crate::broker::limits::drops::DropReason;
 use crate::broker::limits::statistics::SharedLimit;

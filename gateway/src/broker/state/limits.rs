@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::BrokerState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::limits::drops::DropReason;
 use crate::broker::limits::ranking::{SessionUsage, UsageRanking};
 use crate::broker::limits::statistics::SharedLimit;

@@ -5,8 +5,10 @@ use std::sync::{Arc, LazyLock};
 use tokio::time::Instant;
 
 use super::{BrokerState, session_removed};
-use crate::base::message::Tenant;
-use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::LogThrottle;
+use tidegate_base::telemetry::RefusalReason;
+use tidegate_base::telemetry::RefusedPublication;
 use crate::broker::commit::pending_writes::RoutedMessage;
 use crate::broker::commit::released_rows::StoredMessage;
 use crate::broker::durable_subscribers::Publisher;

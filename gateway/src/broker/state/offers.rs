@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::BrokerState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::commit::pending_writes::{LOST_FOR_INPUT, RoutedMessage, record_loss};
 use crate::broker::commit::receipt::Receipt;
 use crate::broker::durable_subscribers::Handover;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::BrokerState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::limits::drops::DropReason;
 use crate::broker::permissions::TopicAccess;
 use crate::broker::topics::subscriptions::SessionId;

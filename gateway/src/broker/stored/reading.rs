@@ -10,7 +10,7 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 
 use super::encoding::{EncodedReceivers, ReceiverList, ReceiverRecord, ReceiverSession, row_disk_bytes};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::broker::commit::released_rows::{RowSize, RowSummary};
 use crate::broker::queue::{Span, SpanRow};
 use crate::broker::topics::subscriptions::SessionId;

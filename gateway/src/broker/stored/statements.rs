@@ -7,7 +7,7 @@ use prost::Message;
 use super::encoding::{
     InFlightList, ReceiverList, ReceiverRecord, RetainedOriginRecord, encode_options, row_disk_bytes,
 };
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::commit::pending_writes::RoutedMessage;
 use crate::broker::commit::released_rows::{RowSize, RowSummary};
 use crate::broker::permissions::TopicPermissions;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tokio::task::yield_now;
 
 use super::recent::RecentMessage;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 use crate::broker::service::Broker;
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::{TopicFilter, compare_keys, filters_overlap};

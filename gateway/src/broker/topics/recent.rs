@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use lru::LruCache;
 
-use crate::base::config::Profile;
+use tidegate_base::config::Profile;
 use crate::mqtt::message::ApplicationMessage;
 
 /// Longer payloads are truncated.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use crate::base::config::MqttConfig;
+use tidegate_base::config::MqttConfig;
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, value_bytes};
 

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::mqtt::{MqttClient, MqttEvent};
 use super::retry::ConnectError;
 use super::{GatewayClient, REQUEST_TIMEOUT, Socket};
-use crate::base::notification_frame::BASE64_HEADER;
+use tidegate_base::notification_frame::BASE64_HEADER;
 use crate::cli::terminal::escape_line;
 
 /// Time allowed for the closing handshake before the socket is dropped.

@@ -34,9 +34,13 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 use self::retry::ConnectError;
 use super::terminal::escape_line;
 use crate::access::DEFAULT_TENANT;
-use crate::base::net::connection_errors::{Misconfiguration, is_caused_by, root_cause};
-use crate::base::net::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
-use crate::base::tls;
+use tidegate_base::net::connection_errors::Misconfiguration;
+use tidegate_base::net::connection_errors::is_caused_by;
+use tidegate_base::net::connection_errors::root_cause;
+use tidegate_base::net::outgoing_connections::AddressPolicy;
+use tidegate_base::net::outgoing_connections::OutgoingStream;
+use tidegate_base::net::outgoing_connections::RemoteHost;
+use tidegate_base::tls;
 use crate::core::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;

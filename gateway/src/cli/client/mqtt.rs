@@ -17,7 +17,7 @@ use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
 use super::retry::ConnectError;
 use super::{GatewayClient, MAX_FRAME_BYTES, REQUEST_TIMEOUT};
-use crate::base::net::connection_errors::root_cause;
+use tidegate_base::net::connection_errors::root_cause;
 
 const KEEP_ALIVE_SECS: u16 = 60;
 

@@ -18,7 +18,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::access::generate_password;
-use crate::base::process::current_process::{environment, executable_path};
+use tidegate_base::process::current_process::environment;
+use tidegate_base::process::current_process::executable_path;
 use crate::cli::client::{ClientArgs, GatewayClient};
 
 pub(super) const ADMIN_USER: &str = "edge/admin";

@@ -10,8 +10,8 @@ use tokio::time::{MissedTickBehavior, interval_at, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::tally::{DemoTopic, LastSeenIds, MessageKey, MessageKind, Tally};
-use crate::base::clock::Clock;
-use crate::base::time::timestamps;
+use tidegate_base::clock::Clock;
+use tidegate_base::time::timestamps;
 use crate::cli::client::consumer::{Consumer, ConsumerSpec, ParsedFrame, unless_stopped};
 use crate::cli::client::mqtt::MqttClient;
 use crate::cli::client::retry::ConnectError;

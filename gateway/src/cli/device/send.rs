@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::{find_by_serial, parse_serial};
-use crate::base::net::backoff::ExponentialBackoff;
+use tidegate_base::net::backoff::ExponentialBackoff;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::{ConnectError, RECONNECT_BACKOFF, next_delay};
 use crate::cli::client::{GatewayClient, REQUEST_TIMEOUT};

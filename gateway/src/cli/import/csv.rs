@@ -14,10 +14,12 @@ use serde_json::{Value, json};
 
 use crate::admin::api::history_query::HISTORY_PATH;
 use crate::admin::api::storage::retention::RETENTION_PATH;
-use crate::base::text::shorten;
-use crate::base::text::text_encoding::read_spreadsheet_text;
-use crate::base::time::timestamps::{DAY_MS, format_ms};
-use crate::base::time::{time_zones, timestamps};
+use tidegate_base::text::shorten;
+use tidegate_base::text::text_encoding::read_spreadsheet_text;
+use tidegate_base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_base::time::time_zones;
+use tidegate_base::time::timestamps;
 use crate::cli::client::{self, GatewayClient};
 use crate::cli::terminal::{eprint, print, show_progress, text};
 use crate::core::csv_readings::{self, ColumnSelection, CsvTable, Sample};

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use crate::admin::api::inputs::discovery::ENTITY_STATES;
 use crate::admin::api::inputs::input_json::InputJson;
-use crate::base::json::{JsonFields, JsonLimits};
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, plugin_name, table, text};
 use crate::input::{InputSpec, sources};

@@ -7,8 +7,12 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::options::{DecoderChoice, InputOptions};
-use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
-use crate::base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::is_null;
+use tidegate_base::json::write_field;
+use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
+use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::detect_language;
 use crate::cli::plugin::upload;

@@ -5,7 +5,7 @@ use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use super::without_hidden_commands;
-use crate::base::generated_docs::check_section;
+use tidegate_base::generated_docs::check_section;
 use crate::cli::Cli;
 use crate::cli::client::GATEWAY_HEADING;
 

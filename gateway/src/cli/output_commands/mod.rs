@@ -23,7 +23,7 @@ use super::client::{self, ClientArgs, GatewayClient};
 use super::terminal::{eprint, print, print_result, text};
 use crate::admin::api::devices::DEVICES_PATH;
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
-use crate::base::telemetry::escape_controls;
+use tidegate_base::telemetry::escape_controls;
 use crate::core::paging::MAX_PAGE_SIZE;
 use crate::core::subscriptions::errors::DISCARD_STATE_HINT;
 use crate::core::subscriptions::subscription::check_name;

@@ -8,8 +8,9 @@ use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
 
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
-use crate::base::json::{self, InvalidInput};
-use crate::base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
 use crate::cli::terminal::text;

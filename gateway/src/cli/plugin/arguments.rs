@@ -9,8 +9,9 @@ use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::admin::api::inputs::INPUTS_PATH;
-use crate::base::json::{self, InvalidInput};
-use crate::base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::terminal::{cell, eprint};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::http::request::encode_path_segment;

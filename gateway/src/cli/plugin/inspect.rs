@@ -18,7 +18,7 @@ use super::{explain_input, sample_input};
 use crate::admin::api::plugins::sample_validation::ValidationFailure;
 use crate::admin::api::plugins::samples;
 use crate::admin::api::plugins::samples::{BatchFault, VerdictCounts};
-use crate::base::json::JsonLimits;
+use tidegate_base::json::JsonLimits;
 use crate::cli::client::{self, ClientArgs, GatewayClient};
 use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
 use crate::cli::terminal::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};

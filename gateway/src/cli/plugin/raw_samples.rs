@@ -61,7 +61,7 @@ impl PayloadArgs {
 pub(super) fn read_stdin() -> anyhow::Result<Vec<Box<RawValue>>> {
     let to_json = |sample: InputSample| {
         let location = sample.location();
-        crate::base::json::parse::<Box<RawValue>>(sample.text.as_bytes()).context(location)
+        tidegate_base::json::parse::<Box<RawValue>>(sample.text.as_bytes()).context(location)
     };
     sample_input::raw_from_stdin().map(|sample| sample.and_then(to_json)).collect()
 }

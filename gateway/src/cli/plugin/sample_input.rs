@@ -10,9 +10,10 @@ use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::base::json;
-use crate::base::json::{JsonFields, JsonLimits};
-use crate::base::text::text_encoding::decode;
+use tidegate_base::json;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::text::text_encoding::decode;
 use crate::core::api::Api;
 
 /// Size limit for one JSON text.

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::admin::api::plugins::sample_runner::{Sample, SampleRunner};
 use crate::admin::api::plugins::samples::{TrialOutcome, VerdictCounts};
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::cli::terminal::print;
 use crate::plugin::model::exchange::{format_bytes, printable_text};
 use crate::plugin::{

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::admin::api::rules::spec_fields;
 use crate::admin::site::toml_writer::format_site;
-use crate::base::time::time_zones;
+use tidegate_base::time::time_zones;
 use crate::cli::site::apply::{items, warnings};
 use crate::cli::terminal::{cell, eprint, table, text};
 

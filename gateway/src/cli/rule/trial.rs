@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::admin::api::rules::TRIALS_PATH;
-use crate::base::text::suggestion;
-use crate::base::text::text_encoding::read_spreadsheet_text;
+use tidegate_base::text::suggestion;
+use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use crate::cli::client::GatewayClient;
 use crate::cli::site::apply::{field_errors, items};
 use crate::cli::site::reader::SiteFile;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::base::config::ListenAddr;
-use crate::base::process::data_dir;
+use tidegate_base::config::ListenAddr;
+use tidegate_base::process::data_dir;
 
 /// `tidegate serve`
 #[derive(clap::Args, Clone, Debug)]

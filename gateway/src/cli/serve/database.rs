@@ -6,7 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 
-use crate::base::config::{self, Durability};
+use tidegate_base::config;
+use tidegate_base::config::Durability;
 use crate::store::{self, DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
 
 /// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that

@@ -11,10 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::errors::StartErrors;
 use super::{network_banner, systemd};
-use crate::base::config::{self, ListenAddr};
-use crate::base::process::supervisor::supervised;
-use crate::base::tls::client_certificates::ClientCaVerifier;
-use crate::base::tls::{self, ServerCertificate};
+use tidegate_base::config;
+use tidegate_base::config::ListenAddr;
+use tidegate_base::process::supervisor::supervised;
+use tidegate_base::tls::client_certificates::ClientCaVerifier;
+use tidegate_base::tls;
+use tidegate_base::tls::ServerCertificate;
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::http::accept::ConnectionLimits;
 use crate::http::listener::HttpListener;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::SITE_PATH;
 use crate::admin::site::PLUGIN_CONTENT;
 use crate::admin::site::toml_writer::{format_site, secret_variables};
-use crate::base::telemetry::escape_controls;
+use tidegate_base::telemetry::escape_controls;
 use crate::cli::client::ClientArgs;
 use crate::cli::terminal::{eprint, print, text};
 

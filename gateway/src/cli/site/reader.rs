@@ -15,7 +15,9 @@ use toml::de::{DeTable, DeValue};
 
 use crate::admin::site::toml_writer::format_key;
 use crate::admin::site::{FieldError, PLUGIN_CONTENT};
-use crate::base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
+use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
+use tidegate_base::text::text_encoding::read_spreadsheet_text;
+use tidegate_base::text::text_encoding::read_text;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 use crate::cli::terminal::eprint;
 

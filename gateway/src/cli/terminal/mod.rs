@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::base::telemetry::escape_controls;
+use tidegate_base::telemetry::escape_controls;
 use crate::core::fields::parse_id;
 
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::text;
-use crate::base::telemetry::escape_controls;
+use tidegate_base::telemetry::escape_controls;
 
 /// Enough for a LoRaWAN uplink with its metadata.
 const MAX_PAYLOAD_CHARS: usize = 2_000;

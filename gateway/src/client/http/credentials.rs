@@ -8,7 +8,7 @@ use hyper::Uri;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 
 use super::uri::parse_uri;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::field_checks::MAX_HEADER_BYTES;
 
 pub const TOKEN_PLACEHOLDER: &str = "{token}";

@@ -34,9 +34,9 @@ use super::connector::PushConnector;
 use super::endpoint::PushEndpoint;
 use super::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
 use super::secret_filter::SecretFilter;
-use crate::base::clock::Clock;
-use crate::base::config;
-use crate::base::net::outgoing_connections::OutgoingStream;
+use tidegate_base::clock::Clock;
+use tidegate_base::config;
+use tidegate_base::net::outgoing_connections::OutgoingStream;
 
 const MAX_RESPONSE_HEADER_BYTES: usize = 64 << 10;
 /// Limits on reading a response body that is needed only for an error text, or so that the connection can be reused.

@@ -4,7 +4,7 @@ use hyper::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use rustls::pki_types::ServerName;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::{MAX_URI_BYTES, check_bytes};
 

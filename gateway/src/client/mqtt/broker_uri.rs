@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::login_options::{LoginFields, LoginOptions, check_mqtt_string};
 pub use super::strings::MAX_STRING_BYTES;
 use super::strings::is_disallowed;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::connector::PushConnector;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::check_bytes;

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::sas_token::SasSigner;
 use super::strings::{MAX_STRING_BYTES, is_disallowed};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::connection_options::{ConnectionFields, ConnectionOptions};
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::{check_bytes, default_qos};

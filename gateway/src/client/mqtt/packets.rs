@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rumqttc::{PublishProperties, RetainForwardRule};
 
 use super::refusals::BrokerRefusal;
-use crate::base::random::random;
+use tidegate_base::random::random;
 use crate::client::failure::PushFailure;
 
 /// Limit on the unacknowledged messages in each direction.

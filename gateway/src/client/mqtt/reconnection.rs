@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::config::PushConfig;
-use crate::base::random::random_fraction;
+use tidegate_base::config::PushConfig;
+use tidegate_base::random::random_fraction;
 use crate::client::failure::PushFailure;
 
 /// Only a connection that lasts this long resets the backoff, because a broker may close each one after the login.

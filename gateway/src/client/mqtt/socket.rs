@@ -10,8 +10,8 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::broker_uri::{BrokerLogin, default_websocket_port};
 use super::packets::MAX_OVERHEAD_BYTES;
-use crate::base::net::outgoing_connections::OutgoingStream;
-use crate::base::net::websocket_stream::WebSocketByteStream;
+use tidegate_base::net::outgoing_connections::OutgoingStream;
+use tidegate_base::net::websocket_stream::WebSocketByteStream;
 use crate::client::connector::PushConnector;
 use crate::client::endpoint::PushEndpoint;
 

@@ -10,9 +10,12 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqliteExecutor};
 
 use crate::access::Role;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::object;

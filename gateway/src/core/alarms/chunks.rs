@@ -3,7 +3,7 @@
 use tokio::sync::OwnedMutexGuard;
 
 use super::alarm::Alarm;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::device_data::list;

@@ -68,7 +68,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::json::{JsonFields, JsonLimits};
+    use tidegate_base::json::JsonFields;
+    use tidegate_base::json::JsonLimits;
     use crate::core::alarms::alarm::parse;
 
     fn alarm() -> Alarm {

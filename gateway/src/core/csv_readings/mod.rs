@@ -11,8 +11,9 @@ use std::fmt::Display;
 use jiff::tz::TimeZone;
 
 use self::rows::RowReader;
-use crate::base::text::text_encoding::BYTE_ORDER_MARK;
-use crate::base::time::time_input::{is_local_time, parse_time};
+use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_base::time::time_input::is_local_time;
+use tidegate_base::time::time_input::parse_time;
 use crate::plugin::DeviceValue;
 
 /// The header can follow a title or comments.

@@ -1,7 +1,7 @@
 //! Selects measurements, events, alarms or operations. `filter_sql.rs` translates a filter to SQL, and
 //! `core/history/selection.rs` to a selection of measurements.
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::devices::hierarchy::{InventoryIndex, TraversalLimitExceeded};
 use crate::core::devices::relation::LinkKind;
 use crate::store::chunk::Position;

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::ingestible::Ingestible;
 use super::object::{Arrival, NewObject};
-use crate::base::message::{Action, Message};
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::reported::{ReportedValues, ValueReport};

@@ -2,7 +2,8 @@
 
 use super::object::NewObject;
 use super::object_kind::DeviceObject;
-use crate::base::json::{InvalidInput, JsonFields};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
 use crate::engine::writer::Change;
 use crate::store::ObjectRow;
 

@@ -3,8 +3,13 @@
 use std::borrow::Cow;
 
 use super::object::raw_field;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::{Action, Message, Tenant};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
 use crate::core::api::Api;
 
 /// Builds the message for an object, given its body as `api` renders it.

@@ -5,10 +5,13 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonField, JsonFields, MAX_NAME_CHARS};
-use crate::base::time::timestamps;
-use crate::base::time::timestamps::TimeError;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::MAX_NAME_CHARS;
+use tidegate_base::time::timestamps;
+use tidegate_base::time::timestamps::TimeError;
 use crate::core::fields::{missing_fields_error, parse_id_value, push_decimal, push_self, push_text, scalar_text};
 
 /// Fields that the gateway sets. Values from clients are ignored.

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::ingest::{IngestRequest, prepare, prepare_each};
 use super::ingestible::Ingestible;
 use super::object::NewObject;
-use crate::base::process::supervisor::supervised;
+use tidegate_base::process::supervisor::supervised;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::{react, store_reaction};

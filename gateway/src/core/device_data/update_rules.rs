@@ -7,8 +7,11 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::object::with_braces;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::fields::{check_name, scalar_text};
 
 /// A field that a PUT sets: its name and raw value.

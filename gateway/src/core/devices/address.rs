@@ -6,7 +6,7 @@
 use hyper::StatusCode;
 
 use super::external_id_index::SERIAL_TYPE;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::external_id;
 use super::external_id::ExternalId;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::store::Statement;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 
 /// The number of open connections of each connected device. Cheap to clone.
 #[derive(Clone, Default)]

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// A stuck plugin must not prevent a deletion.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);

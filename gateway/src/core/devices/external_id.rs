@@ -4,9 +4,13 @@
 use hyper::StatusCode;
 use sqlx::{Row as _, SqliteExecutor};
 
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS, is_too_long};
-use crate::base::message::Tenant;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::MAX_NAME_CHARS;
+use tidegate_base::json::is_too_long;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::fields::{missing_fields_error, scalar_text};
 use crate::store::{Statement, Value};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 
 /// The type of external id that identifies a device, unless a client says otherwise.
 pub const SERIAL_TYPE: &str = "c8y_Serial";

@@ -12,8 +12,8 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::external_id_index::ExternalIdIndex;
 use super::object_shares::ObjectShares;
 use super::relation::{LinkKind, LinkSide, Relation};
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 use crate::plugin::SourceDirectory;
 
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, 150 bytes per external id, and

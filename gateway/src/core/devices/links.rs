@@ -8,7 +8,7 @@ use hyper::StatusCode;
 
 use super::relation::LinkKind;
 use super::storage::not_found;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;

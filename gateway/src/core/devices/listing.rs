@@ -7,7 +7,7 @@ use sqlx::{FromRow, Row as _};
 
 use super::address::{ambiguous_address, candidates, no_such_device};
 use crate::access::Role;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;

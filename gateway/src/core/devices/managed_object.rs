@@ -12,9 +12,12 @@ use super::external_id::ExternalId;
 use super::hierarchy::InventoryIndex;
 use super::relation::{LinkKind, Relation};
 use super::{availability, external_id};
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
-use crate::base::message::Tenant;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
 use crate::core::device_data::object;
 use crate::core::device_data::object::{parse_time, raw_field, stored_text};
 use crate::core::device_data::table_mapping::id_list;
@@ -498,7 +501,7 @@ mod tests {
     #[tokio::test]
     async fn stored_objects_are_read_and_indexed() {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
+        let mut store = Store::open(dir.path(), &tidegate_base::config::StoreConfig::default()).await.unwrap();
         let first = object(r#"{"type":"t","a":{"name":1},"name":"pump \"1\""}"#);
         assert_eq!(first.name().as_deref(), Some("pump \"1\""));
         let second = object(r#"{"c8y_IsDevice":{}}"#);

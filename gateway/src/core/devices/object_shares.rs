@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::store::{Statement, Value};
 
 /// The part of a limit that is reserved.

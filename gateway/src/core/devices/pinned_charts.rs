@@ -8,10 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::address::split_value_address;
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
-use crate::base::spec;
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::spec;
+use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::store::{Statement, Value};

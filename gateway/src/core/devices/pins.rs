@@ -2,7 +2,7 @@
 
 use sqlx::SqlitePool;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::store::{Statement, Value};
 
 /// For each tenant.

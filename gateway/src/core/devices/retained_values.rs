@@ -9,7 +9,7 @@ use futures_util::TryStreamExt as _;
 use sqlx::SqlitePool;
 
 use super::descriptions::MAX_DESCRIBED_VALUES;
-use crate::base::reading::for_each_reading;
+use tidegate_base::reading::for_each_reading;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
 use crate::core::measurements::value_search::CurrentValue;
@@ -89,8 +89,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::super::descriptions::{self, ValueDescription, describe_statement, forget_statement};
     use super::*;
-    use crate::base::config::StoreConfig;
-    use crate::base::reading::DiscreteValue;
+    use tidegate_base::config::StoreConfig;
+    use tidegate_base::reading::DiscreteValue;
     use crate::store::{Store, Transaction};
 
     async fn commit(store: &mut Store, statements: Vec<Statement>) {

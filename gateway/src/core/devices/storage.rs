@@ -6,8 +6,10 @@ use bytes::Bytes;
 
 use super::managed_object;
 use super::managed_object::ManagedObject;
-use crate::base::message::{Action, Message, Tenant};
-use crate::base::time::timestamps;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::error::ApiError;

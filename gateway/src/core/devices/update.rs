@@ -2,7 +2,7 @@
 
 use super::managed_object::ManagedObject;
 use super::storage::{build_message, load, render, submit, update_index, update_statement};
-use crate::base::message::Action;
+use tidegate_base::message::Action;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;

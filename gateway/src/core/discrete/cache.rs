@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 
 use super::device_state::{DiscreteState, DiscreteStates, UpdateKind, ValueUpdate};
 use super::{ONLINE, rows};
-use crate::base::message::Tenant;
-use crate::base::reading::{DiscreteValue, NamedDiscreteValues};
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_base::reading::NamedDiscreteValues;
 use crate::core::device_data::object::{Arrival, NewObject};
 use crate::core::error::ApiError;
 use crate::http::shared_state::SharedState;

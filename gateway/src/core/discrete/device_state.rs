@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher as _;
 
-use crate::base::reading::{DiscreteValue, for_each_value};
-use crate::base::time::timestamps::DAY_MS;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_base::reading::for_each_value;
+use tidegate_base::time::timestamps::DAY_MS;
 use crate::core::device_data::object::NewObject;
 
 pub const MAX_VALUES_PER_DEVICE: usize = 100;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use futures_util::TryStreamExt as _;
 
 use super::device_state::{DiscreteStates, UpdateKind, ValueState, ValueUpdate};
-use crate::base::message::Tenant;
-use crate::base::reading::DiscreteValue;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::DiscreteValue;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;

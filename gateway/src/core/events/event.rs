@@ -5,7 +5,9 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use crate::access::Role;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::ingestible::Ingestible;

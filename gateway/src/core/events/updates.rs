@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::event::Event;
-use crate::base::message::Action;
+use tidegate_base::message::Action;
 use crate::core::App;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;

@@ -14,7 +14,7 @@ use super::rows::{Columns, scan_sql};
 use super::sealed_cursor::{RowRebuilder, SealedCursor};
 use super::selection::Selection;
 use super::{counting, lookup, merge};
-use crate::base::config::StoreConfig;
+use tidegate_base::config::StoreConfig;
 use crate::core::device_data::filter::{ObjectFilter, TimeRange};
 use crate::core::device_data::list::ListError;
 use crate::core::measurements::storage::list;

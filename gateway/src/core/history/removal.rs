@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use rusqlite::{Connection, OptionalExtension as _};
 
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::store::chunk::{self, Chunk, ChunkError, table};
 use crate::store::{LongReads, Statement, StoreError, report_damaged_chunk};
 

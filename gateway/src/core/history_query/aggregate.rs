@@ -1,6 +1,6 @@
 //! Summarizes one value over one step.
 
-use crate::base::reading::DiscreteValue;
+use tidegate_base::reading::DiscreteValue;
 use crate::store::chunk::SeriesStatistics;
 
 /// The largest power of ten that a float represents exactly.

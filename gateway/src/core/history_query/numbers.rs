@@ -10,7 +10,7 @@ use super::latest::LatestSearch;
 use super::page::{EntryData, HistoryPage};
 use super::series_set::SeriesSet;
 use super::steps::Steps;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::core::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::core::history::rows::{MeasurementRef, for_each_row};
 use crate::core::history::selection::Selection;

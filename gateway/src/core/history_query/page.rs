@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Instant;
 
-use crate::base::reading::DiscreteValue;
+use tidegate_base::reading::DiscreteValue;
 use crate::store::chunk::{Position, SeriesStatistics};
 
 /// One item in the history of a value.

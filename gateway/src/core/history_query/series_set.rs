@@ -1,6 +1,8 @@
 //! The series of one device that a query reads.
 
-use crate::base::reading::{NamedValue, ValueName, for_each_value};
+use tidegate_base::reading::NamedValue;
+use tidegate_base::reading::ValueName;
+use tidegate_base::reading::for_each_value;
 use crate::core::history::rows::MeasurementRef;
 use crate::store::{Snapshot, StoreError};
 

@@ -6,9 +6,10 @@ use jiff::civil::{Date, DateTime, Time, date};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::base::text::shorten;
-use crate::base::time::time_input::parse_span;
-use crate::base::time::timestamps::{DAY_MS, HOUR_MS};
+use tidegate_base::text::shorten;
+use tidegate_base::time::time_input::parse_span;
+use tidegate_base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::HOUR_MS;
 
 const MAX_MONTHS: i64 = 1200;
 const MONTH_MS: i64 = 30 * DAY_MS;
@@ -134,8 +135,8 @@ fn parse_length(text: &str) -> Option<StepLength> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::time::time_zones;
-    use crate::base::time::timestamps::parse;
+    use tidegate_base::time::time_zones;
+    use tidegate_base::time::timestamps::parse;
 
     fn steps(length: &str, zone: &str) -> Steps {
         Steps::parse(length, &time_zones::find(zone).unwrap()).unwrap()

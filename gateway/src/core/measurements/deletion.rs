@@ -7,7 +7,7 @@ use rusqlite::OptionalExtension as _;
 
 use super::measurement::Measurement;
 use super::storage;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::device_data::deletion::{DeletableObject, ROWS_PER_DELETE, deletion_request};
 use crate::core::device_data::filter::ObjectFilter;

@@ -6,7 +6,8 @@
 //! chunk summaries, and saves a cursor for the next request. The series stays listed until the scan is complete.
 
 use crate::access::Role;
-use crate::base::reading::{ValueName, for_each_value};
+use tidegate_base::reading::ValueName;
+use tidegate_base::reading::for_each_value;
 use crate::core::devices::storage::not_found;
 use crate::core::error::ApiError;
 use crate::core::history::chunk_cursor::ChunkCursor;

@@ -9,9 +9,11 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use bytes::Bytes;
 
 use crate::access::Role;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonField, JsonFields};
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::ingestible::Ingestible;
@@ -165,7 +167,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::base::json::JsonLimits;
+    use tidegate_base::json::JsonLimits;
 
     const TIME_MS: i64 = 1_630_672_141_664;
 

@@ -1,4 +1,4 @@
-//! Measurements: their fields and storage. [`crate::base::reading`] extracts their values.
+//! Measurements: their fields and storage. [`tidegate_base::reading`] extracts their values.
 
 pub mod current_values;
 mod deletion;

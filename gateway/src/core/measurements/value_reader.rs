@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::value_search::ValueSearch;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::core::history::lookup;

@@ -7,8 +7,12 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
 
-use crate::base::json::InvalidInput;
-use crate::base::reading::{DiscreteValue, NamedValue, Reading, ValueName, for_each_value};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_base::reading::NamedValue;
+use tidegate_base::reading::Reading;
+use tidegate_base::reading::ValueName;
+use tidegate_base::reading::for_each_value;
 use crate::store::chunk::Position;
 
 /// Longer units are cut off, to limit the memory of a value.

@@ -6,8 +6,11 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use crate::access::Role;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::App;
 use crate::core::alarms::alarm::parse_enum;
 use crate::core::api::Api;

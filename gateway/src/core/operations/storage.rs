@@ -10,9 +10,11 @@ use super::executor::{COMMAND_FRAGMENT, Requester, SET_VALUE_FRAGMENT, executor}
 use super::operation;
 use super::operation::Operation;
 use crate::access::Role;
-use crate::base::json::InvalidInput;
-use crate::base::message::{Action, Message, Tenant};
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
 use crate::core::error::ApiError;

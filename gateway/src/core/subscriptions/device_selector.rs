@@ -5,7 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::message::{Message, Tenant};
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::fields::parse_id;

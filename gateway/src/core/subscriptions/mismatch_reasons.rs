@@ -3,7 +3,8 @@
 //! The reasons are computed separately from the subscription index, and tested against it.
 
 use super::subscription::{Subscription, SubscriptionContext};
-use crate::base::message::{Action, Message};
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
 use crate::core::api::Api;
 
 impl Subscription {

@@ -12,7 +12,7 @@ use sqlx::Row as _;
 use super::subscription::Subscription;
 use super::subscription_index::SubscriptionIndex;
 use super::subscription_plugins::build_route;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::engine::plugin_registry::PluginRegistry;
 use crate::engine::routing_table::RoutingTable;

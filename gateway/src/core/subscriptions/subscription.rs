@@ -7,9 +7,9 @@ use serde_json::{Map, Value};
 
 use super::device_selector::DeviceSelector;
 use crate::access::Role;
-use crate::base::json;
-use crate::base::json::InvalidInput;
-use crate::base::message::Action;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Action;
 use crate::core::api::Api;
 use crate::core::fields::parse_id;
 use crate::engine::backlog::owning_output;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::subscription::{Subscription, SubscriptionContext};
 use super::subscription_plugins::build_route;
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
 use crate::engine::subscription_extension::{PluginPosition, SubscriptionExtension};

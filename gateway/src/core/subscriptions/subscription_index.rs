@@ -18,8 +18,11 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::device_selector::DeviceSelector;
 use super::subscription::Subscription;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::{Action, Message, SourceId, Tenant};
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::SourceId;
+use tidegate_base::message::Tenant;
 use crate::core::api::Api;
 use crate::core::devices::hierarchy::{InventoryIndex, TraversalLimitExceeded};
 use crate::core::fields::parse_id;
@@ -284,7 +287,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::base::message::Action;
+    use tidegate_base::message::Action;
 
     fn message(tenant: &str, api: Api, source: u64) -> Message {
         let (tenant, api, source) = (tenant.into(), api.into(), source_id(source));

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::subscription::Subscription;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::engine::backlog::TopicKey;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtension};

@@ -8,7 +8,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::parameters;
-use crate::base::json::JsonFields;
+use tidegate_base::json::JsonFields;
 use crate::core::alarms::alarm;
 use crate::core::alarms::alarm::Alarm;
 use crate::core::alarms::chunks::AlarmChunks;

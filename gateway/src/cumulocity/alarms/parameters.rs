@@ -1,6 +1,8 @@
 //! The query parameters that select alarms, and the body of a PUT on the selection.
 
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::alarms::alarm::parse_status_value;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::error::ApiError;

@@ -1,7 +1,7 @@
 //! The query parameters that select objects to list or delete.
 
-use crate::base::json::InvalidInput;
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::timestamps;
 use crate::core::device_data::filter::{NO_OBJECT, ObjectFilter, TimeRange};
 use crate::core::devices::relation::LinkKind;
 use crate::core::error::ApiError;

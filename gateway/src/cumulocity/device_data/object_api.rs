@@ -12,8 +12,9 @@ use hyper::{HeaderMap, StatusCode};
 
 use super::list_parameters::reject_empty_parameters;
 use super::posted_objects::{PostedObjects, parse_posted};
-use crate::base::json::{InvalidInput, JsonFields};
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::filter::ObjectFilter;

@@ -1,6 +1,8 @@
 //! Parses the body of a POST, which is one object or a collection.
 
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::device_data::object::ApiNames;
 use crate::core::error::ApiError;
 use crate::cumulocity::request::parse_elements;

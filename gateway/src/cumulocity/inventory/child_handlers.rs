@@ -16,8 +16,8 @@ use super::handlers::{PATH, created_response, invalid_filter_error, push_object,
 use super::search::InventoryFilter;
 use super::{child_references as children, search};
 use crate::access::Role;
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::core::devices::creation::create_object;
 use crate::core::devices::links::{
     add_links, check_link_limits, insert_statement, remove_links, require_child, touch_statement,

@@ -1,7 +1,9 @@
 //! Links between managed objects: parses requests that add or remove them, and renders them.
 
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::devices::hierarchy::{Ancestor, InventoryIndex, RelatedObjects};
 use crate::core::devices::relation::{LinkSide, Relation};
 use crate::core::fields::{

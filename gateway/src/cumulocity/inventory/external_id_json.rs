@@ -1,7 +1,9 @@
 //! The JSON of external ids in the requests and responses of `/identity`.
 
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::core::devices::external_id::{ExternalId, parse_list};
 use crate::core::fields::{MANAGED_OBJECT_PATH, missing_fields_error, push_decimal, push_self};
 

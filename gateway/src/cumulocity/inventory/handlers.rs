@@ -12,7 +12,7 @@ use super::search;
 use super::search::InventoryFilter;
 use crate::access::Role;
 use crate::access::accounts::{AccountError, UserTable};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::object::stored_text;
 use crate::core::devices::deletion::{CascadeOptions, delete_with_descendants};
@@ -218,7 +218,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::json::JsonLimits;
+    use tidegate_base::json::JsonLimits;
     use crate::core::devices::managed_object;
 
     #[test]

@@ -6,10 +6,12 @@ use std::collections::HashMap;
 
 use super::interval::AggregationInterval;
 use super::statistics::{AggregationFunction, RunningStatistics};
-use crate::base::json;
-use crate::base::json::InvalidInput;
-use crate::base::reading::{NamedValue, ValueName, for_each_value};
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::reading::NamedValue;
+use tidegate_base::reading::ValueName;
+use tidegate_base::reading::for_each_value;
+use tidegate_base::time::timestamps;
 
 /// Maximum number of time buckets. The newest are kept.
 pub(super) const MAX_BUCKETS: usize = 5000;

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use crate::base::json;
-use crate::base::json::InvalidInput;
-use crate::base::reading::for_each_value;
-use crate::base::text::csv::push_field;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::reading::for_each_value;
+use tidegate_base::text::csv::push_field;
 use crate::core::measurements::measurement::Measurement;
 
 const HEADER_ROW: &str = "time,source,device_name,fragment.series,value,unit\n";

@@ -5,7 +5,7 @@ use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE, LINK};
 
 use super::{csv, parameters};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::App;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::Offset;
 
-use crate::base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::DAY_MS;
 
 const SECOND_MS: i64 = 1000;
 /// Buckets are counted from 2000-01-01, a Saturday. Weeks are counted from the following Sunday.
@@ -84,7 +84,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::time::timestamps;
+    use tidegate_base::time::timestamps;
 
     const UNITS: [&str; 8] = ["s", "m", "h", "d", "w", "M", "q", "y"];
 

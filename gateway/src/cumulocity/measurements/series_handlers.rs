@@ -10,7 +10,7 @@ use super::interval::AggregationInterval;
 use super::parameters;
 use super::statistics::AggregationFunction;
 use crate::access::Role;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::device_data::filter::{ObjectFilter};
 use crate::core::error::ApiError;
 use crate::core::history::merge;

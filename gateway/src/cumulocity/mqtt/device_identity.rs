@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use super::rest_client::{RequestFailure, RestClient};
 use super::topic_names::PERSISTENT;
 use crate::access::accounts::device_user_name;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::devices::connections::DeviceConnectionGuard;
 use crate::core::devices::external_id::ExternalId;

@@ -14,7 +14,7 @@ use super::publication_queue::{
 use super::rest_client::RequestFailure;
 use super::smartrest::{DOWNSTREAM_TOPIC, ERROR_TOPIC as ROW_ERRORS};
 use super::topic_consumer::UNTRACKED;
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::telemetry::LogThrottle;
 use crate::core::App;
 use crate::mqtt::codec::{IncomingPublication, SubscriptionOptions};
 use crate::mqtt::session::{OutgoingPublication, SessionEvent};

@@ -15,7 +15,7 @@ use tracing::Instrument as _;
 
 use super::temporary_consumer::is_temporary;
 use super::topic_consumer::{TopicConsumer, UNTRACKED};
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::telemetry::messages_dropped;
 use crate::core::App;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::mqtt::codec::{Reason, ReasonCode};

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use crate::base::json::{InvalidInput, JsonFields};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
 use crate::core::App;
 use crate::core::alarms::alarm::NewAlarm;
 use crate::core::alarms::{alarm, raising};

@@ -16,7 +16,7 @@ use super::device_identity::DeviceIdentity;
 use super::rest_client::{MAX_OBJECT_NODES, MAX_PAGE_SIZE, RequestFailure};
 use super::smartrest::{DOWNSTREAM_TOPIC, operation_row};
 use super::topic_names::PERSISTENT;
-use crate::base::json;
+use tidegate_base::json;
 use crate::core::App;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::mqtt::codec::SubscriptionOptions;

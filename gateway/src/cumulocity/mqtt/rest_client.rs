@@ -19,9 +19,13 @@ use tower_service::Service as _;
 
 use super::object_batch::ObjectBatch;
 use crate::access::SessionLogin;
-use crate::base::json::{InvalidInput, JsonLimits, parse_pruned};
-use crate::base::message::Tenant;
-use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::parse_pruned;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::RefusalReason;
+use tidegate_base::telemetry::RefusedPublication;
+use tidegate_base::telemetry::requests_refused;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::base::random::random;
+use tidegate_base::random::random;
 use crate::core::App;
 use crate::engine::backlog::TopicKey;
 use crate::engine::writer::{WriteError, Writer};

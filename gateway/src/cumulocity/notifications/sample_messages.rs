@@ -4,9 +4,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::base::json::InvalidInput;
-use crate::base::message::{Action, Message};
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::alarms::alarm::Alarm;
 use crate::core::api::Api;

@@ -8,8 +8,10 @@ use axum::response::{IntoResponse, Response};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::paging::{PageEnvelope, PageRequest};

@@ -8,9 +8,10 @@ use hyper::{StatusCode, Uri};
 
 use super::consumer_login::token_topic;
 use crate::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields};
-use crate::base::message::Tenant;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::check_name;
 use crate::core::{App, AppState};

@@ -9,9 +9,9 @@ use hyper_util::rt::TokioIo;
 
 use super::consumer_login::attach_request;
 use super::token_handlers as tokens;
-use crate::base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
-use crate::base::random::random;
-use crate::base::telemetry::ConnectionGuard;
+use tidegate_base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
+use tidegate_base::random::random;
+use tidegate_base::telemetry::ConnectionGuard;
 use crate::core::AppState;
 use crate::core::error::ApiError;
 use crate::engine::delivery::Delivery;

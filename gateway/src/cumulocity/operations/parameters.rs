@@ -1,6 +1,6 @@
 //! The query parameters that select operations.
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::error::ApiError;
 use crate::core::operations::operation::STATUSES;

@@ -14,7 +14,7 @@ use super::events;
 use super::item::{Item, Marker};
 use super::mappings::MappingStore;
 use super::operations::OperationRelay;
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::client::failure::PushFailure;
 use crate::core::api::Api;
 use crate::output::transport::{BatchTransport, OutgoingMessage};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::net::backoff::ExponentialBackoff;
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_base::time::timestamps::format_duration;
 use crate::client::failure::PushFailure;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);

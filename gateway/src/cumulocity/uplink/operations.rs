@@ -18,10 +18,10 @@ use super::cloud_client::{CloudClient, CloudId, UplinkError, UplinkResult, if_fo
 use super::devices::DeviceDirectory;
 use super::item::{Item, RequestBody, UNLIMITED};
 use super::mappings::{Mapping, MappingKind, MappingStore, SentState};
-use crate::base::json::InvalidInput;
-use crate::base::locks::KeyedLocks;
-use crate::base::process::fault_points;
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::locks::KeyedLocks;
+use tidegate_base::process::fault_points;
+use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::list;

@@ -13,8 +13,11 @@ use tokio::sync::Mutex;
 
 use super::permissions::Permissions;
 use crate::access::generate_password;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
-use crate::base::random::random;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::random::random;
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, Value};
 

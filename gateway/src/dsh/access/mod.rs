@@ -19,9 +19,9 @@ use self::endpoint::{Endpoint, TlsPorts};
 use self::rate_limiter::PublishRateLimiter;
 use self::tokens::TokenIssuer;
 use crate::access::SigningKey;
-use crate::base::clock::Clock;
-use crate::base::config;
-use crate::base::locks::KeyedLocks;
+use tidegate_base::clock::Clock;
+use tidegate_base::config;
+use tidegate_base::locks::KeyedLocks;
 
 /// Shared state for authentication, authorization and rate limiting.
 pub struct AccessControl {

@@ -4,7 +4,11 @@ use serde::ser::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::topic_pattern::AclTopicPattern;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_element;
 
 /// The prefix of every topic: `/tt/<stream>/...`.
 pub(crate) const TOPIC_PREFIX: &str = "/tt";

@@ -19,7 +19,10 @@ use super::token_restriction::{
 use super::tokens::{MAX_TOKEN_BYTES, MessagingTokenError, RestClaims};
 use crate::access::limits::ConnectionOwner;
 use crate::access::{ClientConnection, LoginTokens};
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_field};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_field;
 use crate::dsh::error::Error;
 use crate::dsh::{DshState, DshStateExtractor};
 use crate::http::caller::{BaseUrl, client_connection};

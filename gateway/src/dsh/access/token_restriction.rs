@@ -7,7 +7,11 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::permissions::Permissions;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_field};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_field;
 
 /// Maximum lifetime of a REST token.
 pub(crate) const MAX_REST_TOKEN_SECONDS: i64 = 30 * 86_400;

@@ -16,7 +16,7 @@ use super::endpoint::Endpoint;
 use super::permissions::Permissions;
 use super::token_restriction::{CustomClaims, MqttTokenGrant, TokenRestriction};
 use crate::access::{JwtCodec, SigningKey, is_unexpired};
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 
 /// A token must fit into the headers of an HTTP request.
 pub(crate) const MAX_TOKEN_BYTES: usize = 48 << 10;

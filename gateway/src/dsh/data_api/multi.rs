@@ -11,7 +11,12 @@ use hyper::http::request::Parts;
 
 use super::content_types::PayloadEncoding;
 use super::{AuthenticatedClient, find_stream, forbidden, header_text};
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element, write_string};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_element;
+use tidegate_base::json::write_string;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::token_handlers::invalid_request;
 use crate::dsh::error::Error;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use crate::base::config::Config;
+use tidegate_base::config::Config;
 
 /// A connection to one cluster.
 pub trait KafkaClient: Send + Sync {

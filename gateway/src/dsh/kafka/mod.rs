@@ -45,9 +45,10 @@ pub use self::status::KafkaStatus;
 pub use self::status::StreamStatus;
 use self::topics::{KafkaStream, TopicState};
 use super::log::sqlite::replication::{PartitionId, Replica, ReplicationOptions};
-use crate::base::clock::Clock;
-use crate::base::config::{Config, KafkaAcknowledgement};
-use crate::base::process::supervisor::supervised;
+use tidegate_base::clock::Clock;
+use tidegate_base::config::Config;
+use tidegate_base::config::KafkaAcknowledgement;
+use tidegate_base::process::supervisor::supervised;
 use crate::output::kinds::kafka::transport::KafkaPushError;
 
 /// The prefix of all topics that belong to streams.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail};
 
-use crate::base::config::{KafkaConfig, SaslMechanism};
-use crate::base::text::text_encoding::read_small_text;
+use tidegate_base::config::KafkaConfig;
+use tidegate_base::config::SaslMechanism;
+use tidegate_base::text::text_encoding::read_small_text;
 
 /// Properties on which the delivery guarantees depend, with their aliases.
 const RESERVED: [&str; 19] = [
@@ -98,8 +99,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::config::Config;
-    use crate::base::text::text_encoding::MAX_FILE_BYTES;
+    use tidegate_base::config::Config;
+    use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 
     fn from_file(contents: &[u8]) -> Result<Properties, String> {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -15,7 +15,7 @@ use super::partition::Partition;
 use super::position::{Discontinuity, PartitionPosition};
 use super::status::{DropReason, ProblemKey};
 use super::topics::TopicState;
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::telemetry::LogThrottle;
 use crate::dsh::log::sqlite::replication::ImportedRecord;
 use crate::dsh::log::{Envelopes, RecordEntry};
 

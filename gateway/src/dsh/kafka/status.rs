@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use metrics::{Counter, counter};
 use parking_lot::Mutex;
 
-use crate::base::telemetry::register_at_zero;
+use tidegate_base::telemetry::register_at_zero;
 use crate::dsh::log::RecordFault;
 use crate::dsh::log::sqlite::replication::PartitionId;
 

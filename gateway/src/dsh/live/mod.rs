@@ -27,7 +27,7 @@ pub(crate) use self::wildcards::check_key;
 pub(crate) use self::wildcards::for_each_match;
 use super::access::permissions::TOPIC_PREFIX;
 use super::log::StreamPublication;
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::telemetry::messages_dropped;
 use crate::mqtt::codec::publish_packet;
 use crate::mqtt::topics::{TopicFilter, TopicTree, compare_keys};
 

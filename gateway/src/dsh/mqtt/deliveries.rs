@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::telemetry::messages_dropped;
 use crate::dsh::live::{InboxItem, MissedRanges, PublicationKey, SubscriberInbox, for_each_match, may_be_dropped};
 use crate::dsh::log::{LogMark, LogRecord, RecordLocation};
 use crate::dsh::streams::{Stream, StreamRegistry};

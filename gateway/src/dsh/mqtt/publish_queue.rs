@@ -15,7 +15,8 @@ use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Sleep, sleep};
 
-use crate::base::telemetry::{RefusalReason, RefusedPublication};
+use tidegate_base::telemetry::RefusalReason;
+use tidegate_base::telemetry::RefusedPublication;
 use crate::dsh::DshState;
 use crate::dsh::access::permissions::TOPIC_PREFIX;
 use crate::dsh::access::tokens::MqttClaims;

@@ -9,7 +9,10 @@ use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
 use super::new_record;
-use crate::base::json::{InvalidInput, JsonLimits, explain_syntax_error, for_each_element};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::explain_syntax_error;
+use tidegate_base::json::for_each_element;
 use crate::dsh::streams::NewRecord;
 
 const LINES_MEDIA_TYPES: [&str; 4] =

@@ -1,6 +1,6 @@
 //! Validates the keys and filters in record requests. Both are relative to a stream.
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::live::check_key;
 use crate::mqtt::topics::check_filter;

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::query_parameters::{check_parameter_names, parse_page_size};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::dsh::live::{ScanCursor, check_key};
 use crate::http::request::parameter;
 

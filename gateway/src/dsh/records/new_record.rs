@@ -9,7 +9,10 @@ use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use bytes::Bytes;
 
 use super::key_validation;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::dsh::log::{Envelopes, Qos};
 use crate::dsh::streams::{NewPublication, NewRecord};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::key_validation;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::dsh::live::{PublicationKey, for_each_match};
 use crate::dsh::log::envelope::KeyEnvelope;
 use crate::dsh::log::{EXTERNAL_ORIGIN, LogMark, LogRecord, ReadPosition, RecordLocation, SearchQuery, SearchResult};

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use serde_json::{Value, json};
 
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 use crate::dsh::live::TopicValue;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
 use crate::dsh::log::{LogRecord, Qos, RecordFault, RecordLocation};

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::{Stream, StreamSettings};
 use crate::access::Role;
-use crate::base::json::InvalidInput;
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::timestamps;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
 use crate::dsh::{DshState, DshStateExtractor};

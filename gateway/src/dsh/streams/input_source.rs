@@ -5,8 +5,8 @@ use prost::Message as _;
 
 use super::StreamRegistry;
 use crate::access::{Principal, Role};
-use crate::base::json::InvalidInput;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::raw_message::RawMessage;
 use crate::core::error::ApiError;
 use crate::dsh::live::{PublicationKey, for_each_match};
 use crate::dsh::log::envelope::{KeyEnvelope, PublisherIdentity};

@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, ready};
 
 use super::{NewPublication, Stream, StreamPublisher, StreamRegistry};
 use crate::access::DEFAULT_TENANT;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::dsh::kafka::client::OutgoingRecord;
 use crate::dsh::kafka::{Kafka, TOPIC_PREFIX, parse_topic};
 use crate::dsh::log::{EXTERNAL_ORIGIN, Envelopes, Qos};

@@ -26,8 +26,8 @@ use super::log::{
     self, LogMark, LogRecord, PublicationSink, RecordLocation, RecordLog, SearchQuery, SearchResult, StreamPublication,
 };
 use crate::access::DEFAULT_TENANT;
-use crate::base::json::JsonLimits;
-use crate::base::message::Tenant;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::store::{Statement, StoreError, Value};

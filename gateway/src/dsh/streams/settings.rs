@@ -7,7 +7,10 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::access::accounts::check_tenant_name;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
 use crate::dsh::kafka::client::TopicSettings;
 use crate::dsh::log::partitioner::Partitioner;
 

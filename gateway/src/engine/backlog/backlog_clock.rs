@@ -9,7 +9,8 @@
 //! The MQTT broker's sessions, queues, retained messages and delayed wills, and the timers of processors, use this
 //! clock too.
 
-use crate::base::clock::{Clock, MAX_DOWNTIME_MS};
+use tidegate_base::clock::Clock;
+use tidegate_base::clock::MAX_DOWNTIME_MS;
 use crate::store::{Statement, StoreError, Value, WriteConnection};
 
 /// Smaller changes of the offset are not treated as jumps, because clocks are also adjusted gradually.

@@ -17,7 +17,7 @@ use super::gap_messages::{Gaps, is_gap, message_id};
 use super::topic::Topic;
 use super::topic_log::{TopicEntry, TopicLog, count_lost, position};
 use super::topic_registry::TopicRegistry;
-use crate::base::telemetry::counters;
+use tidegate_base::telemetry::counters;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
 use crate::store::StoreError;

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::gap_messages::{self, Gaps};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::engine::backlog::rate_meter::RateMeter;
 use crate::engine::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
 

@@ -14,9 +14,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::missed_messages::MissReason;
-use crate::base::message::{Action, Tenant};
-use crate::base::notification_frame;
-use crate::base::time::timestamps;
+use tidegate_base::message::Action;
+use tidegate_base::message::Tenant;
+use tidegate_base::notification_frame;
+use tidegate_base::time::timestamps;
 use crate::engine::consumer::{MessageRef, Slot};
 use crate::store::{Statement, StoreError, Value, WriteConnection};
 

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use serde::{Deserialize, Serialize};
 
 use super::missed_messages::{MissReason, MissedMessages};
-use crate::base::message::ApiName;
-use crate::base::text::shorten;
+use tidegate_base::message::ApiName;
+use tidegate_base::text::shorten;
 use crate::engine::consumer::Slot;
 
 /// A topic keeps the errors of this many messages, which is the default length of a list of held messages.

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Instant;
 
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::telemetry::messages_dropped;
 
 /// Why a consumer missed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{ConsumerStatistics, TopicKey, TopicRegistry, TopicStatistics};
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::time::timestamps::format_duration;
 
 /// A request's messages were rejected because a topic's backlog has reached its quota.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -15,7 +15,7 @@ use super::topic_key::TopicKey;
 use super::topic_log::TopicLog;
 use super::topic_registry::TopicRegistry;
 use super::{TopicMessage, gap_messages};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::engine::backlog::topic_log::ParkMode;
 use crate::engine::consumer::{Cursor, Slot};
 use crate::store::{CursorRow, Statement, Transaction, Value};

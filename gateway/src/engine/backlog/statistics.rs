@@ -13,7 +13,7 @@ use super::topic::Topic;
 use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicLog};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::TopicPolicy;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::consumer::ConsumerGroup;
 

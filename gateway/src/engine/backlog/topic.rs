@@ -12,7 +12,7 @@ use super::held_messages::HeldQueues;
 use super::missed_messages::{DropStatistics, MissReason};
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
 use super::topic_settings::TopicPolicy;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::engine::backlog::rate_meter::RateMeter;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::consumer::Slot;

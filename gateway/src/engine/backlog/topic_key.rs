@@ -1,6 +1,6 @@
 //! The key that identifies a topic.
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// The names that users give to topics have no dot.
 const OUTPUT_PREFIX: &str = "output.";

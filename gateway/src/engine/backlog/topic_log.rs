@@ -8,7 +8,7 @@ use super::consumer_state::{ConsumerState, Consumers};
 use super::held_messages::{HeldEntry, HeldQueues};
 use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
 use super::topic_settings::TopicPolicy;
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::telemetry::messages_dropped;
 use crate::engine::backlog::rate_meter::RateMeter;
 use crate::engine::consumer::{Cursor, MessageRef, Slot};
 use crate::engine::id_map;

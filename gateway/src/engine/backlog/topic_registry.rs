@@ -14,9 +14,9 @@ use super::missed_messages::MissedMessages;
 use super::topic::Topic;
 use super::topic_settings::{SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
 use super::watchers::TopicWatchers;
-use crate::base::clock::Clock;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::clock::Clock;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::consumer::Cursor;
 

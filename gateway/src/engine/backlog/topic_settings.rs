@@ -9,7 +9,7 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use super::TopicKey;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::store::{Statement, StoreError, Value, WriteConnection};
 
 /// What happens when a message would exceed its topic's quota.

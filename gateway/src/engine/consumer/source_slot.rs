@@ -1,6 +1,6 @@
 //! Slots: the hash buckets by which sources are assigned to members, held queues and canaries.
 
-use crate::base::message::SourceId;
+use tidegate_base::message::SourceId;
 
 /// A 16-bit hash of a message's source. All sources in a slot are routed together, which keeps each of them in order.
 /// 65,536 slots spread the load finely, and two bytes keep a topic's message list small.

@@ -13,8 +13,8 @@ use super::release_held::{PendingReleases, ReleaseRequest};
 use super::route_change::QueuedRouteChange;
 use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
-use crate::base::message::Tenant;
-use crate::base::process::fault_points;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::fault_points;
 use crate::engine::writer::{Change, CommitReply, WriteError};
 
 /// With this many requests queued, a batch starts without waiting for the previous commit.

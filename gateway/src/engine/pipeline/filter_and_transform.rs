@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::plugin_calls::PluginCalls;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
-use crate::base::message::Message;
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::message::Message;
+use tidegate_base::telemetry::messages_dropped;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
 use crate::plugin::{PluginFault, World};

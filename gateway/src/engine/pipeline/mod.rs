@@ -39,10 +39,11 @@ use tokio_util::task::TaskTracker;
 use super::backlog::{BodyCache, MissedTopics, TopicRegistry};
 use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::{Message, Tenant};
-use crate::base::process::supervisor::supervised;
-use crate::base::telemetry::requests_refused;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised;
+use tidegate_base::telemetry::requests_refused;
 use crate::engine::plugin_state::StateLimits;
 use crate::plugin::{PluginFault, Plugins};
 

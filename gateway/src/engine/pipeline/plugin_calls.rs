@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{MAX_BATCH_MESSAGES, RouteOutcome, RoutedMessage};
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Message;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Message;
 use crate::engine::canary::TimedResult;
 use crate::plugin::{BatchResults, PluginFault, PluginInstance, Verdict, World};
 

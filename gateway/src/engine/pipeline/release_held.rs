@@ -17,10 +17,11 @@ use tokio::sync::mpsc;
 
 use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage};
-use crate::base::message::Tenant;
-use crate::base::notification_frame::encode_message;
-use crate::base::process::fault_points;
-use crate::base::telemetry::{CORRUPT_REASON, messages_dropped};
+use tidegate_base::message::Tenant;
+use tidegate_base::notification_frame::encode_message;
+use tidegate_base::process::fault_points;
+use tidegate_base::telemetry::CORRUPT_REASON;
+use tidegate_base::telemetry::messages_dropped;
 use crate::engine::backlog::{HeldRelease, Topic, TopicKey};
 use crate::engine::consumer::{self, Slot};
 use crate::engine::delivery::decode_held;

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{PipelineLimits, PipelineRequest, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::base::message::Message;
+use tidegate_base::message::Message;
 use crate::engine::consumer;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::writer::WriteError;

@@ -9,7 +9,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{PipelineState, RouteOutcome, RoutedMessage};
-use crate::base::message::{Action, ApiName, Message, Tenant};
+use tidegate_base::message::Action;
+use tidegate_base::message::ApiName;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
 use crate::engine::backlog::{MissedTopics, TopicMessage};
 use crate::engine::consumer::slot_of;
 use crate::engine::plugin_state::{StateKey, StateTable};

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::base::message::Message;
-use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
-use crate::base::telemetry::messages_dropped;
+use tidegate_base::message::Message;
+use tidegate_base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
+use tidegate_base::notification_frame::encode_message;
+use tidegate_base::telemetry::messages_dropped;
 use crate::engine::backlog::{HeldMetadata, TopicKey, TopicMessage};
 use crate::engine::consumer::{self, Slot};
 use crate::engine::writer::{Change, CommitReply, WriteError};
@@ -161,7 +162,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::message::{Action, ApiName};
+    use tidegate_base::message::Action;
+    use tidegate_base::message::ApiName;
     use crate::engine::routing_table::tests::route;
 
     fn routed(topic: &str, source: &str, outcome: RouteOutcome) -> RoutedMessage {

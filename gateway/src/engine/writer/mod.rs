@@ -73,9 +73,9 @@ use super::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, HeldRelease, Ledger, SettingsScope, Topic, TopicKey, TopicSettings,
 };
 use super::consumer::GroupLimits;
-use crate::base::clock::Clock;
-use crate::base::message::Tenant;
-use crate::base::process::supervisor::supervised;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised;
 use crate::store::{SpaceRequest, Statement, StoreError, WriteConnection, WriteEffect};
 
 /// When the queue is full, senders wait.

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::telemetry::LogThrottle;
 
 const MAX_OUTAGES_PER_WINDOW: u32 = 5;
 const WINDOW: Duration = Duration::from_secs(300);

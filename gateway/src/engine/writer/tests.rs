@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sqlx::SqlitePool;
 
 use super::*;
-use crate::base::message::ApiName;
+use tidegate_base::message::ApiName;
 use crate::engine::backlog::{
     BacklogLimits, BodyCache, FullTopicCause, HeldMetadata, OnFull, TopicMessage, TopicPolicy, TopicRegistry,
 };
@@ -33,7 +33,7 @@ impl TestWriter {
 
     pub(super) async fn open_at(dir: &Path, clock: Clock) -> Self {
         let Store { writer: mut write_connection, readers, .. } =
-            Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
+            Store::open(dir, &tidegate_base::config::StoreConfig::default()).await.unwrap();
         let limits = BacklogLimits {
             quota_bytes: QUOTA,
             ttl_seconds: TTL,
@@ -529,7 +529,7 @@ async fn claim_all(fixture: &TestWriter, consumer: &ConsumerConnection) -> (Vec<
             let (header, body) = gap.split_once("\n\n").unwrap();
             let body: serde_json::Value = serde_json::from_str(body).unwrap();
             let (from, to) = (body["from"].as_str().unwrap(), body["to"].as_str().unwrap());
-            let seconds = |text| (crate::base::time::timestamps::parse(text).unwrap() - NOW) / 1_000;
+            let seconds = |text| (tidegate_base::time::timestamps::parse(text).unwrap() - NOW) / 1_000;
             let [missed, reason] = ["missed", "reason"].map(|name| body[name].to_string());
             format!("{} {missed} {reason} {}-{}", header.replace('\n', " "), seconds(from), seconds(to))
         }

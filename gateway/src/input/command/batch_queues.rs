@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::hash::Hash;
 
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 
 pub(super) struct BatchQueues<K, T> {
     waiting: FastHashMap<K, Vec<T>>,

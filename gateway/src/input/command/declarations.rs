@@ -8,8 +8,8 @@ use serde::de::IgnoredAny;
 use tokio::time::timeout;
 
 use super::served_devices::{MAX_TENANT_BYTES, ServedDevice, ServedDevices};
-use crate::base::raw_message::RawMessage;
-use crate::base::reading::for_each_value;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_base::reading::for_each_value;
 use crate::broker::{LastMessage, MAX_PREVIEW_BYTES, OWN_CLIENT_ID};
 use crate::core::App;
 use crate::core::api::Api;

@@ -17,7 +17,7 @@ use super::lifecycle::NextStep;
 use super::model::{Command, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
 use super::{Commands, TENANT_DELETED};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::Outbound;
 use crate::input::CommandMessage;
 use crate::input::driver::commands::DriverResult;

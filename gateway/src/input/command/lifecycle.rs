@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::model::{CommandOutcome, CommandState, SendPolicy};
-use crate::base::net::backoff::ExponentialBackoff;
+use tidegate_base::net::backoff::ExponentialBackoff;
 use crate::plugin::Confirmation;
 
 /// The longest time between two steps. It is also the delay after an attempt that reached nobody, which costs little.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::model::Command;
 use crate::access::DEFAULT_TENANT;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// A large command counts as several, so that the count also limits memory.
 const BYTES_PER_SLOT: usize = 2048;

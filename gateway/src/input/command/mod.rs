@@ -60,7 +60,7 @@ use self::outbox::Outbox;
 pub use self::record::CommandView;
 pub use self::staging::StagedCommands;
 pub use self::staging::convert_value;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::input::Inputs;
 use crate::plugin::DeviceValue;

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::message::Tenant;
-use crate::base::text::shorten;
+use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
 use crate::plugin::{Confirmation, DeviceValue};
 use crate::store::{Statement, Value};
 

@@ -9,9 +9,12 @@ use super::model::{
     Command, CommandAction, CommandIssuer, CommandOutcome, CommandRequest, CommandState, MAX_TIMEOUT_MS,
     PostedOperation,
 };
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::Tenant;
-use crate::base::time::duration;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::duration;
 use crate::core::device_data::object::with_braces;
 use crate::core::error::ApiError;
 use crate::core::operations::executor::{COMMAND_FRAGMENT, CommandExecutor, Requester, SET_VALUE_FRAGMENT};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState};
-use crate::base::json;
-use crate::base::message::{Action, Message};
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::json;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::time::timestamps::format_ms;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::object::stored_text;

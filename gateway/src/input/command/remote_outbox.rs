@@ -14,7 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::mqtt::transmission::{Outbound, Ticket, Transmission};
 
 /// At this limit, the broker evidently sends no echoes, and all are forgotten.

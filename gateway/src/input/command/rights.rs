@@ -8,8 +8,8 @@
 //! and its settings together, by saving the input, and nobody else can change any of them.
 
 use crate::access::{Principal, Role};
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::broker::is_reserved;
 use crate::core::App;
 use crate::core::error::ApiError;

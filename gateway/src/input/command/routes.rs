@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::declarations::is_still_named;
 use super::served_devices::ServedDevice;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::{Outbound, Transmission, check_ordinary_topic};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::value_names;

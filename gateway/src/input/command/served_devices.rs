@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::input::queue::rows::InputRows;
 use crate::plugin::Settable;
 use crate::store::{Statement, StoreError, Value};

@@ -8,9 +8,12 @@ use super::model::{Command, CommandAction, CommandBody, CommandRequest, CommandS
 use super::outbox::PendingCommand;
 use super::record::{notification, to_operation};
 use super::{Commands, SharedOutbox, values};
-use crate::base::message::{Action, Tenant};
-use crate::base::telemetry::commands_finished;
-use crate::base::text::{join_with_or, shorten, suggestion};
+use tidegate_base::message::Action;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::commands_finished;
+use tidegate_base::text::join_with_or;
+use tidegate_base::text::shorten;
+use tidegate_base::text::suggestion;
 use crate::core::error::ApiError;
 use crate::core::operations::operation::Operation;
 use crate::core::operations::storage;

@@ -13,7 +13,7 @@ use super::limits::CommandLimits;
 use super::model::{Command, CommandOutcome, CommandState, delete_statements};
 use super::outbox::PendingCommand;
 use super::record::CommandView;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::device_data::table_mapping::StoredObject as _;
 use crate::core::operations::executor::CommandExecutor;

@@ -1,6 +1,6 @@
 //! Converts a requested value to the kind that a device takes.
 
-use crate::base::text::join_with_or;
+use tidegate_base::text::join_with_or;
 use crate::plugin::{DeviceValue, SettableKind};
 
 /// A device cannot report a longer text, so it could not confirm one.

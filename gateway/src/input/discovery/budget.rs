@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// Enough for 30,000 entities of Zigbee2MQTT.
 pub(super) const MAX_TENANT_BYTES: usize = 64 << 20;

@@ -11,7 +11,7 @@ use super::budget::MAX_TENANT_BYTES;
 use super::devices::{DeviceChanges, unique_name};
 use super::entry::{Announcer, CatalogEntry, EntryState};
 use super::shared::Discovery;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::broker::TopicAccess;
 use crate::core::App;
 use crate::core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, TopicBinding};
 
 /// The memory of an entity, and of a topic that it reads, beyond their JSON.

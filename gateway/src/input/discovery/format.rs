@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::{Broker, LastMessage};
 use crate::core::App;
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};

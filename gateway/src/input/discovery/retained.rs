@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::entry::EntryState;
 use super::shared::Discovery;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::broker::RetainedSummary;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::discrete::cache::DiscreteReport;

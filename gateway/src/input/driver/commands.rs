@@ -133,7 +133,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::base::clock::Clock;
+    use tidegate_base::clock::Clock;
 
     fn push(commands: &Arc<DriverCommands>, id: u64, seconds: u64) -> (Transmission, oneshot::Receiver<DriverResult>) {
         let command = WaitingCommand { id, external_id: "meter".into(), name: "reset".into(), value: None };

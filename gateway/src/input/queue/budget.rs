@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::fair_share::Amount;
-use crate::base::config::Config;
+use tidegate_base::config::Config;
 use crate::input::driver::limits::DriverRates;
 
 /// What a small message takes on disk at most, once it is held with its source and error.

@@ -8,9 +8,9 @@ use std::cmp::Reverse;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::SourceId;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
 
 /// Messages that have not failed are evicted last while they are at most this fraction of an input.
 const SPARED_DIVISOR: u64 = 8;

@@ -14,7 +14,7 @@ use super::InputQueue;
 use super::handovers::reply_to_all;
 use super::ownership::RawWrite;
 use super::state::FallbackTimer;
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::engine::writer::{Change, Writer};
 
 /// Serves the queue each time it arrives on `activations`. Ends when the queue is dropped.

@@ -17,7 +17,7 @@ use sqlx::SqlitePool;
 
 use super::fair_share::{MessageSummary, Origin};
 use super::rows::{MAX_BATCH_BYTES, quota_size};
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::input::worker::devices::UNKNOWN_DEVICE;
 use crate::store::StoreError;
 

@@ -10,7 +10,7 @@ use super::fair_share::{describe_sender, source_hash};
 use super::held::{HeldEntry, failure_time};
 use super::rows::MAX_BATCH_BYTES;
 use super::state::Storage;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::input::status::samples::{MAX_SAMPLES, Sample};
 use crate::input::worker::batch::{Batch, BatchKind, BatchMessage};
 use crate::store::StoreError;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::held::{HeldEntry, HoldCause};
 use super::state::QueueState;
-use crate::base::net::backoff::ExponentialBackoff;
+use tidegate_base::net::backoff::ExponentialBackoff;
 use crate::input::worker::batch::BatchKind;
 use crate::input::worker::late_results::DeviceUpdateTimes;
 

@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::store::{Statement, Value};
 
 /// The quota overhead per message, which bounds the number of small messages.

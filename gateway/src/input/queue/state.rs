@@ -7,7 +7,7 @@ use super::budget::InputUsage;
 use super::fair_share::{Amount, MessageSummary, Origin, ShareTable};
 use super::handovers::{Handovers, Urgency};
 use super::held::{HeldEntry, HeldIndex};
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::engine::writer::WriteError;
 use crate::input::status::samples::Samples;
 use crate::input::status::statistics::InputStatistics;

@@ -26,9 +26,11 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Principal;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::Tenant;
-use crate::base::spec;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
+use tidegate_base::spec;
 use crate::client::endpoint::PushEndpoint;
 use crate::core::App;
 use crate::core::error::ApiError;

@@ -25,7 +25,8 @@ pub(crate) use self::kind::SourceKind;
 pub use self::kind::SpecOrigin;
 pub(super) use self::kind::ReaderContext;
 pub(super) use self::kind::SourceRequest;
-use crate::base::json::{InvalidInput, JsonFields};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
 use crate::plugin::World;
 
 /// The kinds that an input selects with a field of the kind's name.

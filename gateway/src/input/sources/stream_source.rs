@@ -3,8 +3,8 @@
 use futures_util::future::BoxFuture;
 
 use crate::access::Principal;
-use crate::base::message::Tenant;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
 use crate::core::error::ApiError;
 use crate::engine::writer::WriteError;
 use crate::mqtt::topics::TopicTree;

@@ -6,8 +6,10 @@ use serde_json::{Value, json};
 
 use super::InputSpec;
 use super::schema_fields::{retain_configured, retain_readable, writable_text};
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::spec;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::spec;
 use crate::engine::subscription_extension::PluginRef;
 use crate::input::sources;
 use crate::input::sources::{GeneratedSecret, InputAddress, KINDS, SourceRequest, SpecOrigin};

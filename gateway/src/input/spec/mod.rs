@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::discovery::format::DiscoveryFormat;
 use super::sources::{InputSource, default_source};
-use crate::base::config::allowed_range;
-use crate::base::json::InvalidInput;
-use crate::base::message::SourceId;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::config::allowed_range;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
 use crate::engine::canary::ActiveCanary;
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use crate::engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::base::json::JsonFields;
+use tidegate_base::json::JsonFields;
 
 /// The text of an object without its read-only fields, so that clients may send back what they have read.
 pub(crate) fn writable_text(fields: &JsonFields<'_>, schema: &Value) -> String {

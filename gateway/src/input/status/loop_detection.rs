@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::core::mixed_batch::ParsedObject;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::shared_series::SharedSeries;
-use crate::base::raw_message::RawMessage;
-use crate::base::text::shorten;
-use crate::base::time::timestamps::DAY_MS;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_base::text::shorten;
+use tidegate_base::time::timestamps::DAY_MS;
 use crate::core::App;
 use crate::core::discrete::cache::UnwrittenValues;
 use crate::core::discrete::device_state::MAX_VALUES_PER_DEVICE;

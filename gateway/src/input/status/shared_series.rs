@@ -2,9 +2,9 @@
 
 use std::hash::BuildHasher as _;
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::reading::for_each_value;
-use crate::base::text::shorten;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::reading::for_each_value;
+use tidegate_base::text::shorten;
 use crate::plugin::{DecodedObject, Notice};
 
 /// The limit on tracked topics, and on tracked series. Mixed series repeat on every device of a kind, so the first

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::input::discovery::catalog::DiscoveryCounts;
 use crate::input::driver::link::DriverStatus;
 

@@ -5,9 +5,9 @@ use std::sync::{Arc, LazyLock};
 
 use prost::Message as _;
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::SourceId;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
 use crate::input::queue::budget::InputBudget;
 use crate::input::queue::fair_share::Origin;
 use crate::input::queue::held::{HeldEntry, HoldCause, failed_mark, overtaken_mark};

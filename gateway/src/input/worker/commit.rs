@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, BatchKind, BatchProgress, Disposition};
 use super::results::DecodedResults;
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::store_objects;
 use crate::engine::writer::{Change, LateRows, WriteError};

@@ -5,7 +5,7 @@ use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use super::commit::BatchCommitter;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::core::devices::descriptions::{ValueDescription, describe_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::engine::writer::WriteError;

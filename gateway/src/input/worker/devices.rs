@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::base::config::Config;
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::config::Config;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
 use crate::core::App;
 use crate::core::devices::creation::store_new_objects;
 use crate::core::devices::external_id::ExternalId;

@@ -6,8 +6,11 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, write_field};
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::write_field;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::devices::storage;
 use crate::core::error::ApiError;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::batch::{Batch, Disposition};
-use crate::base::message::{Action, Message, Tenant};
-use crate::base::raw_message::RawMessage;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::discrete::cache::DiscreteReport;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::input::queue::InputQueue;
 use crate::input::queue::fair_share::{MessageSummary, Origin, ShareTable, size_class};
 

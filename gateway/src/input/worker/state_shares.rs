@@ -3,8 +3,8 @@
 //! A state is never deleted to free capacity, so the last tenth of each limit is reserved for senders that have added
 //! little, as for devices (see `object_shares`).
 
-use crate::base::config::Config;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::config::Config;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::core::devices::object_shares::reserve_of;
 use crate::engine::plugin_state::StateUsage;
 use crate::input::queue::fair_share::Origin;

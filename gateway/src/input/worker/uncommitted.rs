@@ -15,7 +15,7 @@ use super::batch::{Batch, Disposition};
 use super::commit::BatchCommitter;
 use super::results::DecodedResults;
 use super::state_shares::StateShares;
-use crate::base::process::supervisor::supervised;
+use tidegate_base::process::supervisor::supervised;
 use crate::core::error::ApiError;
 use crate::engine::plugin_state::{PreparedStates, StateChanges, StateTable};
 use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};

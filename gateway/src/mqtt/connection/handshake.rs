@@ -10,7 +10,7 @@ use super::reader::BufferedReader;
 use super::writer::{BufferedWriter, CLOSE_TIMEOUT};
 use crate::access::ClientConnection;
 use crate::access::refusal_history::LoginFailure;
-use crate::base::random::random;
+use tidegate_base::random::random;
 use crate::mqtt::MqttServer;
 use crate::mqtt::client_ids::ClientIdLease;
 use crate::mqtt::codec::connect::{self, ClientCapabilities, ConnectError, ConnectPacket};

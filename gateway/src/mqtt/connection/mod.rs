@@ -38,7 +38,7 @@ use super::codec::{AckType, LastWill, Reason, ReasonCode};
 use super::session::{DeliveryTag, Disconnection, DrainContext, OutgoingPublication, SendQuota, Session};
 use crate::access::ClientConnection;
 use crate::access::limits::{ConnectionHandle, ConnectionLimit};
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::telemetry::LogThrottle;
 
 /// We stop reading from the client when this many bytes of publications are pending in the session.
 const MAX_PENDING_BYTES: usize = 256 << 10;

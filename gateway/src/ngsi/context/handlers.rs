@@ -8,10 +8,10 @@ use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
 use super::registry::{ContextDocument, ContextKind, ContextSource, PATH, check_terms, check_url};
-use crate::base::json::JsonFields;
-use crate::base::message::Tenant;
-use crate::base::random::random;
-use crate::base::time::timestamps;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
+use tidegate_base::time::timestamps;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, json_limits};
 use crate::ngsi::entities::query_parameters::QueryParameters;

@@ -15,8 +15,8 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::document::{ContextPart, define_terms, split_parts};
 use super::{JsonLdContext, core, hash_id};
-use crate::base::clock::Clock;
-use crate::base::message::Tenant;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::{WriteError, Writer};
 use crate::http::request::encode_path_segment;
 use crate::ngsi::error::{Error, ErrorKind};
@@ -469,8 +469,8 @@ fn tenant_documents<'a>(documents: &'a Documents, tenant: &Tenant) -> impl Itera
 
 /// Parses JSON in the text encodings that editors write.
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> anyhow::Result<T> {
-    let text = crate::base::text::text_encoding::decode(text.to_vec())?;
-    Ok(crate::base::json::parse(text.as_bytes())?)
+    let text = tidegate_base::text::text_encoding::decode(text.to_vec())?;
+    Ok(tidegate_base::json::parse(text.as_bytes())?)
 }
 
 /// Returns the value of `@context` in a document.

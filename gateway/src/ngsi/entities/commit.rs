@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::StoredEntity;
 use super::type_index::{ANY_TYPE, json_list};
-use crate::base::message::{Action, Message, Tenant};
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;
 use crate::ngsi::NgsiApp;

@@ -27,8 +27,8 @@ pub(crate) use self::commit::commit_changes;
 pub(crate) use self::commit::prepare_changes;
 pub(crate) use self::commit::settle_throttled;
 use super::entity_model::Entity;
-use crate::base::locks::KeyedLocks;
-use crate::base::message::Tenant;
+use tidegate_base::locks::KeyedLocks;
+use tidegate_base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, StoreError, Value};
 

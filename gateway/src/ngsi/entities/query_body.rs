@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::query_parameters::UNSUPPORTED;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 const FIELDS: [&str; 14] = [
     "type",

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::query_body::QueryBody;
 use super::query_parameters::QueryParameters;
 use super::scan::{Candidates, EntityFilter, EntitySearch};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::entity_model::render::Projection;

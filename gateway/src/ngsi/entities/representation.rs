@@ -10,7 +10,7 @@ use super::StoredEntity;
 use super::query_body::QueryBody;
 use super::query_conditions::expand_attrs;
 use super::query_parameters::QueryParameters;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::entity_model::geojson::to_feature;

@@ -9,7 +9,7 @@
 use serde::Serialize;
 use sqlx::SqliteConnection;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// A pseudo-type under which every entity is indexed, in addition to its real types.
 pub(super) const ANY_TYPE: &str = "";

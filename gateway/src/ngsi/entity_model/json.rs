@@ -7,7 +7,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::base::json::{compare_numbers, for_each_element, for_each_field, string, write_one_line, write_string};
+use tidegate_base::json::compare_numbers;
+use tidegate_base::json::for_each_element;
+use tidegate_base::json::for_each_field;
+use tidegate_base::json::string;
+use tidegate_base::json::write_one_line;
+use tidegate_base::json::write_string;
 
 /// The NGSI-LD null marker. It requests a deletion, or reports one in a notification.
 pub(crate) const NULL: &str = "urn:ngsi-ld:null";

@@ -3,8 +3,14 @@
 use serde_json::Value;
 
 use super::{Attribute, AttributeInstance, AttributeKind, NULL, RawJson};
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, is_null, parse_tree, string};
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_element;
+use tidegate_base::json::is_null;
+use tidegate_base::json::parse_tree;
+use tidegate_base::json::string;
+use tidegate_base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::{is_name, is_uri};
 use crate::ngsi::query::geo_query;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use super::parse::NONE;
 use super::{AttributeInstance, AttributeKind, Entity, NULL, RawJson, language};
-use crate::base::json::{InvalidInput, write_field, write_string_field};
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::write_field;
+use tidegate_base::json::write_string_field;
+use tidegate_base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::expand_name;
 
@@ -368,7 +370,8 @@ impl<'a> EntityRenderer<'a> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::json::{self, JsonLimits};
+    use tidegate_base::json;
+    use tidegate_base::json::JsonLimits;
     use crate::ngsi::context::tests::context;
     use crate::ngsi::entity_model::parse::{EntityParser, NullPolicy};
     use crate::ngsi::entity_model::update::create_entity;

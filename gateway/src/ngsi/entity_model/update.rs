@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use super::json::fields;
 use super::parse::{EntityFragment, NewAttribute, NewInstance};
 use super::{Attribute, AttributeInstance, AttributeKind, Entity, NULL, RawJson};
-use crate::base::json::{InvalidInput, string, write_field};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::string;
+use tidegate_base::json::write_field;
 use crate::ngsi::names::is_uri;
 use crate::ngsi::query::geo_query;
 
@@ -272,7 +274,8 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::base::json::{JsonFields, JsonLimits};
+    use tidegate_base::json::JsonFields;
+    use tidegate_base::json::JsonLimits;
     use crate::ngsi::context::JsonLdContext;
     use crate::ngsi::entity_model::parse::{EntityParser, NullPolicy};
     use crate::ngsi::entity_model::render::{EntityFormat, EntityRenderer};

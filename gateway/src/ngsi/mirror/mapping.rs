@@ -6,12 +6,17 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::history::FieldHistory;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, string};
-use crate::base::message::{Action, Tenant};
-use crate::base::notification_frame::ParsedNotification;
-use crate::base::reading::{MeasurementFragment, NamedValue};
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::string;
+use tidegate_base::message::Action;
+use tidegate_base::message::Tenant;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::reading::MeasurementFragment;
+use tidegate_base::reading::NamedValue;
+use tidegate_base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::parse::{EntityFragment, NewAttribute, NewInstance};
 use crate::ngsi::entity_model::update::{OverwriteMode, create_entity};
@@ -351,7 +356,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::base::notification_frame::encode_frame;
+    use tidegate_base::notification_frame::encode_frame;
     use crate::ngsi::entity_model::render::EntityRenderer;
 
     fn report(api: &str, action: Action, body: &Value) -> Option<DeviceReport> {

@@ -23,7 +23,7 @@ use super::entities::{EntityChange, StoredEntity, prepare_changes, settle_thrott
 use super::error::Error;
 use super::visibility::MIRRORED_ID_PREFIX as ID;
 use crate::access::DEFAULT_TENANT;
-use crate::base::process::supervisor::supervised;
+use tidegate_base::process::supervisor::supervised;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::engine::backlog::TopicKey;

@@ -8,7 +8,8 @@ use geo::{
 };
 use serde_json::{Value, json};
 
-use crate::base::json::{InvalidInput, parse_tree};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::parse_tree;
 use crate::ngsi::entity_model::{AttributeKind, Entity};
 
 /// The length of one degree of latitude, at the mean radius of the earth.

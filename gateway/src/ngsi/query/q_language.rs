@@ -6,8 +6,11 @@ use std::cmp::Ordering;
 use percent_encoding::percent_decode_str;
 use regex_lite::Regex;
 
-use crate::base::json::{InvalidInput, boolean, compare_numbers, string};
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::boolean;
+use tidegate_base::json::compare_numbers;
+use tidegate_base::json::string;
+use tidegate_base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::json::{elements, field, fields, is_number};
 use crate::ngsi::entity_model::{Attribute, AttributeInstance, AttributeKind, Entity, RawJson, find_attribute};
@@ -534,7 +537,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::json::{JsonFields, JsonLimits};
+    use tidegate_base::json::JsonFields;
+    use tidegate_base::json::JsonLimits;
     use crate::ngsi::entity_model::parse::{EntityParser, NullPolicy};
     use crate::ngsi::entity_model::update::create_entity;
 

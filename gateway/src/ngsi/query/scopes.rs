@@ -1,6 +1,6 @@
 //! Scopes and scope queries (`scopeQ`). Scopes place entities in a hierarchy, such as `/Madrid/Gardens`.
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 pub(crate) fn is_scope(text: &str) -> bool {
     levels(text).all(is_level)

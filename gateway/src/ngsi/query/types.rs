@@ -1,6 +1,6 @@
 //! Entity type selections, such as `A|B`, `(A;B)|C` and `*`.
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::expand_name;
 

@@ -6,7 +6,7 @@ use hyper::Uri;
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::endpoint;
 use crate::client::http::uri::parse_uri;
 use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};

@@ -13,10 +13,10 @@ use super::spec::{SubscriptionSpec, normalize_fields, translate_fields};
 use super::status::DeliveryStatus;
 use super::{CONSUMER, NgsiSubscription, SubscriptionSettings, secrets, unsupported};
 use crate::access::AuthError;
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
-use crate::base::random::random;
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
+use tidegate_base::time::timestamps;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::engine::subscription_plugin_loader::{

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::{NgsiSubscription, SubscriptionSettings};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::ngsi::entity_model::Entity;
 
 /// The subscriptions of all tenants.

@@ -24,8 +24,8 @@ use self::spec::SubscriptionSpec;
 use self::status::DeliveryStatus;
 use self::throttling_and_intervals::NotificationSchedule;
 use super::context::JsonLdContext;
-use crate::base::message::Tenant;
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::LogThrottle;
 use crate::engine::backlog::TopicKey;
 use crate::store::Statement;
 

@@ -16,13 +16,18 @@ use serde_json::Value;
 use super::endpoint::{EndpointAddress, MediaType, NotificationEndpoint, check_header};
 use super::payload::{API, CONTEXT_FIELD};
 use super::{NgsiSubscription, SubscriptionSettings};
-use crate::base::clock::Clock;
-use crate::base::json::{
-    InvalidInput, JsonField, JsonFields, JsonLimits, for_each_element, string, write_string_field,
-};
-use crate::base::message::{Action, Message};
-use crate::base::notification_frame;
-use crate::base::time::timestamps;
+use tidegate_base::clock::Clock;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::for_each_element;
+use tidegate_base::json::string;
+use tidegate_base::json::write_string_field;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::notification_frame;
+use tidegate_base::time::timestamps;
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::engine::backlog::message_id;
 use crate::engine::routing_table::RoutingTable;

@@ -7,8 +7,8 @@ use regex_lite::Regex;
 use serde_json::{Map, Value};
 
 use super::endpoint::NotificationEndpoint;
-use crate::base::json::InvalidInput;
-use crate::base::time::timestamps;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::entity_model::parse::NONE;

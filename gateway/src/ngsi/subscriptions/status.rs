@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 use crate::store::{Statement, Value as Column};
 
 /// Counts and times of delivery attempts. Times are in milliseconds since the epoch. The field names are stored in the

@@ -10,7 +10,8 @@ use tokio::time::sleep;
 
 use super::spec::SubscriptionSpec;
 use super::{NgsiSubscription, payload};
-use crate::base::message::{Action, Message};
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
 use crate::engine::pipeline::PipelineRequest;
 use crate::ngsi::NgsiApp;
 use crate::ngsi::entities::StoredEntity;
@@ -25,7 +26,7 @@ const MAX_THROTTLED_ENTITIES: usize = 1_000;
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The throttling and periodic state of one subscription. Times are from [`crate::base::clock::Clock::monotonic_ms`].
+/// The throttling and periodic state of one subscription. Times are from [`tidegate_base::clock::Clock::monotonic_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct NotificationSchedule {
     /// When the last notification was queued.

@@ -1,7 +1,7 @@
 //! The rules for which changes to an entity trigger a notification.
 
 use super::spec::SubscriptionSpec;
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::entity_model::update::{AttributeChange, diff_attributes};
 

@@ -8,8 +8,10 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Format, FormatConfig, HttpContext, http_uri};
-use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::base::message::Tenant;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Tenant;
 use crate::client::http::EndpointClient;
 use crate::output::kinds::http::batch::BatchEncoding;
 use crate::output::transport::BatchTransport;

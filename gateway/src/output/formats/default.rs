@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Format, FormatConfig};
-use crate::base::json::{InvalidInput, JsonFields};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
 
 /// By default, HTTP and Kafka get the body with its metadata in headers, and brokers and streams get a JSON object with
 /// `metadata` and `body`.

@@ -22,10 +22,12 @@ use self::influx::points::InfluxPoints;
 use super::kinds::http::batch::BatchEncoding;
 use super::placeholders::DeviceLookup;
 use super::transport::{BatchTransport, OutgoingMessage};
-use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::base::message::Tenant;
-use crate::base::spec;
-use crate::base::text::join_with_or;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Tenant;
+use tidegate_base::spec;
+use tidegate_base::text::join_with_or;
 use crate::client::http::EndpointClient;
 use crate::client::http::uri::parse_uri;
 

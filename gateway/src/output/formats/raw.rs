@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Format, FormatConfig, RenderContext};
-use crate::base::json::{InvalidInput, JsonFields};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
 use crate::output::transport::OutgoingMessage;
 
 /// `raw` sends the body alone; MQTT 5 carries the content type and the headers as properties.

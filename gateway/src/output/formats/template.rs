@@ -8,10 +8,12 @@ use serde::de::IgnoredAny;
 
 use super::raw::is_media_type;
 use super::{Format, FormatConfig, RenderContext};
-use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::base::message::Action;
-use crate::base::text::shorten;
-use crate::base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Action;
+use tidegate_base::text::shorten;
+use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::output::placeholders::{BodySyntax, Template, TemplateKind, escape_markup};
 use crate::output::transport::{ACTION_HEADER, OutgoingMessage};
 

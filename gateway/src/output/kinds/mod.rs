@@ -23,10 +23,12 @@ use super::placeholders::Template;
 use super::services::{OutputServices, TransportContext};
 use super::shared_fields::SharedFields;
 use super::transport::{OutgoingMessage, Transport};
-use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::base::message::Tenant;
-use crate::base::spec;
-use crate::base::text::join_with_or;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Tenant;
+use tidegate_base::spec;
+use tidegate_base::text::join_with_or;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::{MAX_URI_BYTES, check_bytes};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wasmtime::Store;
 
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::plugin::host::functions::HostState;
 use crate::plugin::sandbox::bindings::decoder::Decoder;
 use crate::plugin::sandbox::bindings::decoder::exports::tidegate::plugin::decoding;

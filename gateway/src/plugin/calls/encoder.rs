@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::clock::Clock;
-use crate::base::message::SourceId;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::SourceId;
 use crate::plugin::host::functions::{CallBatch, SourcedInput};
 use crate::plugin::sandbox::bindings::script::exports::tidegate::plugin::encoding;
 use crate::plugin::sandbox::guest::{

@@ -5,8 +5,12 @@
 
 use bytes::Bytes;
 
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, string, write_string_field};
-use crate::base::message::Message;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::string;
+use tidegate_base::json::write_string_field;
+use tidegate_base::message::Message;
 use crate::plugin::PluginFault;
 use crate::plugin::host::functions::CallBatch;
 use crate::plugin::sandbox::bindings::filter::tidegate::plugin::types::{Body, BodyForm};

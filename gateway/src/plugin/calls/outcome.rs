@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::base::message::Message;
-use crate::base::reading::NamedDiscreteValues;
+use tidegate_base::message::Message;
+use tidegate_base::reading::NamedDiscreteValues;
 use crate::plugin::model::announcement::{AnnouncedValue, Announcement};
 use crate::plugin::{CommandAcknowledgement, DecoderNotices, PluginId, SettableDeclaration};
 

@@ -11,9 +11,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use wasmtime::Store;
 
-use crate::base::json::is_too_long;
-use crate::base::message::{Action, ApiName, Message, SourceId};
-use crate::base::raw_message::RawMessage;
+use tidegate_base::json::is_too_long;
+use tidegate_base::message::Action;
+use tidegate_base::message::ApiName;
+use tidegate_base::message::Message;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
 use crate::plugin::host::functions::{CallBatch, CallInput, HostState};
 use crate::plugin::model::announcement::{Announcement, Binding};
 use crate::plugin::sandbox::bindings::processor::Processor;

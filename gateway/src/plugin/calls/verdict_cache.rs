@@ -10,8 +10,8 @@ use std::sync::Arc;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Message;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Message;
 use crate::plugin::{PluginFault, PluginInstance};
 
 /// The capacity of the cache, at about 30 bytes per verdict: enough for 10,000 filters and 50 kinds, or for 100 and
@@ -94,7 +94,8 @@ mod tests {
     use std::hash::RandomState;
 
     use super::*;
-    use crate::base::message::{Action, ApiName};
+    use tidegate_base::message::Action;
+    use tidegate_base::message::ApiName;
     use crate::plugin::configured_plugin::InstanceKey;
     use crate::plugin::{Plugin, PluginId, World};
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::expression::Expression;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::plugin::DeviceValue;
 
 /// Rows to evaluate, for any mix of one tenant's expressions.

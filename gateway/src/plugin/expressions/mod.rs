@@ -18,7 +18,7 @@ use self::evaluation::Evaluation;
 pub(crate) use self::expression::Expression;
 use super::workers::thread::Worker;
 use super::{DeviceValue, PluginError, PluginFault, PluginInstance, Plugins, RuleMode};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 impl Plugins {
     /// Checks the syntax and the names of each expression without running it. An error is meant for the rule's author,

@@ -12,8 +12,8 @@
 use std::hash::BuildHasher as _;
 use std::time::{Duration, Instant};
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::SourceId;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::SourceId;
 use crate::plugin::{PluginFault, PluginLimits};
 
 /// With more sources than this, all are forgotten.

@@ -9,8 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::usage_and_failures::TenantUsage;
-use crate::base::clock::Clock;
-use crate::base::message::Tenant;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
 use crate::plugin::host::functions::truncate;
 use crate::plugin::{PluginFault, PluginId, PluginInstance};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::failure_tracker::FailureTracker;
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::plugin::PluginFault;
 use crate::plugin::host::functions::truncate;
 

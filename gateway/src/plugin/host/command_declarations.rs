@@ -6,7 +6,7 @@
 use wasmtime::Result;
 
 use super::functions::{HostState, truncate};
-use crate::base::json::is_too_long;
+use tidegate_base::json::is_too_long;
 use crate::plugin::model::settable::{
     CommandAcknowledgement, CommandSupport, Confirmation, Settable, SettableDeclaration, SettableKind,
 };

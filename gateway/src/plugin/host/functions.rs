@@ -10,9 +10,11 @@ use wasmtime::Result;
 
 use super::json_pointer as pointer;
 use super::json_pointer::PointerValue;
-use crate::base::message::{Message, SourceId, Tenant};
-use crate::base::raw_message::RawMessage;
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::message::Message;
+use tidegate_base::message::SourceId;
+use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_base::telemetry::LogThrottle;
 use crate::plugin::model::announcement::DiscoveryCall;
 use crate::plugin::model::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
 use crate::plugin::sandbox::bindings::decoder::tidegate::plugin::time_zones;
@@ -195,7 +197,7 @@ impl time_zones::Host for HostState {
         let Ok(time) = Timestamp::from_millisecond(time) else {
             return Ok(Err("the time must be between the years -9999 and 9999".to_owned()));
         };
-        Ok(crate::base::time::time_zones::find(truncate(&zone)).map(|zone| zone.to_offset(time).seconds()))
+        Ok(tidegate_base::time::time_zones::find(truncate(&zone)).map(|zone| zone.to_offset(time).seconds()))
     }
 }
 

@@ -6,8 +6,8 @@
 use wasmtime::Result;
 
 use super::functions::HostState;
-use crate::base::json::is_too_long;
-use crate::base::reading::DiscreteValue;
+use tidegate_base::json::is_too_long;
+use tidegate_base::reading::DiscreteValue;
 use crate::plugin::ReportedValues;
 use crate::plugin::sandbox::bindings::decoder::tidegate::plugin::{notices, values};
 

@@ -22,7 +22,7 @@ use wasmtime::Engine;
 use wasmtime::component::Component;
 
 use super::compile_target::target_file_name;
-use crate::base::process::data_dir::permission_problem;
+use tidegate_base::process::data_dir::permission_problem;
 
 /// Follows the digest in the name of a precompiled file. Locally compiled files have a hyphen there.
 const PRECOMPILED_SEPARATOR: char = '.';

@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use wasmtime::Engine;
 
 use super::compile_target::CompileTarget;
-use crate::base::config::PluginEngine;
+use tidegate_base::config::PluginEngine;
 use crate::plugin::sandbox::wasm_engine::create_engine;
 use crate::plugin::{PluginError, PluginId, PluginLimits};
 

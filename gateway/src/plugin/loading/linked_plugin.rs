@@ -11,8 +11,8 @@ use wasmtime::component::{Component, HasSelf, InstancePre, Linker};
 use wasmtime::{Engine, Store};
 
 use super::compiler::compilation_counter;
-use crate::base::message::Tenant;
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::LogThrottle;
 use crate::plugin::PluginFault;
 use crate::plugin::calls::decoder::DecoderExports;
 use crate::plugin::faults::usage_and_failures::{PluginUsage, TenantUsage};

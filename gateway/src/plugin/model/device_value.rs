@@ -8,7 +8,7 @@ use std::sync::Arc;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::base::reading::DiscreteValue;
+use tidegate_base::reading::DiscreteValue;
 use crate::plugin::sandbox::bindings::script::tidegate::plugin::device_types::{DeviceValueParam, DeviceValueResult};
 
 /// Up to this size, a float represents every whole number.

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use serde_json::{Deserializer, Value, json};
 
-use crate::base::json;
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::time::timestamps;
 use crate::plugin::DeviceValue;
 
 const MAX_WAIT: Duration = Duration::from_secs(366 * 86_400);

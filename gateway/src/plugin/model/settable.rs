@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::text::shorten;
+use tidegate_base::text::shorten;
 
 const MAX_VALUES: usize = 64;
 const MAX_CHOICES: usize = 64;

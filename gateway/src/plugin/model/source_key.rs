@@ -5,8 +5,8 @@
 
 use std::fmt::Write as _;
 
-use crate::base::message::SourceId;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
 use crate::plugin::host::json_pointer;
 use crate::plugin::host::json_pointer::{PointerSet, PointerValue};
 

@@ -24,8 +24,9 @@ use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::wasm_engine::EpochTicker;
-use crate::base::message::Message;
-use crate::base::{json, notification_frame};
+use tidegate_base::message::Message;
+use tidegate_base::json;
+use tidegate_base::notification_frame;
 use crate::plugin::calls::decoder::DecoderExports;
 use crate::plugin::host::functions::{CallBatch, CallInput, HostState, LogLine, SharedDirectory, truncate};
 use crate::plugin::host::json_pointer as pointer;
@@ -538,7 +539,7 @@ pub(crate) fn time(message: &Message) -> Option<&str> {
 
 /// Milliseconds since the epoch, which a JavaScript number represents exactly.
 fn time_ms(message: &Message) -> Option<f64> {
-    time(message).and_then(|time| crate::base::time::timestamps::parse(time).ok()).map(|ms| ms as f64)
+    time(message).and_then(|time| tidegate_base::time::timestamps::parse(time).ok()).map(|ms| ms as f64)
 }
 
 /// Bodies are created as JSON text. Returns `None` for one that is not UTF-8.
@@ -639,7 +640,8 @@ pub(crate) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::message::{Action, ApiName};
+    use tidegate_base::message::Action;
+    use tidegate_base::message::ApiName;
 
     fn message() -> Message {
         Message {

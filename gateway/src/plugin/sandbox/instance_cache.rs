@@ -20,7 +20,7 @@ use lru::LruCache;
 use metrics::{Counter, counter};
 
 use super::guest::LiveInstance;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::plugin::{Plugin, PluginInstance};
 
 /// When the cache is full and the tenant with the most instances adds another, only one in this many is admitted. It

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::config::{Config, PluginEngine};
+use tidegate_base::config::Config;
+use tidegate_base::config::PluginEngine;
 
 /// Engine settings and resource limits for plugins. Unless noted otherwise, exceeding a limit ends the call with a
 /// [`PluginFault`].

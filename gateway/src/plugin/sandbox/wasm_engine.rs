@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use wasmtime::{Config, Engine, EngineWeak};
 
-use crate::base::config::PluginEngine;
-use crate::base::process::supervisor::supervised_thread;
+use tidegate_base::config::PluginEngine;
+use tidegate_base::process::supervisor::supervised_thread;
 use crate::plugin::{PluginError, PluginLimits};
 
 /// The resolution of deadlines.

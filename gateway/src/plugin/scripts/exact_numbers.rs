@@ -5,7 +5,9 @@
 
 use std::collections::HashMap;
 
-use crate::base::json::{NumberToken, compare_numbers, find_numbers};
+use tidegate_base::json::NumberToken;
+use tidegate_base::json::compare_numbers;
+use tidegate_base::json::find_numbers;
 
 /// The number of digits that JavaScript always preserves.
 const EXACT_DIGITS: usize = 15;

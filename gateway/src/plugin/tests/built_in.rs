@@ -1,7 +1,7 @@
 //! Tests of the built-in plugins: their test vectors, the verdict cache, and the cache of compiled code.
 
 use super::*;
-use crate::base::config::PluginEngine;
+use tidegate_base::config::PluginEngine;
 
 #[derive(Deserialize)]
 struct FilterVector {
@@ -90,7 +90,7 @@ fn expected(vector: &ApiAndBodies) -> Result<Bytes, PluginFault> {
     match (&vector.expected, &vector.error) {
         (Some(body), _) if body.contains(char::is_control) => {
             let mut line = Vec::new();
-            crate::base::json::write_one_line(body, &mut line);
+            tidegate_base::json::write_one_line(body, &mut line);
             Ok(line.into())
         }
         (Some(body), _) => Ok(Bytes::copy_from_slice(body.as_bytes())),

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 
 /// Takes its declarations from the settings, and runs payloads and values as code.
 const CODEC: &str = "export const commandTopics = (settings) => settings.topics ?? ['down/+'];

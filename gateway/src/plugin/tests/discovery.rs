@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 
 struct Decoder(Plugins, PluginInstance);
 

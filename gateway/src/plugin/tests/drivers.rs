@@ -1,7 +1,7 @@
 //! Tests of the instances that talk to equipment.
 
 use super::*;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 
 async fn hostile_driver(limits: &PluginLimits) -> (Plugins, PluginInstance) {
     let plugins = start(limits);

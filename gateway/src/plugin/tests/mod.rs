@@ -28,7 +28,10 @@ use tempfile::TempDir;
 use super::loading::compiler::Compiler;
 use super::manager::MAX_SCRIPT_BYTES;
 use super::*;
-use crate::base::message::{Action, ApiName, Message, Tenant};
+use tidegate_base::message::Action;
+use tidegate_base::message::ApiName;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
 
 const FILTER: BuiltInPlugin = BuiltInPlugin::TypeFilter;
 const TRANSFORM: BuiltInPlugin = BuiltInPlugin::FragmentsToCopy;

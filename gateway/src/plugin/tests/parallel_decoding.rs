@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::thread;
 
 use super::*;
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::plugin::workers::thread::MAX_BUFFERED_BYTES;
 
 /// Runs its payload as code, and appends its topic to the state.

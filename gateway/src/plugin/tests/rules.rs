@@ -1,7 +1,7 @@
 //! Rule plugins, as a component and as scripts.
 
 use super::*;
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 
 /// Runs its value as code.
 const EVALUATING_RULE: &str = "export function decide({ t }, context) { return eval(t); }";

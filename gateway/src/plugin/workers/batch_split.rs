@@ -49,7 +49,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::message::SourceId;
+    use tidegate_base::message::SourceId;
 
     struct NumberedMessage(SourceId, usize);
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-use crate::base::locks::KeyedLocks;
-use crate::base::message::Tenant;
+use tidegate_base::locks::KeyedLocks;
+use tidegate_base::message::Tenant;
 use crate::plugin::PluginFault;
 
 /// An exclusive lock with at most one waiter per tenant. Further requests of a tenant queue behind that waiter.

@@ -5,9 +5,9 @@ use jiff::civil::{Date, Time};
 
 use super::site::Calendar;
 use super::sun::SunEvent;
-use crate::base::json::InvalidInput;
-use crate::base::text::shorten;
-use crate::base::time::duration;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::text::shorten;
+use tidegate_base::time::duration;
 
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const MAX_SUN_OFFSET_MS: i64 = 12 * 3_600_000;

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::sun::{Location, SunEvent};
-use crate::base::json::InvalidInput;
-use crate::base::time::time_zones;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::time_zones;
 
 const NOON: Time = jiff::civil::time(12, 0, 0, 0);
 

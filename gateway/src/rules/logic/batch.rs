@@ -16,7 +16,7 @@ use super::removal::last_attempt;
 use super::state::{DailyTotal, InstanceState};
 use super::triggers::Stimulus;
 use super::values::{LatestValues, MINUTE_MS};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::plugin::{DeviceValue, PluginFault, RuleTrigger};
 use crate::rules::spec::{Name, Trigger, ValueRef, is_off};
 

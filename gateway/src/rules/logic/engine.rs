@@ -12,7 +12,7 @@ use super::instance::Instance;
 use super::state::{DailyTotal, InstanceState};
 use super::step::{Environment, InstanceStep, Limits, SharedUsage};
 use super::values::LatestValues;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::rules::calendar::Calendar;
 use crate::rules::spec::{Name, Rule, ValueRef};
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::values::Row;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 use crate::plugin::{
     DeviceValue, ExpressionBatch, PluginFault, PluginInstance, Plugins, RuleDecision, RuleMode, RuleSituation,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::input::Report;
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::rules::spec::{Name, ValueRef, WILDCARD};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

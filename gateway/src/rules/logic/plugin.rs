@@ -7,7 +7,8 @@ use super::firing::{Cause, Effect};
 use super::state::DelayedAction;
 use super::step::InstanceStep;
 use super::values::Arrivals;
-use crate::base::text::{shorten, suggestion};
+use tidegate_base::text::shorten;
+use tidegate_base::text::suggestion;
 use crate::plugin::{PluginFault, RuleDecision, RuleSituation, RuleTrigger};
 use crate::rules::spec::{Action, Branch};
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::engine::{RuleEngine, RunningRule};
 use super::instance::Instance;
 use super::values::{MINUTE_MS, Row};
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::format_ms;
 use crate::plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, Trigger};
 

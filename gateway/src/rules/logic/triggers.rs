@@ -7,8 +7,8 @@ use super::instance::next_multiple;
 use super::state::RetryScope;
 use super::step::InstanceStep;
 use super::values::Arrivals;
-use crate::base::time::duration::format_ms;
-use crate::base::time::timestamps;
+use tidegate_base::time::duration::format_ms;
+use tidegate_base::time::timestamps;
 use crate::plugin::{DeviceValue, RuleSituation};
 use crate::rules::spec::{Branch, Trigger};
 

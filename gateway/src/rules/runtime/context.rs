@@ -6,8 +6,8 @@ use parking_lot::Mutex;
 
 use super::rule_set::RuleSet;
 use crate::access::DEFAULT_TENANT;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::input::Inputs;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::watched::WatchedValues;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::devices::{status, value_names};
 use crate::core::error::ApiError;

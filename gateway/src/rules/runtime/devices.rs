@@ -2,8 +2,8 @@
 
 use std::collections::hash_map::Entry;
 
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::devices::address::{address_of, ambiguous_address, candidates};
 use crate::core::devices::creation::store_new_objects;

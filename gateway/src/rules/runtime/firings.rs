@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::text::shorten;
-use crate::base::time::timestamps;
+use tidegate_base::text::shorten;
+use tidegate_base::time::timestamps;
 use crate::input::command::CommandState;
 use crate::plugin::DeviceValue;
 use crate::rules::logic::{Cause, Effect, Firing};

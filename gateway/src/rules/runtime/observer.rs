@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::discrete::ONLINE;
 use crate::core::error::ApiError;
 use crate::core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};

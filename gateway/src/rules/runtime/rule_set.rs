@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use sqlx::SqlitePool;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::engine::subscription_extension::PluginRef;

@@ -13,7 +13,7 @@ use super::live::LiveRules;
 use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::http::problem::Problem;
 use crate::rules::logic::RuleState;

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::fields::parse_id;
 use crate::rules::spec::{Name, Rule, ValueRef, Write};

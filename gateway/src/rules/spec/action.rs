@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::fields::{ActionSpec, MAX_ACTIONS, RuleSpec, Severity, parse_duration, refuse_combination, refuse_present};
 use super::template::TextTemplate;
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part, is_off};
-use crate::base::json::InvalidInput;
-use crate::base::time::duration::format_ms;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::duration::format_ms;
 use crate::input::command::MAX_TIMEOUT_MS;
 use crate::plugin::DeviceValue;
 

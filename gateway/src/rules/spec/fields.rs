@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::base::json::InvalidInput;
-use crate::base::time::duration;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::duration;
 use crate::engine::subscription_extension::PluginRef;
 use crate::plugin::DeviceValue;
 

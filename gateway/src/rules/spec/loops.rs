@@ -11,7 +11,7 @@ use super::action::{ActionKind, Operand};
 use super::rule::Rule;
 use super::trigger::Trigger;
 use super::values::{Name, ValueRef};
-use crate::base::text::shorten;
+use tidegate_base::text::shorten;
 use crate::plugin::DeviceValue;
 
 /// Rules of which each triggers the next, and the last the first.

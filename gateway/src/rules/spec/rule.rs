@@ -6,7 +6,7 @@ use super::action::{Action, ActionParser, Branch, Write};
 use super::fields::{OnUnknown, RuleSpec, parse_duration};
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::engine::subscription_extension::PluginRef;
 use crate::plugin::Expression;
 

@@ -5,7 +5,8 @@
 use serde::de::IgnoredAny;
 
 use super::values::{ValueSource, is_identifier, is_identifier_char};
-use crate::base::text::{shorten, suggestion};
+use tidegate_base::text::shorten;
+use tidegate_base::text::suggestion;
 use crate::broker::check_ordinary_topic;
 use crate::output::placeholders::escape_for_topic;
 use crate::plugin::DeviceValue;

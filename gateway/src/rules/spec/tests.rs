@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::{ActionKind, Rule, RuleSpec, ValueRef, Write, find_loop};
-use crate::base::json::InvalidInput;
-use crate::base::spec;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::spec;
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::DeviceValue;
 

@@ -2,8 +2,9 @@
 
 use super::fields::{Aliases, RuleSpec, parse_duration, refuse_combination, refuse_present};
 use super::values::ValueSource;
-use crate::base::json::InvalidInput;
-use crate::base::text::{shorten, suggestion};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::text::shorten;
+use tidegate_base::text::suggestion;
 use crate::rules::calendar::Schedule;
 
 pub(super) const MIN_INTERVAL_MS: i64 = 100;

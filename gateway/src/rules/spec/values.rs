@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::fields::{RuleSpec, ValueSpec, parse_duration, refuse_combination};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::plugin::DeviceValue;
 
 /// The name of a rule, device, value or alias.

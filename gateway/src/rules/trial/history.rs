@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use std::time::Instant;
 
 use super::sample::{Period, SampleSource};
-use crate::base::message::Tenant;
-use crate::base::process::supervisor::supervised_thread;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised_thread;
 use crate::core::App;
 use crate::core::csv_readings::Sample;
 use crate::core::devices::address::{address_of, candidates};

@@ -14,7 +14,7 @@
 use super::decimal::{MAX_DECIMALS, PlainDecimal};
 use super::integers;
 use super::wire::{self, ChunkError, WireReader, ensure};
-use crate::base::json;
+use tidegate_base::json;
 
 const LAST_TRIMMED: i64 = MAX_DECIMALS as i64;
 const UNSCALED: i64 = 32;

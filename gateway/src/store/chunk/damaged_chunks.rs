@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use sqlx::SqlitePool;
 
 use super::ChunkError;
-use crate::base::telemetry::LogThrottle;
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::telemetry::LogThrottle;
+use tidegate_base::time::timestamps::format_ms;
 
 /// Further chunks are only logged.
 const MAX_RECORDED: usize = 100;

@@ -9,7 +9,7 @@ use super::readings::SeriesReadings;
 use super::row::{ChunkRow, MAX_BYTES, MAX_CELLS, MAX_COLUMNS, MAX_ROWS, Position, RowFilter};
 use super::shape::{RowShape, ShapeSeries};
 use super::wire::{self, ChunkError, WireReader, ensure};
-use crate::base::reading::ValueName;
+use tidegate_base::reading::ValueName;
 
 /// The sections of the data, in their stored order.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use super::row::{ChunkRow, MAX_BYTES, MAX_CELLS, MAX_COLUMNS, MAX_KIND_BYTES, MA
 use super::shape::{self, BodyCell, RowShape, SplitBody};
 use super::summary::{Summary, intern};
 use super::wire::{self, ChunkError, ensure};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 
 /// The result of [`encode`]. Both lists are in ascending order.
 #[derive(Debug, Default)]

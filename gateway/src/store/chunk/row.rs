@@ -1,6 +1,6 @@
 //! The rows of a chunk, and the limits that bound the memory for decoding it.
 
-use crate::base::reading::ValueName;
+use tidegate_base::reading::ValueName;
 
 /// Maximum number of measurements in a chunk.
 pub const MAX_ROWS: usize = 4096;

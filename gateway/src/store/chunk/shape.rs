@@ -19,9 +19,12 @@ use super::column::ColumnCell;
 use super::decimal::PlainDecimal;
 use super::row::{MAX_KIND_BYTES, MAX_ROW_BYTES, RowFilter};
 use super::wire::{self, ChunkError, WireReader, ensure};
-use crate::base::json::{self, InvalidInput, JsonField};
-use crate::base::reading::{self, ValueName};
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonField;
+use tidegate_base::reading;
+use tidegate_base::reading::ValueName;
+use tidegate_base::time::timestamps;
 
 const NUMBER_HOLE: u8 = 1;
 const OTHER_HOLE: u8 = 2;

@@ -7,7 +7,7 @@ use super::decoder::Chunk;
 use super::row::{MAX_BYTES, MAX_CELLS, MAX_ROWS, RowFilter};
 use super::statistics::{Point, SeriesStatistics};
 use super::wire::{self, ChunkError, WireReader, ensure};
-use crate::base::reading::ValueName;
+use tidegate_base::reading::ValueName;
 
 /// What a chunk contains. Types and series are in the order of their first appearance.
 #[derive(Clone, Debug, PartialEq)]

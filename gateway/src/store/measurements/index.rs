@@ -105,7 +105,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::config;
+    use tidegate_base::config;
     use crate::store::{ObjectRow, Store, StoreError, WriteConnection, WriteEffect};
 
     const PAGES: i64 = 1024;

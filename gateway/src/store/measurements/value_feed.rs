@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use crate::base::message::Tenant;
-use crate::base::reading::NamedDiscreteValues;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::NamedDiscreteValues;
 use crate::store::ObjectRow;
 
 /// The limit on a watcher's queue. The newest entry may exceed it.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::store::{ObjectRow, ValueFeed};
 
 /// Limit for one source, whose notes are searched linearly.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 
 /// The time limit for reads while the writer is waiting to reset the WAL.
 const WAL_PRESSURE_TIMEOUT: Duration = Duration::from_millis(100);

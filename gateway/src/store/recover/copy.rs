@@ -15,7 +15,7 @@ use super::scan::{DamagedFile, RecordLayout, ScanCounts, TreeSpec};
 use super::schema::{MIGRATIONS_TABLE, RecoveredSchema};
 use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, RestoreScope, TABLES, TableSpec, UNLISTED, UNREPORTED};
 use super::{RecoverError, RecoveryProgress, repairs};
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::store::chunk::check::CHUNK_MIGRATION;
 
 /// Rows between two updates of the progress and of the measurement index.

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::store::{DAMAGED_PREFIX, FILE_NAME, with_suffix};
 
 /// The files of one recovery. Recoveries are numbered rather than timestamped, because the clock may be wrong.

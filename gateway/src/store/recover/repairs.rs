@@ -4,7 +4,7 @@
 
 use rusqlite::Connection;
 
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::store::chunk::check::CHUNK_MIGRATION;
 
 /// The migration that added `measurement_recent`.

@@ -4,7 +4,7 @@ use prost::Message as _;
 use rusqlite::types::Type::{self, Integer, Text};
 use rusqlite::types::Value;
 
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 
 /// Tables that triggers, repairs or the running gateway rebuild from other tables.
 pub(super) const DERIVED: [&str; 10] = [

@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 use nix::errno::Errno;
 use rusqlite::{Connection, OpenFlags, Row};
 
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::store::StoreError;
 
 /// A panic of the checkpoint thread is propagated to the writer.
@@ -142,7 +142,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::config;
+    use tidegate_base::config;
     use crate::store::{FILE_NAME, MessageRow, Store, Transaction, WriteConnection, wal_path};
 
     async fn write(writer: &mut WriteConnection, ids: std::ops::Range<u64>) {

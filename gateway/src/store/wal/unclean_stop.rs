@@ -10,7 +10,7 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 
 use super::inspection::WalInspection;
-use crate::base::config::Durability;
+use tidegate_base::config::Durability;
 use crate::store::{FILE_NAME, StoreError, connect_options, wal_path};
 
 /// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.

@@ -68,7 +68,7 @@ pub struct ObjectRow {
     /// Object id.
     pub id: u64,
     /// The owning tenant.
-    pub tenant: crate::base::message::Tenant,
+    pub tenant: tidegate_base::message::Tenant,
     /// Id of the source managed object.
     pub source: u64,
     /// The `type` field.

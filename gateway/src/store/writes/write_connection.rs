@@ -11,9 +11,9 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
-use crate::base::config;
-use crate::base::config::Durability;
-use crate::base::process::fault_points;
+use tidegate_base::config;
+use tidegate_base::config::Durability;
+use tidegate_base::process::fault_points;
 use crate::store::disk_space::{
     HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
 };

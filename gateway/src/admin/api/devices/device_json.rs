@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::format_ms;
 use crate::core::devices::descriptions::DeviceDescription;
 use crate::core::devices::status::DeviceStatus;
 use crate::core::measurements::value_search::CurrentValue;

@@ -22,7 +22,7 @@ use super::values::{self, ResolvedValue};
 use crate::access::Role;
 use crate::admin::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::format_ms;
 use crate::core::error::ApiError;
 use crate::core::history_query::reader::SNAPSHOT_TIME;
 use crate::core::history_query::table::{HistoryTable, TableEvent};

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use super::parameters::HistoryRequest;
 use super::values::{ResolvedValue, ValueKind};
-use crate::base::json;
-use crate::base::reading::DiscreteValue;
-use crate::base::text::csv;
-use crate::base::time::timestamps::write_local;
+use tidegate_base::json;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_base::text::csv;
+use tidegate_base::time::timestamps::write_local;
 use crate::core::history_query::aggregate::{Aggregate, TableCell};
 use crate::core::history_query::table::HistoryTable;
 use crate::plugin::DeviceValue;

@@ -4,11 +4,14 @@ use std::ops::Range;
 
 use jiff::tz::TimeZone;
 
-use crate::base::json::InvalidInput;
-use crate::base::text::{join_with_or, shorten};
-use crate::base::time::time_input::{parse_bound, parse_relative};
-use crate::base::time::time_zones;
-use crate::base::time::timestamps::{END_MS, format_ms};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::text::join_with_or;
+use tidegate_base::text::shorten;
+use tidegate_base::time::time_input::parse_bound;
+use tidegate_base::time::time_input::parse_relative;
+use tidegate_base::time::time_zones;
+use tidegate_base::time::timestamps::END_MS;
+use tidegate_base::time::timestamps::format_ms;
 use crate::core::devices::address::split_value_address;
 use crate::core::history_query::aggregate::Aggregate;
 use crate::core::history_query::steps::Steps;

@@ -7,8 +7,9 @@ use hyper::StatusCode;
 
 use super::parameters::{HistoryRequest, RequestedValue};
 use crate::access::Role;
-use crate::base::reading::ValueName;
-use crate::base::text::{join_with_or, suggestion};
+use tidegate_base::reading::ValueName;
+use tidegate_base::text::join_with_or;
+use tidegate_base::text::suggestion;
 use crate::core::App;
 use crate::core::devices::address::value_address;
 use crate::core::devices::{listing, value_names};

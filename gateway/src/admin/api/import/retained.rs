@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::document::{ImportOutcome, ImportedMessage, ItemResult};
 use crate::admin::AdminState;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::broker::RetainedImport;
 use crate::core::error::ApiError;
 use crate::mqtt::codec::forwarded_properties;

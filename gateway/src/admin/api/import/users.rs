@@ -7,7 +7,7 @@ use crate::access::accounts::{Account, AccountError};
 use crate::access::{Role, is_guest, unusable_password_hash};
 use crate::admin::AdminState;
 use crate::admin::cumulocity_api::users::{add_users, user_table};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::broker::TopicPermissions;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;

@@ -12,7 +12,7 @@ use super::{INPUTS_PATH, ROLE, find_input, find_readable_input};
 use crate::access::Role;
 use crate::admin::AdminStateExtractor;
 use crate::admin::api::support::pagination::{page_response, paginate};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
 use crate::http::caller::Caller;

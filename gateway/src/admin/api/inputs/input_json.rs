@@ -8,7 +8,7 @@ use super::raw_json::render_raw;
 use super::{INPUTS_PATH, ROLE};
 use crate::access::Principal;
 use crate::admin::api::support::read_only::visible_json;
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::format_ms;
 use crate::engine::subscription_extension::PluginRef;
 use crate::input::sources::{InputAddress, plugin_world};
 use crate::input::{Input, InputFault, InputNotice, InputStatistics};

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use metrics::{counter, gauge};
 
-use crate::base::telemetry::escape_label;
+use tidegate_base::telemetry::escape_label;
 use crate::input::{Input, InputStatistics, Inputs};
 
 /// Only `max_inputs` inputs get their own series. Those with problems come first, so that alerts can fire.

@@ -4,9 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
-use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::base::raw_message::{RawMessage, RawProperty};
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawProperty;
+use tidegate_base::time::timestamps;
 use crate::input::sources::check_transport;
 
 const FIELDS: [&str; 8] = ["topic", "clientId", "user", "time", "payload", "payloadBase64", "properties", "transport"];
@@ -107,7 +110,7 @@ fn parse_properties(object: &str) -> Result<Vec<RawProperty>, InvalidInput> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::json::JsonLimits;
+    use tidegate_base::json::JsonLimits;
 
     fn parse(text: &str) -> Result<RawMessage, InvalidInput> {
         parse_raw(&JsonFields::parse(text.as_bytes(), &JsonLimits::default()).unwrap(), 7)

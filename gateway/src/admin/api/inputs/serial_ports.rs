@@ -15,7 +15,7 @@ use serde_json::json;
 use super::ROLE;
 use crate::access::Role;
 use crate::admin::AdminStateExtractor;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;

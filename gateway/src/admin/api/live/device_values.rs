@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use crate::access::Role;
 use crate::admin::api::devices::device_json::add_values;
-use crate::base::json::InvalidInput;
-use crate::base::reading::for_each_reading;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::reading::for_each_reading;
 use crate::core::devices::address::{address_of, no_such_device};
 use crate::core::devices::listing;
 use crate::core::error::ApiError;

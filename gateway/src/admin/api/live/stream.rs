@@ -27,7 +27,7 @@ use crate::access::{AuthError, Principal};
 use crate::admin::api::overview;
 use crate::admin::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::broker::{LastMessage, RecentCursor};
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;

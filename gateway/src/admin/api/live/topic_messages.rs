@@ -14,7 +14,8 @@ use crate::access::{AuthError, Principal, Role};
 use crate::admin::AdminStateExtractor;
 use crate::admin::api::support::pagination::parse_limit;
 use crate::admin::api::topics::topic_key;
-use crate::base::notification_frame::{ParsedNotification, find_blank_line};
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::notification_frame::find_blank_line;
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::core::subscriptions::subscription::check_name;
@@ -103,8 +104,8 @@ impl RenderedMessage {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::message::Message;
-    use crate::base::notification_frame::encode_message;
+    use tidegate_base::message::Message;
+    use tidegate_base::notification_frame::encode_message;
 
     #[test]
     fn every_body_becomes_one_line_of_json() {

@@ -8,9 +8,10 @@ use serde_json::json;
 
 use crate::access::Role;
 use crate::admin::AdminStateExtractor;
-use crate::base::json::InvalidInput;
-use crate::base::reading::DiscreteValue;
-use crate::base::time::timestamps::{format_ms, parse_parameter};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::parse_parameter;
 use crate::core::device_data::list::ListResult;
 use crate::core::devices::listing;
 use crate::core::discrete::rows::list_changes;

@@ -7,7 +7,9 @@ use serde_json::json;
 
 use crate::admin::AdminStateExtractor;
 use crate::admin::api::inputs::raw_json::parse_payload;
-use crate::base::json::{self, InvalidInput, JsonFields};
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
 use crate::broker::check_ordinary_topic;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::handlers::{attempt_response, find};
 use crate::admin::AdminStateExtractor;
-use crate::base::notification_frame::ParsedNotification;
-use crate::base::time::timestamps;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::time::timestamps;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::paging::{PageRequest, render_json_page};

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, Hash};
 
 use foldhash::quality::FixedState;
 
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 
 /// A sum of counters that has a history. `docs/openapi.json` defines each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::counters::{CounterId, CounterReading, Series};
-use crate::base::fast_hash::FastHashMap;
-use crate::base::message::Tenant;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::Tenant;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour.

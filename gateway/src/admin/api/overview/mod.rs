@@ -33,7 +33,7 @@ use crate::admin::monitoring::endpoint_health::EndpointHealth;
 use crate::admin::monitoring::status;
 use crate::admin::monitoring::store_forecast::StoreUsage;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::format_ms;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;

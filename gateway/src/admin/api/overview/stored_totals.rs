@@ -11,7 +11,7 @@ use crate::access::{Principal, Role};
 use crate::admin::AdminState;
 use crate::admin::monitoring::status;
 use crate::admin::monitoring::store_forecast::StoreUsage;
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::store::refresh_damaged_chunks;
 
 /// Totals are reused for this multiple of the time that reading them took. So a small site sees changes at once, and
@@ -90,7 +90,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::config::StoreConfig;
+    use tidegate_base::config::StoreConfig;
     use crate::store::Store;
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use serde::Serialize;
 
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 use crate::engine::canary::{ActiveCanary, CanaryStatistics, VersionStatistics};
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginPosition, PluginRef, PluginSettings};
 

@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::samples::TrialOutcome;
 use crate::admin::AdminState;
-use crate::base::message::{Message, SourceId};
+use tidegate_base::message::Message;
+use tidegate_base::message::SourceId;
 use crate::core::error::ApiError;
 use crate::core::parameters::parse_flag;
 use crate::engine::plugin_state::StateTable;

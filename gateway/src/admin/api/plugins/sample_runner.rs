@@ -6,11 +6,13 @@ use serde::Serialize;
 
 use super::samples::{BatchFault, TrialOutcome};
 use crate::admin::api::inputs::raw_json::parse_raw;
-use crate::base::config::Config;
-use crate::base::json::{InvalidInput, JsonFields};
-use crate::base::message::{Message, SourceId};
-use crate::base::raw_message::RawMessage;
-use crate::base::time::timestamps;
+use tidegate_base::config::Config;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Message;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_base::time::timestamps;
 use crate::input::parse_objects;
 use crate::mqtt::topics::{check_filter, filters_overlap};
 use crate::plugin::{PluginError, SourceKey, StatefulEvent, TrialRunner, Verdict, World};

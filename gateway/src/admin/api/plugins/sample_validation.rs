@@ -4,8 +4,10 @@ use axum::body::to_bytes;
 use axum::response::IntoResponse as _;
 use serde::{Deserialize, Serialize};
 
-use crate::base::json::{InvalidInput, JsonFields};
-use crate::base::message::{Action, Message};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
 use crate::core::App;
 use crate::core::alarms::alarm;
 use crate::core::alarms::alarm::Alarm;

@@ -14,10 +14,14 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::{Action, Message, Tenant};
-use crate::base::reading::DiscreteValue;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Action;
+use tidegate_base::message::Message;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::DiscreteValue;
 use crate::core::api::Api;
 use crate::core::device_data::message::{id_text, message_from_fields};
 use crate::core::device_data::object::raw_field;

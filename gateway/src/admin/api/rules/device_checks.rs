@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::access::{Principal, Role};
 use crate::admin::AdminState;
-use crate::base::text::suggestion;
+use tidegate_base::text::suggestion;
 use crate::core::devices::address::{ambiguous_address, candidates};
 use crate::core::devices::value_names;
 use crate::core::error::ApiError;

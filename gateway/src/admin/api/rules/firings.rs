@@ -7,8 +7,9 @@ use serde_json::json;
 
 use super::ROLE;
 use crate::admin::AdminStateExtractor;
-use crate::base::json::InvalidInput;
-use crate::base::time::timestamps::{format_ms, parse_parameter};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::timestamps::format_ms;
+use tidegate_base::time::timestamps::parse_parameter;
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::http::caller::Caller;

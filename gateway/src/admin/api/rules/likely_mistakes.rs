@@ -1,6 +1,6 @@
 //! Finds what is valid in a rule, but rarely what its author means.
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::rules::spec::{Branch, Rule};
 
 pub(super) fn likely_mistakes(rule: &Rule) -> Vec<InvalidInput> {

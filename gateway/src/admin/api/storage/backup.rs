@@ -12,7 +12,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_
 
 use crate::access::Role;
 use crate::admin::AdminStateExtractor;
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::store;

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Response};
 use hyper::header::CONTENT_TYPE;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::parameters::QueryParameters;
 

@@ -4,7 +4,8 @@ use axum::extract::Request;
 use hyper::http::request::Parts;
 
 use crate::admin::AdminState;
-use crate::base::json::{JsonFields, write_field};
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::write_field;
 use crate::core::error::ApiError;
 use crate::http::request::{json_limits, read_body};
 

@@ -82,7 +82,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::base::message::Tenant;
+    use tidegate_base::message::Tenant;
     use crate::http::caller::Caller;
 
     #[tokio::test]

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use rusqlite::{Connection, ToSql, params};
 
-use crate::base::telemetry::counters;
+use tidegate_base::telemetry::counters;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::history::lock::HistoryLock;
 use crate::core::history::removal::RemovalScope;

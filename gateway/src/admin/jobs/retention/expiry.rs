@@ -13,8 +13,8 @@ use sqlx::SqlitePool;
 use tokio_util::sync::CancellationToken;
 
 use super::history_size::{HISTORY_TENANTS, tenants};
-use crate::base::clock::Clock;
-use crate::base::config;
+use tidegate_base::clock::Clock;
+use tidegate_base::config;
 use crate::core::App;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::history::lock::{History, HistoryLock};
@@ -335,7 +335,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::time::timestamps::DAY_MS;
+    use tidegate_base::time::timestamps::DAY_MS;
     use crate::core::history::sealing::seal_for_test;
     use crate::engine::backlog::{BacklogLimits, Ledger};
     use crate::engine::consumer::GroupLimits;
@@ -352,7 +352,7 @@ mod tests {
         async fn new(now_ms: i64) -> Self {
             let dir = tempfile::tempdir().unwrap();
             let Store { mut writer, readers, long_reads, .. } =
-                Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
+                Store::open(dir.path(), &tidegate_base::config::StoreConfig::default()).await.unwrap();
             let backlog = BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, ..BacklogLimits::default() };
             let clock = Clock::manual(now_ms);
             let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use rusqlite::{Connection, params};
 
-use crate::base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::DAY_MS;
 use crate::store::{StoreError, estimate_table_bytes};
 
 /// The small columns of a chunk, and its entries in five indexes.

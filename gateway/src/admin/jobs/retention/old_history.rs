@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use super::eviction_batch::EvictionBatch;
 use super::history_size::{history_tenants, measure};
-use crate::base::config::StoreConfig;
+use tidegate_base::config::StoreConfig;
 use crate::core::App;
 use crate::core::retention_period::{GUARANTEED_DAYS, days_to_ms};
 use crate::engine::writer::BackgroundJobError;

@@ -2,7 +2,7 @@
 
 use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, percent, pluralize, tenant_suffix};
 use crate::access::{Principal, Role};
-use crate::base::text::shorten;
+use tidegate_base::text::shorten;
 use crate::broker::bridge::BridgeSummary;
 
 /// A reason can quote a topic that is longer than a screen.

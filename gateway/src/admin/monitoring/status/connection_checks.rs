@@ -8,9 +8,9 @@ use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, pluralize, 
 use crate::access::limits::{ConnectionLimit, Offender};
 use crate::access::refusal_history::{LoginFailure, LoginProtocol, REPEATED_REFUSALS, RefusalGroup, RefusalKey};
 use crate::access::{DEFAULT_TENANT, Principal, Role};
-use crate::base::message::Tenant;
-use crate::base::telemetry::escape_controls;
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::escape_controls;
+use tidegate_base::time::timestamps::format_duration;
 
 /// The number of groups in `refusedLogins`.
 const MAX_LISTED_REFUSALS: usize = 20;

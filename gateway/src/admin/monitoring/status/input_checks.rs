@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix};
 use crate::access::{Principal, Role};
-use crate::base::text::shorten;
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::text::shorten;
+use tidegate_base::time::timestamps::format_duration;
 use crate::input::{Input, InputStatistics};
 
 /// Decoders choose their error texts, which can be longer than a screen.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent};
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::time::timestamps::format_duration;
 use crate::dsh::kafka::{ConnectionState, DroppedRecords, KafkaStatus};
 
 /// Returns the summary and the problems. The most severe problem is first.

@@ -9,9 +9,9 @@ use super::{
     tenant_suffix,
 };
 use crate::access::{Authenticator, Principal, Role, split_login};
-use crate::base::config::MqttConfig;
-use crate::base::message::Tenant;
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::config::MqttConfig;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps::format_duration;
 use crate::broker::{DropReason, DropSummary, LimitSummary, TenantStatistics};
 
 /// A publisher or an administrator asked for these drops, so they are not problems.

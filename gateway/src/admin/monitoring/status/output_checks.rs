@@ -2,7 +2,7 @@
 
 use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize};
 use crate::admin::monitoring::endpoint_health::OutputHealth;
-use crate::base::time::timestamps::format_duration;
+use tidegate_base::time::timestamps::format_duration;
 use crate::engine::backlog::TopicStatistics;
 use crate::output::loop_detection::FeedbackLoop;
 

@@ -3,7 +3,7 @@
 use super::{StatusProblems, pluralize, sees_all_tenants, tenant_suffix};
 use crate::access::{Principal, Role};
 use crate::admin::AdminState;
-use crate::base::text::shorten;
+use tidegate_base::text::shorten;
 
 /// Expressions and plugins choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 200;

@@ -2,7 +2,8 @@
 
 use super::{StatusProblems, pluralize};
 use crate::admin::AdminState;
-use crate::base::telemetry::{CORRUPT_REASON, MESSAGES_DROPPED};
+use tidegate_base::telemetry::CORRUPT_REASON;
+use tidegate_base::telemetry::MESSAGES_DROPPED;
 use crate::store::damaged_chunks;
 
 pub(super) fn check_storage(app: &AdminState) -> StatusProblems {

@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{SEND_INTERVAL, rounded, wave};
-use crate::base::clock::Clock;
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::clock::Clock;
+use tidegate_base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 
 const DEVICE: &str = "main-meter";

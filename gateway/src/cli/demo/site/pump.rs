@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{SEND_INTERVAL, rounded, wave};
-use crate::base::clock::Clock;
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::clock::Clock;
+use tidegate_base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;

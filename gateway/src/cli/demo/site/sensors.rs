@@ -5,9 +5,9 @@ use tokio::time::interval;
 
 use super::{SEND_INTERVAL, rounded, wave};
 use crate::admin::api::devices::DEVICES_PATH;
-use crate::base::clock::Clock;
-use crate::base::random::random_fraction;
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::clock::Clock;
+use tidegate_base::random::random_fraction;
+use tidegate_base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::source::{Findings, describe_failure, open};
 use crate::admin::api::import::document::ImportedMessage;
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 
 const MAGIC: [u8; 15] = *b"\x00\xb5\x00mosquitto db";
 const CONFIG_CHUNK: u32 = 1;

@@ -14,12 +14,13 @@ use futures_util::TryStreamExt as _;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sqlx::{Row as _, SqlitePool};
 
-use crate::base::clock::Clock;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonLimits};
-use crate::base::message::Tenant;
-use crate::base::time::timestamps;
+use tidegate_base::clock::Clock;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
 use crate::core::device_data::object::{raw_field, with_braces};
 use crate::core::device_data::update_rules::merge;
 

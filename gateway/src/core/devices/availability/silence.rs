@@ -26,7 +26,7 @@ const MAX_RECORD_DELAY_MS: i64 = 60_000;
 
 /// The stored counter and silent devices, and how much of the current run has been saved.
 struct SilenceState {
-    /// [`crate::base::clock::Clock::monotonic_ms`] before the listeners opened.
+    /// [`tidegate_base::clock::Clock::monotonic_ms`] before the listeners opened.
     started_ms: i64,
     /// The counter's value at `started_ms`.
     base_ms: i64,

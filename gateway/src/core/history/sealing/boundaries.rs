@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 
-use crate::base::time::timestamps::DAY_MS;
+use tidegate_base::time::timestamps::DAY_MS;
 use crate::store::chunk::{MAX_ROWS, Position};
 
 /// A chunk with fewer rows is worth extending beyond its day.

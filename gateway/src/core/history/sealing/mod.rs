@@ -30,7 +30,7 @@ use sqlx::SqlitePool;
 use self::pacing::SpaceGauge;
 use self::pass::{Cutoff, Pass, PassRecords};
 use super::lock::History;
-use crate::base::config::StoreConfig;
+use tidegate_base::config::StoreConfig;
 
 /// Seals all rows before a time, for the tests of other crates.
 pub async fn seal_for_test(history: &History, before_ms: i64) {

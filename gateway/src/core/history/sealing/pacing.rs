@@ -5,8 +5,8 @@ use std::time::Duration;
 use sqlx::SqlitePool;
 use tokio::time::Instant;
 
-use crate::base::config::StoreConfig;
-use crate::base::telemetry::objects_stored;
+use tidegate_base::config::StoreConfig;
+use tidegate_base::telemetry::objects_stored;
 use crate::store::{DatabaseSize, StoreError};
 
 /// Below the level at which history is evicted, so that sealing gets the first chance to free space.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 const MAX_WORDS: usize = 100;
 /// The table's columns. Multiple phrases must all match in the same column.

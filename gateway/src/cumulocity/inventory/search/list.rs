@@ -239,7 +239,7 @@ mod tests {
     use proptest::test_runner::TestRunner;
 
     use super::*;
-    use crate::base::config;
+    use tidegate_base::config;
     use crate::core::devices::hierarchy::InventoryIndex;
     use crate::core::devices::relation::LinkKind;
     use crate::cumulocity::inventory::search::query_language::InventoryQuery;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::full_text::SearchTerms;
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
 use crate::core::fields::parse_id;

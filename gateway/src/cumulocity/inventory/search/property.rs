@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::base::json;
-use crate::base::json::InvalidInput;
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::timestamps;
 
 /// Longer strings are sorted by this many leading bytes.
 const MAX_SORT_KEY_BYTES: usize = 256;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use super::full_text::SearchTerms;
 use super::property::{ObjectView, Property, PropertyValue, has_path};
 use super::wildcard::Wildcard;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
 use crate::core::fields::parse_id;

@@ -2,7 +2,7 @@
 
 use super::csv::{CsvField, is_quoted};
 use super::excerpt::quoted_excerpt;
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 
 /// Two neighbouring fields that look like one number with a comma.
 #[derive(Clone, Copy)]

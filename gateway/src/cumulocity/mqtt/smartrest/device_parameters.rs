@@ -11,7 +11,8 @@ use super::json_builder::{JsonBuilder, to_json_number};
 use super::parameters::RowParameters;
 use super::task::{ApiCall, IngestCollection, RowTask};
 use super::telemetry_templates::{base_object, with_later_events};
-use crate::base::json::{self, compare_numbers};
+use tidegate_base::json;
+use tidegate_base::json::compare_numbers;
 
 const EVENT_TYPE: &str = "c8y_ParameterUpdate";
 /// How many later events are searched for a newer value of a setting.

@@ -11,7 +11,7 @@ use super::parameters::RowParameters;
 use super::task::{ApiCall, RowTask};
 use super::telemetry_templates::superseding_times;
 use super::{TargetDevice, object_path};
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 use crate::core::devices::external_id::ExternalId;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::cumulocity::mqtt::device_identity::default_name;

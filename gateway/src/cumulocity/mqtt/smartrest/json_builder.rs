@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::base::json;
+use tidegate_base::json;
 
 /// A JSON object under construction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

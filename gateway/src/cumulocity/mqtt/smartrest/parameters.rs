@@ -8,7 +8,7 @@ use super::decimal_comma::{SplitNumber, not_a_number};
 use super::excerpt::quoted_excerpt;
 use super::json_builder::{JsonBuilder, to_json_number};
 use super::task::{ApiCall, RowTask};
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 
 /// The fields that follow a row's template number, read from left to right.
 pub(super) struct RowParameters<'r> {

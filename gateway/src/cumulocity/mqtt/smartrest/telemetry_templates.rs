@@ -9,8 +9,8 @@ use super::excerpt::quoted_excerpt;
 use super::json_builder::{JsonBuilder, to_json_number};
 use super::parameters::RowParameters;
 use super::task::{ApiCall, IngestCollection, RowTask};
-use crate::base::json::JsonLimits;
-use crate::base::time::timestamps;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::time::timestamps;
 use crate::core::device_data::object::SERVER_FIELDS;
 
 /// How far a device's clock may be ahead. A time further in the future comes from a wrong clock, and must not keep

@@ -13,7 +13,7 @@ use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio::sync::mpsc;
 
 use super::LastErrors;
-use crate::base::process::supervisor::supervised_thread;
+use tidegate_base::process::supervisor::supervised_thread;
 use crate::dsh::kafka::client::{FetchedBatch, FetchedRecord, RECORD_ID_HEADER};
 
 pub(super) const PROPERTIES: [(&str, &str); 9] = [

@@ -26,7 +26,7 @@ use super::client::{
     ClientError, ClientErrorKind, FetchedBatch, KafkaClient, OutgoingRecord, ProducerKind, TopicSettings,
 };
 use super::properties::{self, Properties};
-use crate::base::config::Config;
+use tidegate_base::config::Config;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on concurrent queries and admin requests. Each takes a thread, and an admin request also takes a client.

@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use super::{OFFSET_BITS, changes_latest, offset_of};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::dsh::log::record::StreamPublication;
 use crate::store::{Statement, Value};
 

@@ -10,8 +10,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::replication::Replication;
 use super::{QueuedRecord, RecordSource, SharedLogState};
-use crate::base::process::fault_points;
-use crate::base::telemetry::{RefusalReason, RefusedPublication, counters};
+use tidegate_base::process::fault_points;
+use tidegate_base::telemetry::RefusalReason;
+use tidegate_base::telemetry::RefusedPublication;
+use tidegate_base::telemetry::counters;
 use crate::dsh::log::record::LogMark;
 use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
 use crate::store::{Statement, Value};

@@ -63,9 +63,9 @@ use super::{
     AppendReceipt, BatchAppendError, CommitSignal, PendingAppend, PublicationSink, ReceiptSender, RecordAppendError,
     RecordLog, SearchQuery, SearchResult,
 };
-use crate::base::clock::Clock;
-use crate::base::fast_hash::FastHashMap;
-use crate::base::telemetry::invalid_records;
+use tidegate_base::clock::Clock;
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::telemetry::invalid_records;
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, StoreError};
 

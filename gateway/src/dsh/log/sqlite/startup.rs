@@ -16,8 +16,8 @@ use super::{
     CommitQueue, OFFSET_BITS, Partition, QUEUE_CAPACITY_KIB, SharedLogState, SqliteLog, SqliteLogs, StreamLog,
     changes_latest, group_commit, key_index, maintenance, offset_of,
 };
-use crate::base::clock::Clock;
-use crate::base::process::supervisor::supervised;
+use tidegate_base::clock::Clock;
+use tidegate_base::process::supervisor::supervised;
 use crate::dsh::log::PublicationSink;
 use crate::dsh::log::record::{LogMark, LogRecord, StreamPublication};
 use crate::engine::writer::{BackgroundJobError, Writer};

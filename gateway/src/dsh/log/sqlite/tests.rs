@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::base::config;
+use tidegate_base::config;
 use crate::dsh::log::ReadPosition;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope, KeyHeader, PublisherIdentity};
 use crate::engine::backlog::{BacklogLimits, Ledger};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sqlx::Row as _;
 
 use super::{Ledger, id_watermark_statement};
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::engine::backlog::topic::Topic;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::backlog::topic_log::TopicLog;

@@ -1,7 +1,7 @@
 //! Deletes the messages that are older than their topic's time to live.
 
 use super::Ledger;
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::engine::backlog::staged_batch::StagedBatch;
 use crate::engine::backlog::topic_log::NON_PERSISTENT_ID_BITS;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sqlx::Row as _;
 
 use super::{BacklogLimits, Ledger};
-use crate::base::clock::Clock;
+use tidegate_base::clock::Clock;
 use crate::engine::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::engine::backlog::held_messages::HeldEntry;
 use crate::engine::backlog::shared_quota::SharedQuota;

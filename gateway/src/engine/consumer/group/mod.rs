@@ -9,7 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::source_slot::{Slot, hash, mix_bits};
-use crate::base::fast_hash::FastHashMap;
+use tidegate_base::fast_hash::FastHashMap;
 use crate::engine::id_map::IdMap;
 
 /// Limit on open messages: those that the group has read from the topic and that are not acknowledged. At this limit, a

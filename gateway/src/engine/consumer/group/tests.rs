@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::message::SourceId;
+use tidegate_base::message::SourceId;
 use crate::engine::consumer::{Cursor, slot_of};
 
 const NONE: [u64; 0] = [];

@@ -3,7 +3,7 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::{CommitItem, CommitLoop};
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::engine::writer::change::Change;
 use crate::engine::writer::commit_timing::BatchTiming;
 use crate::engine::writer::{CommitReply, WriterCommand};

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::{CommitLoop, RETRY_INTERVAL};
-use crate::base::process::{fault_points, memory};
+use tidegate_base::process::fault_points;
+use tidegate_base::process::memory;
 use crate::engine::writer::WriterCommand;
 use crate::store::StoreError;
 

@@ -17,9 +17,10 @@ use super::delayed_acks::DelayedAcks;
 use super::health::WriterHealth;
 use super::outage_log::OutageLog;
 use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
-use crate::base::clock::Clock;
-use crate::base::process::fault_points;
-use crate::base::telemetry::{commits_failed, counters};
+use tidegate_base::clock::Clock;
+use tidegate_base::process::fault_points;
+use tidegate_base::telemetry::commits_failed;
+use tidegate_base::telemetry::counters;
 use crate::engine::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
@@ -126,7 +127,7 @@ impl CommitLoop {
     }
 
     pub(super) async fn commit(&mut self, batch: Vec<CommitItem>) {
-        let mut batch = crate::base::process::fault_points::answer_before_commit(
+        let mut batch = tidegate_base::process::fault_points::answer_before_commit(
             batch,
             |item| matches!(item, CommitItem::Change(change, _) if !change.messages.is_empty()),
             |item| match item {

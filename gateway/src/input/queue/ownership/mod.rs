@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::handovers::{MAX_QUEUEING_WAIT_MS, PendingHandover, Urgency, WorkerLag};
 use super::state::{QueueState, Storage, WaitingEntry};
-use crate::base::raw_message::RawMessage;
+use tidegate_base::raw_message::RawMessage;
 use crate::broker::Handover;
 use crate::engine::writer::WriteError;
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use self::reader::BrokerReader;
 use super::{GeneratedSecret, InputAddress, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
 use crate::client::mqtt::random_client_id;

@@ -11,8 +11,10 @@ use percent_encoding::percent_decode_str;
 use serial2_tokio::{CharSize, Parity, StopBits};
 use url::Host;
 
-use crate::base::net::outgoing_connections::{AddressPolicy, Networks};
-use crate::base::text::{join_with_or, suggestion};
+use tidegate_base::net::outgoing_connections::AddressPolicy;
+use tidegate_base::net::outgoing_connections::Networks;
+use tidegate_base::text::join_with_or;
+use tidegate_base::text::suggestion;
 
 const TCP_EXAMPLE: &str = "tcp://192.168.1.20:502";
 const SERIAL_EXAMPLE: &str = "serial:///dev/ttyUSB0?baud=9600";

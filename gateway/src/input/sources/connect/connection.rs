@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::address::{ConnectAddress, SerialAddress, address_policy};
 use super::serial::LockedPort;
-use crate::base::net::outgoing_connections::lookup_allowed;
+use tidegate_base::net::outgoing_connections::lookup_allowed;
 
 const MAX_READ_BYTES: usize = 4 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

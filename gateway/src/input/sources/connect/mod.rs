@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::address::{ConnectAddress, address_policy};
 use super::{GeneratedSecret, InputSource, ReaderContext, SourceKind, SourceRequest};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<ConnectSpec>("connect", "driver");
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::base::reading::DiscreteValue;
+use tidegate_base::reading::DiscreteValue;
 use crate::broker::DurableSubscriber as _;
 use crate::core::discrete::ONLINE;
 use crate::core::discrete::cache::DiscreteReport;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::address::ConnectAddress;
 use super::offline::mark_devices_offline;
 use super::session::{RunningDriver, SessionEnd};
-use crate::base::net::backoff::ExponentialBackoff;
+use tidegate_base::net::backoff::ExponentialBackoff;
 use crate::input::sources::kind::ReaderContext;
 use crate::plugin::{PluginFault, PluginInstance};
 

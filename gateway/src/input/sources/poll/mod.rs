@@ -15,7 +15,7 @@ use serde_json::json;
 use self::poller::HttpPoller;
 use super::periodic::{self, ANY_TOPIC, MAX_SECONDS};
 use super::{GeneratedSecret, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::client::connection_options::{ConnectionOptions, TlsOptions};
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::parse_headers;
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     fn resolve(poll: &Value, origin: SpecOrigin, previous: Option<&PollSpec>) -> Result<PollSpec, InvalidInput> {
-        let mut spec: PollSpec = crate::base::spec::parse(&poll.to_string())?;
+        let mut spec: PollSpec = tidegate_base::spec::parse(&poll.to_string())?;
         let previous = previous.map(|previous| previous as &dyn InputSource);
         spec.resolve(&SourceRequest { origin, filter: ANY_TOPIC, previous })?;
         Ok(spec)

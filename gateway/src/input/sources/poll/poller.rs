@@ -9,7 +9,7 @@ use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, WWW_A
 use hyper::{Request, Response, StatusCode, Uri};
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::net::connection_errors::root_cause;
+use tidegate_base::net::connection_errors::root_cause;
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::client::http::{EndpointClient, drain_response};
 use crate::http::body_budget::BodyReservation;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use self::reader::StreamReader;
 use super::{InputSource, ReaderContext, SourceKind};
 use crate::access::Principal;
-use crate::base::json::MAX_NAME_CHARS;
+use tidegate_base::json::MAX_NAME_CHARS;
 use crate::core::error::ApiError;
 use crate::input::context::InputContext;
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{GeneratedSecret, InputAddress, InputSource, SourceKind, SourceRequest};
 use crate::access::generate_password;
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 use crate::http::request::encode_path_segment;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<WebhookSource>("webhook", "webhook");

@@ -12,10 +12,12 @@ use siphasher::sip::SipHasher13;
 
 use super::points::{FIRST_PART, InfluxPoints, PointKey};
 use super::precision::Precision;
-use crate::base::json;
-use crate::base::json::{JsonFields, JsonLimits, MAX_NAME_CHARS};
-use crate::base::reading::MeasurementFragment;
-use crate::base::time::timestamps;
+use tidegate_base::json;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::MAX_NAME_CHARS;
+use tidegate_base::reading::MeasurementFragment;
+use tidegate_base::time::timestamps;
 
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
 const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: 10_000, elements: usize::MAX };

@@ -14,8 +14,9 @@ use serde::Deserialize;
 use self::line_protocol::LineRenderer;
 use self::precision::Precision;
 use super::{Format, FormatConfig, RenderContext, http_uri};
-use crate::base::json::{InvalidInput, JsonFields};
-use crate::base::message::Action;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Action;
 use crate::output::kinds::http::batch::BatchEncoding;
 use crate::output::transport::OutgoingMessage;
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use hyper::Uri;
 
-use crate::base::json::InvalidInput;
+use tidegate_base::json::InvalidInput;
 
 const PARAMETER: &str = "precision";
 
@@ -83,7 +83,7 @@ impl Precision {
         builder.build().expect("invariant: only letters of a valid URI were replaced")
     }
 
-    /// Cannot overflow for a result of [`crate::base::time::timestamps::parse`], which ends with the year 2261.
+    /// Cannot overflow for a result of [`tidegate_base::time::timestamps::parse`], which ends with the year 2261.
     pub(super) fn timestamp(self, unix_ms: i64) -> i64 {
         match self {
             Self::Nanoseconds | Self::MicrosecondsAsNanoseconds => unix_ms.saturating_mul(1_000_000),
@@ -122,7 +122,7 @@ impl Precision {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::time::timestamps;
+    use tidegate_base::time::timestamps;
 
     fn uri(path: &str) -> Uri {
         format!("http://influx{path}").parse().unwrap()

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use self::transport::{KafkaAddress, KafkaTransport, SCHEME};
 use super::{Destination, KindConfig};
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::client::endpoint::PushEndpoint;
 use crate::output::formats::Format;
 use crate::output::services::{OutputServices, TransportContext};

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
 use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 

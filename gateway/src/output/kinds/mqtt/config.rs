@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::default_qos;
 use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
@@ -139,7 +139,7 @@ impl Destination for MqttDestination {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::spec;
+    use tidegate_base::spec;
     use crate::client::mqtt::broker_uri::{BrokerLogin, MAX_STRING_BYTES};
 
     fn with_options(uri: &str, qos: u8, object: &str) -> Result<MqttAddress, String> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::base::telemetry::LogThrottle;
+use tidegate_base::telemetry::LogThrottle;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
 use crate::client::mqtt::{

@@ -4,7 +4,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::base::json::{write_string, write_string_field};
+use tidegate_base::json::write_string;
+use tidegate_base::json::write_string_field;
 use crate::output::transport::OutgoingMessage;
 
 /// `extra_headers` are the consumer's own headers.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client_id_locks::ClientIdLock;
 use super::in_flight::{BrokerPublication, InFlightPublications, PublishOutcome};
-use crate::base::random::random_fraction;
+use tidegate_base::random::random_fraction;
 use crate::client::connector::PushConnector;
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};

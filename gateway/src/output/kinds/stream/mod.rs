@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use self::transport::{SCHEME, StreamAddress, StreamTransport};
 use super::{Destination, KindConfig};
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::field_checks::default_qos;
 use crate::output::formats::Format;

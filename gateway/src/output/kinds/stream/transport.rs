@@ -9,8 +9,8 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::base::json::InvalidInput;
-use crate::base::message::Tenant;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::output::kinds::mqtt::payload::encode_payload;
 use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};

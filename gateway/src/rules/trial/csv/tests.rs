@@ -1,9 +1,9 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use super::*;
-use crate::base::spec;
-use crate::base::time::time_zones;
-use crate::base::time::timestamps::format_ms;
+use tidegate_base::spec;
+use tidegate_base::time::time_zones;
+use tidegate_base::time::timestamps::format_ms;
 use crate::core::csv_readings::Sample;
 
 fn read(text: &str) -> Result<CsvTable<ValueRef>, String> {

@@ -11,7 +11,8 @@ use self::samples::{SOURCE, SampleRng, encode_one, minutely_rows, random_rows, r
 use super::row::{MAX_CELLS, MAX_COLUMNS};
 use super::wire::WireReader;
 use super::*;
-use crate::base::reading::{ValueName, for_each_value};
+use tidegate_base::reading::ValueName;
+use tidegate_base::reading::for_each_value;
 
 /// The row, the number's text, its bits, and the unit.
 type ComparedReading = (usize, String, u64, String);

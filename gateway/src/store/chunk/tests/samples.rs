@@ -1,6 +1,6 @@
 //! Reproducible rows.
 
-use crate::base::time::timestamps;
+use tidegate_base::time::timestamps;
 use crate::store::chunk::encoder::{EncodedChunk, encode};
 use crate::store::chunk::row::{ChunkRow, Position};
 

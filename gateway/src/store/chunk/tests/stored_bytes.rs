@@ -1,7 +1,7 @@
 //! Reading what an earlier release has written, and what has been damaged since.
 
 use super::samples::{SOURCE, SampleRng, encode_one, local_time, row, value};
-use crate::base::reading::ValueName;
+use tidegate_base::reading::ValueName;
 use crate::store::chunk::decoder::Chunk;
 use crate::store::chunk::encoder::verify;
 use crate::store::chunk::row::ChunkRow;

@@ -11,7 +11,7 @@ use super::spec::OutputQueueSpec;
 use crate::access::AuthError;
 use crate::admin::AdminState;
 use crate::admin::api::topics::store_settings;
-use crate::base::process::fault_points;
+use tidegate_base::process::fault_points;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription_changes::{self, SubscriptionError};
 use crate::engine::backlog::{TopicKey, TopicSettings};

@@ -4,7 +4,7 @@ use super::spec::OutputQueueSpec;
 use crate::access::Role;
 use crate::admin::AdminState;
 use crate::admin::site::queue_policy::{defaults_key, site_defaults};
-use crate::base::message::Tenant;
+use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::engine::backlog::{TopicKey, TopicSettings};
 use crate::http::caller::Caller;

@@ -6,9 +6,12 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::base::config::allowed_range;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
-use crate::base::spec;
+use tidegate_base::config::allowed_range;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::json::JsonFields;
+use tidegate_base::json::JsonLimits;
+use tidegate_base::json::MAX_NAME_CHARS;
+use tidegate_base::spec;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::subscriptions::device_selector::DeviceSelector;

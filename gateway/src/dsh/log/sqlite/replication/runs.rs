@@ -12,7 +12,7 @@ use futures_util::TryStreamExt as _;
 use super::PartitionId;
 use super::spool::{self, RecordId, SpooledRecord};
 use super::versions::{Version, Versions};
-use crate::base::random::random;
+use tidegate_base::random::random;
 use crate::dsh::log::sqlite::{OFFSET_BITS, SharedLogState};
 use crate::engine::writer::BackgroundJobError;
 use crate::store::{Statement, Value};

@@ -1,0 +1,72 @@
+//! Lists how a configuration differs from the defaults, whichever source made the changes.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use super::Config;
+use super::allowed_values::{ValueRule, rule_for};
+use super::secret::REDACTED;
+
+impl Config {
+    /// The keys that differ from the defaults of the profile, and the profile unless it is the standard one. Values are
+    /// written as in a configuration file, without secrets.
+    #[must_use]
+    pub fn changed_settings(&self) -> BTreeMap<String, String> {
+        let mut defaults = Self::for_profile(self.limits.profile);
+        defaults.limits.profile = Self::default().limits.profile;
+        let defaults = defaults.values();
+        let changed = self.values().into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
+        changed.map(|(key, value)| (key, without_login(value).to_string())).collect()
+    }
+
+    /// The files and folders that settings name, by key.
+    #[must_use]
+    pub fn named_files(&self) -> BTreeMap<String, PathBuf> {
+        let paths = self.values().into_iter().filter(|(key, _)| matches!(rule_for(key), Some(ValueRule::Path)));
+        paths.filter_map(|(key, value)| Some((key, value.as_str()?.into()))).collect()
+    }
+
+    /// All values by dotted key.
+    pub(super) fn values(&self) -> BTreeMap<String, Value> {
+        let sections = serde_json::to_value(self).unwrap_or_default();
+        let mut values = BTreeMap::new();
+        for (section, keys) in sections.as_object().into_iter().flatten() {
+            for (key, value) in keys.as_object().into_iter().flatten() {
+                values.insert(format!("{section}.{key}"), value.clone());
+            }
+        }
+        values
+    }
+}
+
+/// A URL can contain a password.
+fn without_login(value: Value) -> Value {
+    let has_login = value.as_str().is_some_and(|text| text.contains("://") && text.contains('@'));
+    if has_login { REDACTED.into() } else { value }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Profile;
+
+    #[test]
+    fn only_changes_are_listed_and_secrets_are_not() {
+        assert_eq!(Config::default().changed_settings(), BTreeMap::new());
+        let mut config = Config::for_profile(Profile::Small);
+        config.kafka.password = Some("hunter2".into());
+        config.http.public_url = Some("https://ann:hunter2@box".into());
+        config.http.tls_key = Some("key.pem".into());
+        let lines: Vec<_> = config.changed_settings().iter().map(|(key, value)| format!("{key} = {value}")).collect();
+        let expected = [
+            r#"http.public_url = "[redacted]""#,
+            r#"http.tls_key = "key.pem""#,
+            r#"kafka.password = "[redacted]""#,
+            r#"limits.profile = "small""#,
+        ];
+        assert_eq!(lines, expected);
+        assert_eq!(config.named_files(), [("http.tls_key".to_owned(), "key.pem".into())].into());
+    }
+}

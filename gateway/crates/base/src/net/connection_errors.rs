@@ -1,0 +1,75 @@
+//! Classifies and explains the errors of outgoing connections.
+
+use std::error::Error;
+use std::io;
+
+use rustls::{CertificateError, InvalidMessage};
+use tokio_tungstenite::tungstenite::error::ProtocolError;
+
+use crate::tls::is_ca_used_as_end_entity;
+
+/// A common configuration mistake that makes a connection fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Misconfiguration {
+    #[error("the port does not speak TLS; is it a plain HTTP port?")]
+    NoTls,
+    #[error("the port does not speak plain HTTP; is it an HTTPS port?")]
+    NoPlainHttp,
+    #[error("the server's certificate is self-signed, and is not among the trusted certificates")]
+    SelfSigned,
+    #[error("the CA of the server's certificate is not trusted (UnknownIssuer)")]
+    UnknownIssuer,
+    #[error("the server's certificate names no host: it needs a subjectAltName")]
+    NoHostName,
+}
+
+impl Misconfiguration {
+    /// Returns the misconfiguration that caused `error`, if it is a known one.
+    pub fn detect(error: &(dyn Error + 'static)) -> Option<Self> {
+        let Some(tls_error) = find_cause::<rustls::Error>(error) else {
+            return is_not_http(error).then_some(Self::NoPlainHttp);
+        };
+        match tls_error {
+            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(Self::NoTls),
+            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => Some(Self::UnknownIssuer),
+            rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) => {
+                presented.is_empty().then_some(Self::NoHostName)
+            }
+            other => is_ca_used_as_end_entity(other).then_some(Self::SelfSigned),
+        }
+    }
+}
+
+/// Whether the response to an HTTP request or a WebSocket handshake was not HTTP.
+fn is_not_http(error: &(dyn Error + 'static)) -> bool {
+    let is_unparsable =
+        |error: &hyper::Error| error.is_parse() && !error.is_parse_status() && !error.is_parse_too_large();
+    find_cause(error).is_some_and(is_unparsable) || matches!(find_cause(error), Some(ProtocolError::HttparseError(_)))
+}
+
+/// Whether `error` or any error in its chain has the type `E`.
+pub fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
+    find_cause::<E>(error).is_some()
+}
+
+/// Describes the innermost cause of `error`, since the outer errors of an HTTP client only say that something failed.
+pub fn root_cause(error: &(dyn Error + 'static)) -> String {
+    match Misconfiguration::detect(error) {
+        Some(misconfiguration) => misconfiguration.to_string(),
+        None => causes(error).last().unwrap_or(error).to_string(),
+    }
+}
+
+/// The outermost error of type `E` in the chain of `error`.
+pub fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
+    causes(error).find_map(<dyn Error>::downcast_ref)
+}
+
+/// `error` and its causes, from the outermost to the innermost.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    // The `source` of an `io::Error` skips the error that it wraps.
+    std::iter::successors(Some(error), |&error| match error.downcast_ref().and_then(io::Error::get_ref) {
+        Some(wrapped) => Some(wrapped as &dyn Error),
+        None => error.source(),
+    })
+}
