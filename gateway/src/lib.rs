@@ -40,4 +40,3 @@ pub mod ngsi;
 pub mod output;
 pub mod plugin;
 mod rules;
-pub mod store;

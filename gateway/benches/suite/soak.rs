@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
-use tidegate::store::FILE_NAME;
+use tidegate_store::FILE_NAME;
 
 use crate::Plan;
 use crate::chart::{self, TimeSeries};

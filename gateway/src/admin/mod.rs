@@ -28,7 +28,7 @@ use crate::input::Inputs;
 use crate::input::command::Commands;
 use crate::rules::runtime::Rules;
 use crate::rules::trial::TrialPermits;
-use crate::store::DataLoss;
+use tidegate_store::DataLoss;
 use crate::{dsh, ngsi};
 
 /// Shared state of the admin handlers. Dereferences to [`App`].

@@ -16,7 +16,7 @@ use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::TopicFilter;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 const MAX_LISTED_FILTERS: usize = 20;
 /// A page of retained messages ends at this size, or after this many steps of the scan.

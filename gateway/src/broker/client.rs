@@ -38,7 +38,7 @@ use crate::mqtt::session::{
     login_revoked,
 };
 use crate::mqtt::topics::SYS_PREFIX;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// After this many matching subscriptions, a connection lets other tasks run before it handles its next packet.
 const MAX_MATCHES_WITHOUT_YIELDING: usize = 16_384;

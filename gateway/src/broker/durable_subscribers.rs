@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::engine::writer::WriteError;
 use crate::mqtt::message::ApplicationMessage;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// A retained message does not keep a longer client id, because ids do not count towards `mqtt.retained_bytes`.
 const MAX_RETAINED_ID_BYTES: usize = 128;

@@ -20,7 +20,7 @@ use crate::engine::backlog::TopicRegistry;
 use crate::engine::writer::Writer;
 use crate::http::shared_state::SharedState;
 use crate::mqtt::transmission::{Outbound, Transmission};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// How many of the retained messages that were lost at shutdown are named in the log.
 const MAX_LOGGED_TOPICS: usize = 10;

@@ -13,8 +13,9 @@ use super::terminal::{eprint, print, print_text};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
-use crate::store;
-use crate::store::{FILE_NAME, Installation, RecoverError};
+use tidegate_store::FILE_NAME;
+use tidegate_store::Installation;
+use tidegate_store::RecoverError;
 
 const GATEWAY_RUNNING: &str = "the gateway is running: stop it, or make a backup with --url";
 
@@ -66,7 +67,7 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
         }
         ResolvedTarget::Directory(data) => {
             let _lock = lock_database(&data, GATEWAY_RUNNING).await?;
-            store::back_up_stopped(&data.join(FILE_NAME), temp_file.path()).await?;
+            tidegate_store::back_up_stopped(&data.join(FILE_NAME), temp_file.path()).await?;
         }
     }
     temp_file.as_file().sync_all().with_context(write_error)?;
@@ -105,7 +106,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         (None, data) => {
             let data = data.context("specify a backup file or --data")?;
             let lock = lock_database(&data, GATEWAY_RUNNING).await?;
-            if store::has_missing_wal(&data).await {
+            if tidegate_store::has_missing_wal(&data).await {
                 findings.push(
                     "the write-ahead log is missing after an unclean stop, so the last commits may be lost".into(),
                 );
@@ -123,7 +124,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     if file.metadata()?.len() == 0 {
         bail!("{} is empty: it contains no database", file.display());
     }
-    let report = store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?;
+    let report = tidegate_store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?;
     findings.extend(report.findings);
     if report.newer_chunks > 0 {
         eprint(&format!("chunks not verified because a newer version sealed them: {}", report.newer_chunks));
@@ -149,6 +150,6 @@ pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result
         return Err(RecoverError::Missing).with_context(failure_context);
     }
     let _lock = lock(&data)?.context("the gateway is running: stop it first")?;
-    let report = store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failure_context)?;
+    let report = tidegate_store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failure_context)?;
     print_text(&report.to_string())
 }

@@ -23,7 +23,12 @@ use tidegate_base::process::current_process::environment;
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
 use crate::http::request::encode_path_segment;
-use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
+use tidegate_store::FILE_NAME;
+use tidegate_store::Statement;
+use tidegate_store::Store;
+use tidegate_store::Transaction;
+use tidegate_store::WriteEffect;
+use tidegate_store::has_damaged_wal;
 
 /// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]

@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 use crate::engine::writer::{WriteError, Writer};
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, too_large};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Each chunk is a separate commit, interleaved with those of producers. Writing this much takes less time than the
 /// flush that every commit needs.

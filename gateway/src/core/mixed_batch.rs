@@ -24,7 +24,9 @@ use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{Change, WriteError};
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::store::{FeedEntry, FeedValues, WriteEffect};
+use tidegate_store::FeedEntry;
+use tidegate_store::FeedValues;
+use tidegate_store::WriteEffect;
 
 /// Stores and publishes pairs of device and object, in order and in one commit with `reports`, `change` and the
 /// reaction of rules. Roles are not checked. A full topic misses the messages.

@@ -15,7 +15,9 @@ use tidegate_base::config::allowed_range;
 use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_base::time::timestamps::HOUR_MS;
 use crate::engine::writer::{WriteError, Writer};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 pub const RETENTION_KEY: &str = "retention.measurements_days";
 pub const DEFAULT_DAYS: u64 = 730;

@@ -23,7 +23,7 @@ use tidegate_base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::notification_frame::find_blank_line;
 use tidegate_base::random::random;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Limit on messages that are read and rendered at a time.
 const MAX_PAGE_MESSAGES: usize = 256;

@@ -4,7 +4,9 @@
 use parking_lot::Mutex;
 
 use super::writer::{WriteError, Writer};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// Number of ids per reservation. A restart skips the rest of a block.
 const BLOCK_SIZE: u64 = 1 << 16;

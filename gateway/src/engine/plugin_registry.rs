@@ -20,7 +20,9 @@ use tidegate_base::locks::KeyedSemaphore;
 use tidegate_base::message::Tenant;
 use crate::plugin;
 use crate::plugin::{Plugin, PluginError, PluginFault, PluginId, PluginSource, Plugins, WeakPlugin, World};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 const MAX_NAME_CHARS: usize = 64;
 /// Limit on the names that a tenant ever uses, because a name's version counter outlives its versions.

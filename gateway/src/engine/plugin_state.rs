@@ -21,7 +21,9 @@ use sqlx::SqlitePool;
 use tidegate_base::config::Config;
 use tidegate_base::message::SourceId;
 use crate::plugin::PluginFault;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// A segment is closed once it has this size.
 const SEGMENT_BYTES: usize = 32 << 10;

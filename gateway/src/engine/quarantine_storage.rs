@@ -6,7 +6,8 @@ use tokio_util::sync::CancellationToken;
 use super::writer::Writer;
 use tidegate_base::message::Tenant;
 use crate::plugin::{PluginId, Plugins, QuarantineChange, QuarantineEntry};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Restores the stored quarantines.
 ///

@@ -16,7 +16,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::SourceId;
 use tidegate_base::message::Tenant;
 use crate::plugin::{PluginFault, PluginId, PluginInstance, World};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
 #[derive(Debug)]

@@ -15,7 +15,8 @@ use crate::engine::subscription_plugin_loader::PluginLoadError;
 use crate::engine::writer::{AttachError, BackgroundJobError, WriteError};
 use crate::output::CreatePushError;
 use crate::plugin::{PluginError, PluginFault};
-use crate::store::{BackupError, StoreError};
+use tidegate_store::BackupError;
+use tidegate_store::StoreError;
 
 /// An error that is safe to show to clients: it contains no paths, SQL or tokens.
 #[derive(Debug)]

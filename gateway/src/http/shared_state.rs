@@ -23,7 +23,7 @@ use crate::engine::writer::Writer;
 use crate::http::refused_logins::RefusedLogins;
 use crate::output::PushManager;
 use crate::plugin::Plugins;
-use crate::store::LongReads;
+use tidegate_store::LongReads;
 
 /// The state of the running gateway that all protocol families share.
 pub struct SharedState {

@@ -26,7 +26,7 @@ use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::StatefulEvent;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The delay after the store has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

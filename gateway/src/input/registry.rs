@@ -30,7 +30,9 @@ use crate::broker::DurableSubscriber;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::plugin::PluginId;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 type InputsByName = BTreeMap<Arc<str>, Arc<Input>>;
 

@@ -155,6 +155,6 @@ impl_from_via_problem!(
     crate::engine::subscription_plugin_loader::PluginLoadError,
     crate::engine::writer::AttachError,
     crate::engine::writer::WriteError,
-    crate::store::StoreError,
+    tidegate_store::StoreError,
     sqlx::Error
 );

@@ -14,7 +14,8 @@ use super::subscriptions::index::NgsiSubscriptionIndex;
 use crate::access::DEFAULT_TENANT;
 use tidegate_base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Names the tenant in requests, responses and notifications.
 pub const TENANT_HEADER: &str = "NGSILD-Tenant";

@@ -11,7 +11,7 @@ use sqlx::{QueryBuilder, Sqlite, SqlitePool};
 
 use crate::access::{Principal, Role};
 use tidegate_base::message::Tenant;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The id of a mirrored entity is this prefix and the id of its managed object.
 pub(super) const MIRRORED_ID_PREFIX: &str = "urn:ngsi-ld:ManagedObject:";

@@ -23,7 +23,7 @@ use super::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, Transport
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::engine::backlog::{TopicKey, message_id};
 use crate::plugin::SourceDirectory;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// What a user can change about a push consumer.
 pub struct PushSettings {

@@ -15,7 +15,10 @@ use sqlx::SqlitePool;
 
 use tidegate_base::clock::Clock;
 use crate::engine::writer::{WriteError, Writer};
-use crate::store::{Statement, StoreError, Value, estimate_table_bytes};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
+use tidegate_store::estimate_table_bytes;
 
 /// The size of a typical error text and of the index entry.
 const BYTES_BESIDES_FRAME: u64 = 256;

@@ -42,7 +42,8 @@ use crate::engine::backlog::{AttachRequest, BodyCache, ConsumerConnection, Topic
 use crate::engine::consumer::ConsumerKind;
 use crate::engine::writer::{AttachError, WriteError, Writer};
 use crate::plugin::SourceDirectory;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Why a push consumer could not be created or edited.
 #[derive(Debug, thiserror::Error)]

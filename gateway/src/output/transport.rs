@@ -17,7 +17,7 @@ use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
 use crate::client::endpoint::PushEndpoint;
 use crate::client::failure::PushFailure;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// The header that holds a [`NotificationPath`].
 pub(super) const NOTIFICATION_HEADER: &str = "Tidegate-Notification";

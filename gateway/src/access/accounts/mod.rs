@@ -21,7 +21,7 @@ pub use users::device_user_name;
 pub use users::load as load_users;
 
 use tidegate_base::json::InvalidInput;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Why a change to tenants or users failed. The text is safe to show to the client, except for store errors.
 #[derive(Debug, thiserror::Error)]

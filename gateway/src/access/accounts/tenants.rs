@@ -9,7 +9,9 @@ use super::{Account, AccountError};
 use crate::access::DEFAULT_TENANT;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// Length of a tenant's name in characters.
 const NAME_CHARS: std::ops::RangeInclusive<usize> = 2..=32;

@@ -14,7 +14,9 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::short_string;
 use tidegate_base::message::Tenant;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// The optional fields that describe the person.
 const PROFILE_FIELDS: [&str; 5] = ["displayName", "email", "firstName", "lastName", "phone"];

@@ -23,7 +23,9 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::PathParams;
 use crate::http::routes::{HttpRoute, route};
 use crate::http::shared_state::SharedState;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 pub const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";
 pub(crate) const MAX_DESTINATIONS: usize = 1_000;

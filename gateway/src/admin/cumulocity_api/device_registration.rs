@@ -36,7 +36,8 @@ use crate::cumulocity::mqtt::DeviceRegistrar;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, encode_path_segment, json_limits, query, read_body};
-use crate::store::{Statement, Value as Bound};
+use tidegate_store::Statement;
+use tidegate_store::Value as Bound;
 
 const PATH: &str = "/devicecontrol/newDeviceRequests";
 /// Keeps the total size of stored requests small.

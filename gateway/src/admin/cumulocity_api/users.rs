@@ -22,7 +22,7 @@ use crate::core::paging::{MAX_PAGE_SIZE, PageRequest, render_json_page};
 use crate::core::response::{WriteResponse, read_response};
 use crate::http::caller::{Caller, client_connection, require_password_login};
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 const ROLE: Role = Role::UserManagementAdmin;
 

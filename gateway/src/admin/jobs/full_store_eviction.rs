@@ -17,7 +17,9 @@ use crate::admin::AdminState;
 use tidegate_base::config::FullStorePolicy;
 use crate::core::retention_period::GUARANTEED_DAYS;
 use crate::engine::writer::BackgroundJobError;
-use crate::store::{DatabaseSize, estimate_table_bytes_without_rowid, kept_copy_bytes};
+use tidegate_store::DatabaseSize;
+use tidegate_store::estimate_table_bytes_without_rowid;
+use tidegate_store::kept_copy_bytes;
 
 /// `delete-oldest` keeps the store below this percentage of its capacity.
 pub(crate) const HIGH_WATERMARK_PERCENT: u64 = 90;

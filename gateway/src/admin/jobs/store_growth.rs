@@ -10,7 +10,10 @@ use sqlx::SqlitePool;
 
 use crate::core::App;
 use crate::engine::writer::BackgroundJobError;
-use crate::store::{DatabaseSize, Statement, Value, estimate_table_bytes};
+use tidegate_store::DatabaseSize;
+use tidegate_store::Statement;
+use tidegate_store::Value;
+use tidegate_store::estimate_table_bytes;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 /// The delay after startup before the partial hour is first saved.

@@ -135,7 +135,8 @@ mod tests {
     use crate::engine::backlog::{BacklogLimits, Ledger, TopicKey};
     use crate::engine::consumer::GroupLimits;
     use crate::engine::writer::ConsumerLimits;
-    use crate::store::{Statement, Store};
+    use tidegate_store::Statement;
+    use tidegate_store::Store;
 
     const REMOVED_MS: i64 = 1_000_000;
     const OBJECTS: u64 = 1_500;

@@ -7,7 +7,6 @@ use axum::extract::State;
 use hyper::StatusCode;
 
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::store;
 
 /// Liveness: always responds with 200.
 pub(crate) async fn live() -> &'static str {
@@ -28,5 +27,5 @@ pub(crate) fn unready_reason(app: &AdminState) -> Option<String> {
         return Some("the gateway is stopping".to_owned());
     }
     let write_fault = app.writer.health().err().map(|fault| fault.to_string());
-    store::read_fault().map(|fault| fault.to_string()).or(write_fault)
+    tidegate_store::read_fault().map(|fault| fault.to_string()).or(write_fault)
 }

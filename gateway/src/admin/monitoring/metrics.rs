@@ -27,8 +27,8 @@ use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatisti
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::plugin::{PluginFault, Plugins};
-use crate::store::damaged_chunks;
-use crate::store::refresh_damaged_chunks;
+use tidegate_store::damaged_chunks;
+use tidegate_store::refresh_damaged_chunks;
 
 /// The content type of the Prometheus text exposition format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";

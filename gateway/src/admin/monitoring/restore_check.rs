@@ -14,7 +14,8 @@ use tidegate_base::process::data_dir::KEYS_DIR;
 use tidegate_base::time::timestamps;
 use crate::core::retention_period::{DEFAULT_DAYS, GUARANTEED_DAYS, RETENTION_KEY};
 use crate::engine::writer::Writer;
-use crate::store::{Installation, StoreError};
+use tidegate_store::Installation;
+use tidegate_store::StoreError;
 
 /// After this time, a setting that is still missing counts as dropped on purpose.
 const REPORT_MS: i64 = 7 * 86_400_000;

@@ -16,7 +16,9 @@ use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_base::time::timestamps::HOUR_MS;
 use crate::core::App;
 use crate::core::retention_period::days_to_ms;
-use crate::store::{DatabaseSize, StoreError, kept_copy_bytes};
+use tidegate_store::DatabaseSize;
+use tidegate_store::StoreError;
+use tidegate_store::kept_copy_bytes;
 
 const HOURS_PER_DAY: usize = 24;
 /// A day is sealed one day after its end.

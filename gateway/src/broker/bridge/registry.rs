@@ -22,7 +22,9 @@ use crate::broker::service::Broker;
 use crate::client::mqtt::random_client_id;
 use crate::engine::writer::WriteError;
 use crate::http::shared_state::SharedState;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 const MAX_BRIDGES: usize = 64;
 

@@ -29,7 +29,7 @@ use super::topics::retained::RetainedMessage;
 use super::topics::subscriptions::SessionId;
 use tidegate_base::message::Tenant;
 use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Limits on the queued writes in one commit. The size limit applies again to retained messages that nobody waits for.
 const MAX_WRITES: usize = 4_096;

@@ -18,7 +18,7 @@ use crate::broker::state::BrokerState;
 use crate::broker::stored::reading::read_receivers;
 use crate::engine::backlog::TopicRegistry;
 use crate::engine::writer::Writer;
-use crate::store::DatabaseSize;
+use tidegate_store::DatabaseSize;
 
 /// The time between two sweeps, in which their ranges grow together.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);

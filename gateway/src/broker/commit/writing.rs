@@ -13,7 +13,8 @@ use tidegate_base::process::fault_points;
 use crate::broker::durable_subscribers::{DurableSubscriber, Handover};
 use crate::broker::stored::statements;
 use crate::engine::writer::{Change, CommitReply, WriteError, Writer};
-use crate::store::{Statement, WriteEffect};
+use tidegate_store::Statement;
+use tidegate_store::WriteEffect;
 
 /// How long the broker's other changes wait to share the commit of the input that has its messages.
 const OFFER_SHARING_TIME: Duration = Duration::from_millis(5);

@@ -17,7 +17,7 @@ use crate::broker::state::BrokerState;
 use crate::broker::topics::retained::RetainedOrigin;
 use crate::broker::topics::subscriptions::{SessionId, subscription_bytes};
 use crate::mqtt::message::ApplicationMessage;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Further rows that no session needs are left to a sweep.
 const MAX_LISTED_ORPHANS: usize = 16_384;

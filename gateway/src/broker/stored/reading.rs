@@ -15,7 +15,7 @@ use crate::broker::commit::released_rows::{RowSize, RowSummary};
 use crate::broker::queue::{Span, SpanRow};
 use crate::broker::topics::subscriptions::SessionId;
 use crate::mqtt::message::ApplicationMessage;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Reading this many rows of other sessions costs about as much as a query that skips them.
 const QUERY_COST_ROWS: u32 = 16;

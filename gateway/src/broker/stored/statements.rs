@@ -16,7 +16,8 @@ use crate::broker::topics::retained::RetainedMessage;
 use crate::broker::topics::subscriptions::{Receiver, SessionId};
 use crate::mqtt::codec::SubscriptionOptions;
 use crate::mqtt::message::ApplicationMessage;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 fn blob(message: &impl Message) -> Value {
     Value::Blob(message.encode_to_vec().into())

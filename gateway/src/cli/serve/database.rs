@@ -8,7 +8,12 @@ use anyhow::{Context as _, anyhow};
 
 use tidegate_base::config;
 use tidegate_base::config::Durability;
-use crate::store::{self, DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
+use tidegate_store::DataLoss;
+use tidegate_store::ReadFault;
+use tidegate_store::RecoverError;
+use tidegate_store::RecoveryReport;
+use tidegate_store::Store;
+use tidegate_store::StoreError;
 
 /// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that
 /// page.
@@ -22,7 +27,7 @@ pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyho
     // after a power cut.
     let flushes_each_commit = config.durability == Durability::Commit;
     let must_recover =
-        config.recover_at_start && (marker.exists() || (flushes_each_commit && store::has_damaged_wal(data_dir).await));
+        config.recover_at_start && (marker.exists() || (flushes_each_commit && tidegate_store::has_damaged_wal(data_dir).await));
     let mut recovered = must_recover && recover(data_dir).await?;
     let mut store = match Store::open(data_dir, config).await {
         // An interrupted recovery leaves no database.
@@ -45,7 +50,7 @@ pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyho
 
 /// Recovers the database. Returns `false` if it turns out to be intact, for example after a transient read error.
 async fn recover(data_dir: &Path) -> anyhow::Result<bool> {
-    let report = store::recover(data_dir, |step| tracing::info!("recovery: {step}")).await;
+    let report = tidegate_store::recover(data_dir, |step| tracing::info!("recovery: {step}")).await;
     let report = report.context("it is damaged and could not be recovered")?;
     report.to_string().lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
     Ok(!matches!(report, RecoveryReport::Intact))
@@ -54,7 +59,7 @@ async fn recover(data_dir: &Path) -> anyhow::Result<bool> {
 /// With `recover_at_start`, resolves once damage is found, with the error that the gateway should exit with.
 pub(super) async fn wait_for_damage(data_dir: &Path, recover_at_start: bool) -> anyhow::Error {
     if recover_at_start {
-        store::wait_for_damage().await;
+        tidegate_store::wait_for_damage().await;
         // If the marker cannot be written, a restart would not help, and this process can still deliver the readable
         // data.
         if request_recovery(data_dir) {
@@ -70,7 +75,7 @@ pub(super) fn request_recovery_if_damaged(
     data_dir: &Path,
     recover_at_start: bool,
 ) -> anyhow::Error {
-    let is_damaged = matches!(store::read_fault(), Some(ReadFault::Damaged(_)));
+    let is_damaged = matches!(tidegate_store::read_fault(), Some(ReadFault::Damaged(_)));
     let recovery_failed = error.downcast_ref::<RecoverError>().is_some();
     if recover_at_start && is_damaged && !recovery_failed && request_recovery(data_dir) {
         return error.context(WILL_RECOVER);

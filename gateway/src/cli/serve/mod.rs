@@ -46,7 +46,7 @@ use crate::cumulocity::routes::fast_routes;
 use crate::http::accept::ConnectionLimits;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::router_bypass::HttpHandlers;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 use crate::{dsh, mqtt};
 
 /// How long startup waits for plugins to load. This is enough unless one has to be compiled.

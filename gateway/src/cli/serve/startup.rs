@@ -76,7 +76,9 @@ use crate::plugin::loading::compiler::Compiler;
 use crate::plugin::{PluginLimits, Plugins};
 use crate::rules::runtime::Rules;
 use crate::rules::trial::TrialPermits;
-use crate::store::{self, Installation, Store, StoreError};
+use tidegate_store::Installation;
+use tidegate_store::Store;
+use tidegate_store::StoreError;
 use crate::{dsh, ngsi};
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
@@ -176,7 +178,7 @@ pub(super) async fn start_components(
     let stopping = CancellationToken::new();
     tokio::spawn(supervised(
         "clock",
-        clock.clone().run_checkpoints(data_dir.to_owned(), store::wal_path_in(data_dir), stopping.clone()),
+        clock.clone().run_checkpoints(data_dir.to_owned(), tidegate_store::wal_path_in(data_dir), stopping.clone()),
     ));
     let retention = Arc::new(RetentionSetting::load(&readers, config.retention.measurements_days).await?);
     tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));

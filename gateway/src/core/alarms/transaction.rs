@@ -27,7 +27,9 @@ use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::store::{Statement, Value, WriteEffect};
+use tidegate_store::Statement;
+use tidegate_store::Value;
+use tidegate_store::WriteEffect;
 
 /// The changes to alarms and their devices that go into one commit. The caller holds the device locks.
 pub struct AlarmTransaction<'a> {

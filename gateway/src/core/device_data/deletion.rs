@@ -13,7 +13,7 @@ use crate::core::fields::deletion_body;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::engine::pipeline::PipelineRequest;
 use crate::http::request::acquire_list_connection;
-use crate::store::WriteEffect;
+use tidegate_store::WriteEffect;
 
 pub(crate) const ROWS_PER_DELETE: u32 = 1000;
 

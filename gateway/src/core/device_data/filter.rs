@@ -4,7 +4,7 @@
 use tidegate_base::json::InvalidInput;
 use crate::core::devices::hierarchy::{InventoryIndex, TraversalLimitExceeded};
 use crate::core::devices::relation::LinkKind;
-use crate::store::chunk::Position;
+use tidegate_store::chunk::Position;
 
 /// An id that no object has. Malformed ids map to it, so they match nothing.
 pub const NO_OBJECT: u64 = 0;

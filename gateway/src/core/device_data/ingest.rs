@@ -14,7 +14,7 @@ use crate::core::reported::{ReportedValues, ValueReport};
 use crate::core::{App, ownership};
 use crate::engine::pipeline::PipelineRequest;
 use crate::http::caller::Caller;
-use crate::store::ObjectRow;
+use tidegate_store::ObjectRow;
 
 /// A request for the engine, with those of its values that rules must see first.
 pub struct IngestRequest {

@@ -5,7 +5,7 @@ use super::object_kind::DeviceObject;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use crate::engine::writer::Change;
-use crate::store::ObjectRow;
+use tidegate_store::ObjectRow;
 
 /// An object type that is stored as it arrives and changes no other object.
 pub trait Ingestible: DeviceObject {

@@ -9,7 +9,7 @@ use super::table_mapping::{StoredObject, id_column, id_list};
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
 use crate::http::shared_state::SharedState;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// One page of a collection.
 #[derive(Clone, Debug)]
@@ -302,7 +302,7 @@ mod tests {
 
     async fn store() -> SqliteConnection {
         let mut store = SqliteConnection::connect("sqlite::memory:").await.unwrap();
-        crate::store::migrations::MIGRATIONS.run(&mut store).await.unwrap();
+        tidegate_store::migrations::MIGRATIONS.run(&mut store).await.unwrap();
         for (tenant, source, kind, time, body) in ROWS {
             sqlx::query("INSERT INTO event VALUES (NULL, ?, ?, ?, ?, 0, 0, ?)")
                 .bind(*tenant)

@@ -17,7 +17,8 @@ use crate::core::api::Api;
 use crate::core::error::ApiError;
 use crate::core::{App, ownership};
 use crate::http::caller::Caller;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// The description of one kind of object.
 pub struct ObjectKind {

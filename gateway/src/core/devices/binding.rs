@@ -7,7 +7,7 @@ use super::external_id::ExternalId;
 use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Binds an external id to an object. Idempotent.
 pub async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {

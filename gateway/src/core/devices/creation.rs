@@ -18,7 +18,7 @@ use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Stores and publishes a new object according to `mode`. `extra_statements` adds statements to the commit.
 pub async fn create_object(

@@ -12,7 +12,8 @@ use sqlx::SqlitePool;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
 use crate::core::paging::check_value_bytes;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// For each device.
 pub const MAX_DESCRIBED_VALUES: usize = 1000;

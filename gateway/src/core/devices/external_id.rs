@@ -13,7 +13,8 @@ use tidegate_base::json::is_too_long;
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::fields::{missing_fields_error, scalar_text};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 const EXTERNAL_IDS_PATH: &str = "/identity/externalIds/";
 

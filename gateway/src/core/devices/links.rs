@@ -12,7 +12,8 @@ use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Links existing objects to a parent.
 pub async fn add_links(

@@ -23,7 +23,8 @@ use crate::core::device_data::object::{parse_time, raw_field, stored_text};
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::device_data::update_rules::{FieldUpdate, merge};
 use crate::core::fields::{MANAGED_OBJECT_PATH, check_name, push_self, scalar_text};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Standard string fields. Null does not remove them.
 const STRING_FIELDS: [&str; 3] = ["name", "type", "owner"];
@@ -350,7 +351,7 @@ mod tests {
     use serde_json::{Map, Value};
 
     use super::*;
-    use crate::store::Store;
+    use tidegate_store::Store;
 
     const MAX_BYTES: usize = 1 << 20;
 

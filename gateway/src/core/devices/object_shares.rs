@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use sqlx::SqlitePool;
 
 use tidegate_base::message::Tenant;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// The part of a limit that is reserved.
 pub fn reserve_of(limit: usize) -> usize {

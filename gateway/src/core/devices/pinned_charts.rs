@@ -14,7 +14,8 @@ use tidegate_base::spec;
 use tidegate_base::time::timestamps;
 use crate::core::App;
 use crate::core::error::ApiError;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// For each tenant. An open first page queries the history of each one.
 pub const MAX_CHARTS: usize = 12;

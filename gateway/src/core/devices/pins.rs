@@ -3,7 +3,8 @@
 use sqlx::SqlitePool;
 
 use tidegate_base::message::Tenant;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// For each tenant.
 pub const MAX_PINS: usize = 100;

@@ -15,7 +15,8 @@ use crate::core::error::ApiError;
 use crate::core::measurements::value_search::CurrentValue;
 use crate::core::paging::check_value_bytes;
 use crate::core::reported::ReportedValues;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Stores only the last value of each name. Otherwise an on/off value and its number would replace each other.
 pub(crate) fn statements<'a>(reported: impl Iterator<Item = (u64, ReportedValues<'a>)>) -> Vec<Statement> {
@@ -91,7 +92,8 @@ mod tests {
     use super::*;
     use tidegate_base::config::StoreConfig;
     use tidegate_base::reading::DiscreteValue;
-    use crate::store::{Store, Transaction};
+    use tidegate_store::Store;
+    use tidegate_store::Transaction;
 
     async fn commit(store: &mut Store, statements: Vec<Statement>) {
         store.writer.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();

@@ -17,7 +17,8 @@ use crate::core::processing_mode::ProcessingOptions;
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{Change, WriteError};
 use crate::http::caller::Caller;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Updates the in-memory index and the availability monitor after an object was stored.
 pub fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {

@@ -20,7 +20,7 @@ use tidegate_base::reading::NamedDiscreteValues;
 use crate::core::device_data::object::{Arrival, NewObject};
 use crate::core::error::ApiError;
 use crate::http::shared_state::SharedState;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Limit for the states of all tenants.
 const MAX_CACHE_BYTES: usize = 12 << 20;

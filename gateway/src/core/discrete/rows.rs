@@ -12,7 +12,8 @@ use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
 use crate::core::paging::{PageRequest, check_value_bytes};
 use crate::http::shared_state::SharedState;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Loads the states of those devices that have discrete values.
 pub(super) async fn load_states(app: &SharedState, devices: &[u64]) -> Result<DiscreteStates, ApiError> {

@@ -19,7 +19,7 @@ use crate::core::device_data::update_rules::{UpdateRules, merge};
 use crate::core::fields::check_name;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::store::ObjectRow;
+use tidegate_store::ObjectRow;
 
 /// The names that the API uses for events.
 pub(crate) const NAMES: ApiNames = ApiNames { singular: "event", collection: "eventcollection", plural: "events" };

@@ -10,7 +10,8 @@ use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Stores and publishes an updated event according to `mode`, with `extra` in the same commit. Returns the event's
 /// JSON.

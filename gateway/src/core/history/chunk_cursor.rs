@@ -6,8 +6,14 @@ use rusqlite::{Row, params};
 
 use super::rows::position_at;
 use super::selection::Selection;
-use crate::store::chunk::{Chunk, ChunkError, MAX_ROWS, Position, Summary};
-use crate::store::{Snapshot, StoreError, report_damaged_chunk};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::ChunkError;
+use tidegate_store::chunk::MAX_ROWS;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::Summary;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
+use tidegate_store::report_damaged_chunk;
 
 /// The columns of [`ChunkEntry::from_row`].
 pub(super) const ENTRY_COLUMNS: &str = "id, source, first_time, first_id, last_time, last_id, max_id, count";

@@ -3,8 +3,10 @@
 use super::chunk_cursor::{ChunkCursor, ChunkEntry};
 use super::rows::{self, Columns, position_at};
 use super::selection::Selection;
-use crate::store::chunk::Position;
-use crate::store::{Snapshot, StoreError, is_reported_as_damaged};
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
+use tidegate_store::is_reported_as_damaged;
 
 /// Counts the selected measurements.
 pub(crate) fn count(snapshot: &Snapshot, selection: &Selection) -> Result<u64, StoreError> {

@@ -10,7 +10,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard, OwnedRwLockWriteGuard, RwLock, RwLockR
 
 use super::removal::{self, Removal, RemovalScope};
 use crate::engine::writer::{Change, WriteError, Writer};
-use crate::store::{LongReads, StoreError};
+use tidegate_store::LongReads;
+use tidegate_store::StoreError;
 
 /// Write access to the history of measurements. Clones share one lock.
 #[derive(Clone)]

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use super::chunk_cursor::{ChunkCursor, ChunkEntry, ENTRY_COLUMNS};
 use super::rows::MeasurementRef;
 use super::selection::Selection;
-use crate::store::chunk::{ChunkRow, Position};
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// A row that waits for the sweep equals its sealed copy, so it needs no special treatment.
 const ROW_BY_ID: &str = "SELECT time, id, body, source, type FROM measurement

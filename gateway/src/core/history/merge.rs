@@ -7,8 +7,9 @@ use super::counting::skip_ahead;
 use super::rows::{self, Columns, MeasurementRef, Visitor, position_at};
 use super::sealed_cursor::{RowRebuilder, SealedCursor, SealedRow};
 use super::selection::Selection;
-use crate::store::chunk::MAX_ROWS;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::MAX_ROWS;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// Counting takes a second query, which does not pay for a smaller offset.
 const MIN_COUNTED_OFFSET: u64 = 1000;

@@ -19,8 +19,15 @@ use crate::core::device_data::filter::{ObjectFilter, TimeRange};
 use crate::core::device_data::list::ListError;
 use crate::core::measurements::storage::list;
 use crate::core::paging::PageRequest;
-use crate::store::chunk::{self, ChunkRow, Position, table};
-use crate::store::{FILE_NAME, Snapshot, Statement, Store, StoreError};
+use tidegate_store::chunk;
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::table;
+use tidegate_store::FILE_NAME;
+use tidegate_store::Snapshot;
+use tidegate_store::Statement;
+use tidegate_store::Store;
+use tidegate_store::StoreError;
 
 struct Fixture {
     store: Store,

@@ -5,8 +5,14 @@ use std::ops::Range;
 use rusqlite::{Connection, OptionalExtension as _};
 
 use tidegate_base::process::fault_points;
-use crate::store::chunk::{self, Chunk, ChunkError, table};
-use crate::store::{LongReads, Statement, StoreError, report_damaged_chunk};
+use tidegate_store::chunk;
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::ChunkError;
+use tidegate_store::chunk::table;
+use tidegate_store::LongReads;
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::report_damaged_chunk;
 
 /// Returns, for each measurement of a chunk, whether to remove it.
 pub type RowSelector = Box<dyn FnOnce(&Chunk) -> Result<Vec<bool>, ChunkError> + Send>;

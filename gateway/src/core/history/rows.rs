@@ -3,8 +3,10 @@
 use rusqlite::{Row, params};
 
 use super::selection::Selection;
-use crate::store::chunk::{ChunkRow, Position};
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// Only CASE guarantees that values other than objects never reach the JSON functions.
 const HAS_SERIES: &str = "EXISTS (SELECT 1 FROM json_each('{' || body || '}') AS fragment,

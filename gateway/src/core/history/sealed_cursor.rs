@@ -7,8 +7,11 @@
 use super::chunk_cursor::{ChunkCursor, ChunkEntry};
 use super::rows::MeasurementRef;
 use super::selection::Selection;
-use crate::store::chunk::{Chunk, ChunkRow, Position};
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// Up to twice as many are collected before they are trimmed, which takes 4 MB.
 const MAX_BATCH_ROWS: u64 = 65_536;

@@ -1,7 +1,10 @@
 //! Which measurements to read, and in which order.
 
 use crate::core::device_data::filter::{ObjectFilter, TimeRange};
-use crate::store::chunk::{Chunk, ChunkError, Position, RowFilter};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::ChunkError;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::RowFilter;
 
 /// Measurements of a tenant or of a source. Those of deleted devices are never selected.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! Summarizes one value over one step.
 
 use tidegate_base::reading::DiscreteValue;
-use crate::store::chunk::SeriesStatistics;
+use tidegate_store::chunk::SeriesStatistics;
 
 /// The largest power of ten that a float represents exactly.
 const MAX_EXACT_EXPONENT: i32 = 22;

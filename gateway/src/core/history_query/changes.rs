@@ -6,8 +6,9 @@ use std::time::Instant;
 use rusqlite::Row;
 
 use super::page::{EntryData, HistoryPage};
-use crate::store::chunk::Position;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 // A current value outlives the history of its change, so both queries also read `discrete_value`.
 const PREVIOUS: &str = "SELECT time, id, json FROM value_change WHERE source = ?1 AND name = ?2 AND time < ?3

@@ -7,8 +7,12 @@ use super::series_set::SeriesSet;
 use crate::core::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::core::history::rows::for_each_row;
 use crate::core::history::selection::Selection;
-use crate::store::chunk::{Chunk, ChunkError, Position, Summary};
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::ChunkError;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::Summary;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 pub struct LatestReading {
     pub(super) position: Position,

@@ -14,8 +14,14 @@ use tidegate_base::fast_hash::FastHashMap;
 use crate::core::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::core::history::rows::{MeasurementRef, for_each_row};
 use crate::core::history::selection::Selection;
-use crate::store::chunk::{Chunk, ChunkError, Point, Position, SeriesReadings, SeriesStatistics};
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::ChunkError;
+use tidegate_store::chunk::Point;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::SeriesReadings;
+use tidegate_store::chunk::SeriesStatistics;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 pub(super) struct NumberCursor {
     /// Not empty.

@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::time::Instant;
 
 use tidegate_base::reading::DiscreteValue;
-use crate::store::chunk::{Position, SeriesStatistics};
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::SeriesStatistics;
 
 /// One item in the history of a value.
 pub struct HistoryEntry {

@@ -11,8 +11,9 @@ use super::numbers::NumberCursor;
 use super::page::{HistoryEntry, HistoryPage};
 use super::series_set::{SeriesName, SeriesSet};
 use super::steps::Steps;
-use crate::store::chunk::Position;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// For how long to use one snapshot. Well below the time after which a read that blocks the WAL is interrupted.
 pub const SNAPSHOT_TIME: Duration = Duration::from_millis(20);

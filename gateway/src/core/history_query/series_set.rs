@@ -4,7 +4,8 @@ use tidegate_base::reading::NamedValue;
 use tidegate_base::reading::ValueName;
 use tidegate_base::reading::for_each_value;
 use crate::core::history::rows::MeasurementRef;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// An owned [`ValueName`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,8 @@ use super::aggregate::{Aggregate, NumberStep, StateStep, TableCell};
 use super::page::{EntryData, HistoryEntry};
 use super::reader::{HistoryReader, StoredValue};
 use super::steps::Steps;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 pub enum TableEvent {
     /// A row for these times is complete. [`HistoryTable::cell`] returns its cells.

@@ -16,7 +16,8 @@ use crate::core::discrete::cache::DiscreteCache;
 use crate::core::error::ApiError;
 use crate::core::paging::MAX_PAGE_BYTES;
 use crate::http::shared_state::SharedState;
-use crate::store::{MeasurementWatch, ValueFeed};
+use tidegate_store::MeasurementWatch;
+use tidegate_store::ValueFeed;
 
 /// Limit for the cached searches of all tenants. A whole page fits, so repeating a request always makes progress.
 const MAX_CACHE_BYTES: usize = MAX_PAGE_BYTES;

@@ -19,8 +19,9 @@ use crate::core::history::selection::Selection;
 use crate::core::history::{lookup, rows};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::engine::writer::Change;
-use crate::store::chunk::Chunk;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 const CHUNKS_PER_DELETE: usize = 16;
 /// How many sources and summaries a step examines, which limits how long it holds the lock.

@@ -17,8 +17,12 @@ use crate::core::history::selection::Selection;
 use crate::core::{App, ownership};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::store::chunk::Position;
-use crate::store::{Snapshot, Statement, StoreError, Value, WriteEffect};
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
+use tidegate_store::WriteEffect;
 
 /// Applies to rows and to summaries separately.
 const MAX_SCANNED_PER_REQUEST: usize = 50_000;

@@ -23,8 +23,8 @@ use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
 use crate::core::fields::check_name;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::store::ObjectRow;
-use crate::store::chunk::Position;
+use tidegate_store::ObjectRow;
+use tidegate_store::chunk::Position;
 
 /// The names that the API uses for measurements.
 pub const NAMES: ApiNames =

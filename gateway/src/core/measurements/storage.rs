@@ -12,8 +12,9 @@ use crate::core::history::selection::Selection;
 use crate::core::history::{counting, lookup, merge};
 use crate::core::paging::PageRequest;
 use crate::http::shared_state::SharedState;
-use crate::store::chunk::ChunkRow;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 impl ReadableObject for Measurement {
     const LISTS_NEWEST_FIRST: bool = true;

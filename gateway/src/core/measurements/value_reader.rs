@@ -12,8 +12,11 @@ use crate::core::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::core::history::lookup;
 use crate::core::history::rows::{MeasurementRef, position_at};
 use crate::core::history::selection::Selection;
-use crate::store::chunk::{ChunkRow, Position};
-use crate::store::{LongReads, Snapshot, StoreError};
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::Position;
+use tidegate_store::LongReads;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 const MAX_VALUES_PER_DEVICE: usize = 1000;
 /// The measurements that one request reads, beyond the first step of each device.

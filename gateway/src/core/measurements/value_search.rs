@@ -13,7 +13,7 @@ use tidegate_base::reading::NamedValue;
 use tidegate_base::reading::Reading;
 use tidegate_base::reading::ValueName;
 use tidegate_base::reading::for_each_value;
-use crate::store::chunk::Position;
+use tidegate_store::chunk::Position;
 
 /// Longer units are cut off, to limit the memory of a value.
 const MAX_UNIT_CHARS: usize = 100;

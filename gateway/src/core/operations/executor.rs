@@ -9,7 +9,7 @@ use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::engine::writer::WriteError;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// The fragment with which a new operation asks to set a value.
 pub const SET_VALUE_FRAGMENT: &str = "tidegate_SetValue";

@@ -22,7 +22,8 @@ use crate::core::processing_mode::ProcessingOptions;
 use crate::core::{App, ownership};
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// How many announcements a busy session may lag behind. Beyond that, it reads the database.
 const ANNOUNCEMENT_CAPACITY: usize = 256;

@@ -15,7 +15,8 @@ use crate::engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
 use crate::engine::subscription_extension::{PluginPosition, SubscriptionExtension};
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use crate::engine::writer::WriteError;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Why a subscription was not created, updated or deleted.
 #[derive(Debug, thiserror::Error)]

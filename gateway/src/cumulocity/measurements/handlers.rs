@@ -13,7 +13,7 @@ use crate::core::measurements::measurement::Measurement;
 use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope};
 use crate::core::parameters::parameter;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi};
-use crate::store::chunk::Position;
+use tidegate_store::chunk::Position;
 
 const CSV: &str = "text/csv";
 

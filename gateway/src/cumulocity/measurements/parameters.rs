@@ -6,7 +6,7 @@ use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse_time_range};
-use crate::store::chunk::Position;
+use tidegate_store::chunk::Position;
 
 /// The query parameters that a bulk delete accepts.
 pub const PARAMETERS: &[&str] =

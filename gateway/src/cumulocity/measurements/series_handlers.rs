@@ -21,7 +21,7 @@ use crate::core::{AppState, ownership};
 use crate::cumulocity::device_data::list_parameters::parse_time_range;
 use crate::http::caller::Caller;
 use crate::http::request::query;
-use crate::store::Snapshot;
+use tidegate_store::Snapshot;
 
 /// GET: aggregates a device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {

@@ -1,6 +1,6 @@
 //! Streaming statistics, computed without storing the values.
 
-use crate::store::chunk::CompensatedSum;
+use tidegate_store::chunk::CompensatedSum;
 
 /// A summary of all values added so far.
 #[derive(Clone, Copy, Debug)]

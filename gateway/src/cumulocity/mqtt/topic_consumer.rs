@@ -11,7 +11,7 @@ use crate::engine::delivery::Delivery;
 use crate::engine::writer::AttachError;
 use crate::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions};
 use crate::mqtt::session::{DeliveryTag, OutgoingPublication};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The MQTT topic of a subscription is this prefix followed by the subscription's name.
 pub(super) const NOTIFICATION_TOPIC_PREFIX: &str = "notification2/";

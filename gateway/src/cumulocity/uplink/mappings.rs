@@ -9,7 +9,8 @@ use sqlx::SqlitePool;
 
 use super::cloud_client::{CloudId, UplinkResult};
 use crate::engine::writer::Writer;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// How many mappings an uplink keeps of each of events, alarms, finished operations and deleted devices.
 const MAX_MAPPINGS: i64 = 10_000;
@@ -226,7 +227,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::store::migrations::MIGRATIONS;
+    use tidegate_store::migrations::MIGRATIONS;
 
     #[test]
     fn trimming_keeps_the_newest_mappings_and_those_in_use() {

@@ -34,7 +34,7 @@ use crate::core::operations::storage::{store_new, store_update};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 const PATH: &str = "/devicecontrol/operations";
 const EXECUTING: &str = "EXECUTING";

@@ -19,7 +19,8 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::random::random;
 use crate::engine::writer::{WriteError, Writer};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 const MAX_ID_CHARS: usize = 64;
 /// Some clients parse the generation as a signed 32-bit integer.

@@ -25,7 +25,7 @@ pub(crate) use self::record::RecordLocation;
 pub(crate) use self::record::StreamPublication;
 use crate::engine::writer::{self, BackgroundJobError};
 use crate::http::problem::{Problem, ProblemKind};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The log of one stream, independent of the storage backend.
 pub(crate) trait RecordLog: Send + Sync {

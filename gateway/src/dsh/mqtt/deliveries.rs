@@ -11,7 +11,7 @@ use crate::dsh::live::{InboxItem, MissedRanges, PublicationKey, SubscriberInbox,
 use crate::dsh::log::{LogMark, LogRecord, RecordLocation};
 use crate::dsh::streams::{Stream, StreamRegistry};
 use crate::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, TopicTree, estimated_bytes};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The limit on the subscriptions of one client.
 const MAX_SUBSCRIPTIONS: usize = 10_000;

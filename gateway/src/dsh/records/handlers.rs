@@ -30,7 +30,7 @@ use crate::http::json_response::ok;
 use crate::http::keep_alive::EndlessResponse;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{PathParams, json_limits, parameter, query, read_body, too_large};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 const ROLE: Role = Role::TidegateStreamData;
 /// An idle streaming response sends an empty line this often, so that each end notices a dead peer.

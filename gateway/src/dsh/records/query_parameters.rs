@@ -13,7 +13,7 @@ use crate::dsh::log::{EXTERNAL_ORIGIN, LogMark, LogRecord, ReadPosition, RecordL
 use crate::dsh::streams::Stream;
 use crate::http::request::parameter;
 use crate::mqtt::topics::TopicTree;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 const PARAMETERS: [&str; 7] = ["origin", "partition", "offset", "after", "key", "max", "follow"];
 const DEFAULT_PAGE_SIZE: usize = 100;

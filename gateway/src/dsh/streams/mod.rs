@@ -30,7 +30,9 @@ use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::http::problem::{Problem, ProblemKind};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// The streams of the gateway, by name.
 pub struct StreamRegistry {

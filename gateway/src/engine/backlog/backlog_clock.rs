@@ -11,7 +11,10 @@
 
 use tidegate_base::clock::Clock;
 use tidegate_base::clock::MAX_DOWNTIME_MS;
-use crate::store::{Statement, StoreError, Value, WriteConnection};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
+use tidegate_store::WriteConnection;
 
 /// Smaller changes of the offset are not treated as jumps, because clocks are also adjusted gradually.
 const JUMP_THRESHOLD_MS: i64 = 5_000;

@@ -8,7 +8,7 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::HeldMetadata;
 use crate::engine::id_map::IdMap;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Memory overhead of a cache entry, excluding the body.
 const ENTRY_BYTES: usize = size_of::<(u64, Option<Bytes>)>();

@@ -20,7 +20,7 @@ use super::topic_registry::TopicRegistry;
 use tidegate_base::telemetry::counters;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Identifies the consumer that a client connects to.
 pub struct AttachRequest {

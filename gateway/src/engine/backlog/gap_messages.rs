@@ -19,7 +19,10 @@ use tidegate_base::message::Tenant;
 use tidegate_base::notification_frame;
 use tidegate_base::time::timestamps;
 use crate::engine::consumer::{MessageRef, Slot};
-use crate::store::{Statement, StoreError, Value, WriteConnection};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
+use tidegate_store::WriteConnection;
 
 /// Distinguishes a gap from the lost message with the same id, so that a late acknowledgement of that message does not
 /// acknowledge the gap.

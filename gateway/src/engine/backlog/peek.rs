@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::body_cache::BodyCache;
 use super::topic::Topic;
 use super::topic_log::{TopicEntry, TopicLog};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// A result ends once its messages reach this size.
 const MAX_PEEK_BYTES: usize = 4 << 20;

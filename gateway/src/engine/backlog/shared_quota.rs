@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use super::topic_log::TopicLog;
 use super::topic_registry::TopicRegistry;
-use crate::store::{StoreFill, estimate_table_bytes};
+use tidegate_store::StoreFill;
+use tidegate_store::estimate_table_bytes;
 
 /// A tiny store must still hold a few large messages.
 const MIN_LIMIT: u64 = 4 << 20;

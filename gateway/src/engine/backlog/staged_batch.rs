@@ -18,7 +18,10 @@ use super::{TopicMessage, gap_messages};
 use tidegate_base::fast_hash::FastHashMap;
 use crate::engine::backlog::topic_log::ParkMode;
 use crate::engine::consumer::{Cursor, Slot};
-use crate::store::{CursorRow, Statement, Transaction, Value};
+use tidegate_store::CursorRow;
+use tidegate_store::Statement;
+use tidegate_store::Transaction;
+use tidegate_store::Value;
 
 /// A batch of changes to commit in one transaction.
 #[derive(Default)]

@@ -10,7 +10,10 @@ use sqlx::sqlite::SqliteRow;
 
 use super::TopicKey;
 use tidegate_base::message::Tenant;
-use crate::store::{Statement, StoreError, Value, WriteConnection};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
+use tidegate_store::WriteConnection;
 
 /// What happens when a message would exceed its topic's quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use crate::engine::plugin_state::{PreparedStates, SourceState, StateChanges, Sta
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::stateful_calls::call_stateful;
 use crate::plugin::{PluginFault, StatefulEvent, StatefulInput, StatefulOutcome};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// The state changes of one batch, by subscription.
 #[derive(Default)]

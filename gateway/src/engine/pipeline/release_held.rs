@@ -28,7 +28,7 @@ use crate::engine::delivery::decode_held;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::writer::WriteError;
 use crate::plugin::PluginFault;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
 /// messages.

@@ -14,7 +14,8 @@ use crate::engine::plugin_state::StateChanges;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::PluginRef;
 use crate::engine::writer::WriteError;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// What to do if a change removes a processor that has state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,10 @@ use tokio::time::Instant;
 use super::chain::ChainLink;
 use crate::engine::backlog::{QuotaExceeded, TopicMessage};
 use crate::engine::consumer::JoinError;
-use crate::store::{ObjectRow, Statement, StoreError, WriteEffect};
+use tidegate_store::ObjectRow;
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::WriteEffect;
 
 /// Everything that one request writes. It is committed atomically, except that a full topic can reject the messages
 /// while the rows are stored.
@@ -14,7 +17,7 @@ use crate::store::{ObjectRow, Statement, StoreError, WriteEffect};
 pub struct Change {
     /// Decides whether a full store refuses the change.
     pub effect: WriteEffect,
-    /// See [`crate::store::Transaction::invalidates_series`].
+    /// See [`tidegate_store::Transaction::invalidates_series`].
     pub invalidates_series: bool,
     /// Statements for configuration rows and for objects that are updated in place.
     pub statements: Vec<Statement>,

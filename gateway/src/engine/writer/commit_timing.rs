@@ -86,7 +86,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::{Statement, Value};
+    use tidegate_store::Statement;
+    use tidegate_store::Value;
 
     fn ms(milliseconds: u64) -> Duration {
         Duration::from_millis(milliseconds)

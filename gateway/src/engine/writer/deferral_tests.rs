@@ -3,7 +3,7 @@
 
 use super::tests::{TestWriter, change_with, insert_user, key, message};
 use super::*;
-use crate::store::ObjectRow;
+use tidegate_store::ObjectRow;
 
 type Outcome = oneshot::Receiver<Result<(), WriteError>>;
 

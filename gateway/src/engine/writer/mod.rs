@@ -76,7 +76,11 @@ use super::consumer::GroupLimits;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
-use crate::store::{SpaceRequest, Statement, StoreError, WriteConnection, WriteEffect};
+use tidegate_store::SpaceRequest;
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::WriteConnection;
+use tidegate_store::WriteEffect;
 
 /// When the queue is full, senders wait.
 const QUEUE_CAPACITY: usize = 1024;

@@ -13,7 +13,8 @@ use super::commit_timing::DeferredSchedule;
 use super::health::WriterHealth;
 use super::{Change, QUEUE_CAPACITY, Writer, WriterCommand};
 use crate::engine::backlog::FullTopics;
-use crate::store::{Transaction, WriteConnection};
+use tidegate_store::Transaction;
+use tidegate_store::WriteConnection;
 
 impl Writer {
     /// Creates a writer that commits only the statements of changes, and manages space. The future executes its

@@ -12,7 +12,10 @@ use crate::engine::backlog::{
     BacklogLimits, BodyCache, FullTopicCause, HeldMetadata, OnFull, TopicMessage, TopicPolicy, TopicRegistry,
 };
 use crate::engine::consumer::ConsumerKind;
-use crate::store::{ObjectRow, Statement, Store, Value};
+use tidegate_store::ObjectRow;
+use tidegate_store::Statement;
+use tidegate_store::Store;
+use tidegate_store::Value;
 
 pub(super) struct TestWriter {
     pub(super) writer: Writer,

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use crate::plugin::{Confirmation, DeviceValue};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// A week, which is enough for a LoRaWAN device that listens once a day.
 pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;

@@ -22,7 +22,7 @@ use crate::core::operations::operation::Operation;
 use crate::core::operations::storage::check_device;
 use crate::http::problem::Problem;
 use crate::http::request::json_limits;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// How long a cancellation waits for its commit.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);

@@ -23,7 +23,7 @@ use crate::core::processing_mode::ProcessingOptions;
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
-use crate::store::WriteEffect;
+use tidegate_store::WriteEffect;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

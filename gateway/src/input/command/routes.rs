@@ -16,7 +16,7 @@ use crate::input::handle::Input;
 use crate::input::registry::Inputs;
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, WaitingCommand};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// A value that a device can set, and the input that sends its commands.
 #[derive(Clone)]

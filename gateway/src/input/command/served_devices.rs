@@ -14,7 +14,9 @@ use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
 use crate::input::queue::rows::InputRows;
 use crate::plugin::Settable;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// The limits on the memory of the entries. A tenant's is enough for 30,000 devices with the decoder's defaults.
 pub(crate) const MAX_TENANT_BYTES: usize = 12 << 20;

@@ -23,7 +23,7 @@ use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::input::CommandRoute;
 use crate::plugin::{Confirmation, DeviceValue, Settable};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// How much of an unknown name an error repeats.
 const MAX_ECHO_CHARS: usize = 64;

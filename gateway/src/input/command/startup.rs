@@ -19,7 +19,7 @@ use crate::core::device_data::table_mapping::StoredObject as _;
 use crate::core::operations::executor::CommandExecutor;
 use crate::core::operations::operation::Operation;
 use crate::input::Inputs;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 const FROM_COPY: &str = "the database was restored or recovered, and the command may have finished before that";
 

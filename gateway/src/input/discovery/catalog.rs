@@ -11,7 +11,9 @@ use super::entry::{CatalogEntry, EntryState};
 use crate::core::devices::object_shares::is_within_share;
 use crate::input::queue::rows::InputRows;
 use crate::plugin::{Announcement, Binding};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// Refused entries get at most this fraction of the memory, because they are only a report.
 const REFUSED_FRACTION: usize = 16;

@@ -22,7 +22,7 @@ use crate::input::worker::commit::BatchCommitter;
 use crate::input::worker::descriptions::describe;
 use crate::input::worker::devices::DevicePlan;
 use crate::plugin::Announcement;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Uncommitted changes of a catalog.
 pub(super) struct CatalogEdit<'a> {

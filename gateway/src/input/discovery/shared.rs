@@ -22,7 +22,7 @@ use tidegate_base::raw_message::RawMessage;
 use crate::core::App;
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::StatefulEvent;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Ends the wait for an announcement that never reaches the decoder, because it was refused or evicted.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(60);

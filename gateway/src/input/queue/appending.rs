@@ -15,7 +15,7 @@ use crate::broker::{DurableSubscriber, Handover, Publisher};
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones
 /// only after the commit, so the delay would limit their rate.

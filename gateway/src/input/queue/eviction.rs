@@ -17,7 +17,7 @@ use super::fair_share::{Amount, choose_victims};
 use super::rows::{DELETE_HELD, DELETE_WAITING};
 use super::state::{QueueState, Storage};
 use crate::engine::writer::Writer;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
 /// Once a flood is evicted, an idle sender can be the largest. For this long, it is not named in the flooder's place.

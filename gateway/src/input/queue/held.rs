@@ -19,7 +19,7 @@ use super::fair_share::{MessageSummary, Origin};
 use super::rows::{MAX_BATCH_BYTES, quota_size};
 use tidegate_base::raw_message::RawMessage;
 use crate::input::worker::devices::UNKNOWN_DEVICE;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// A list of held messages ends once it has this size.
 const MAX_LISTED_BYTES: usize = 4 << 20;

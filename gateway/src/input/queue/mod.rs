@@ -43,7 +43,7 @@ use tidegate_base::raw_message::RawMessage;
 use crate::engine::writer::{WriteError, Writer};
 use crate::http::shared_state::SharedState;
 use crate::plugin::{SourceKey, StatefulEvent};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// An input is behind once a message has waited this long, plus two commit delays.
 const BEHIND_AFTER: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use super::state::Storage;
 use tidegate_base::raw_message::RawMessage;
 use crate::input::status::samples::{MAX_SAMPLES, Sample};
 use crate::input::worker::batch::{Batch, BatchKind, BatchMessage};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 const DAMAGED_SAMPLE: &str = "a stored message is damaged, and is missing from the samples; check the gateway's disk";
 

@@ -3,7 +3,8 @@
 use prost::Message as _;
 
 use tidegate_base::raw_message::RawMessage;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// The quota overhead per message, which bounds the number of small messages.
 const MESSAGE_OVERHEAD_BYTES: u32 = 64;

@@ -8,7 +8,7 @@ use tidegate_base::raw_message::RawMessage;
 use crate::core::error::ApiError;
 use crate::engine::writer::WriteError;
 use crate::mqtt::topics::TopicTree;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// Gives inputs access to the gateway's streams.
 pub trait StreamSource: Send + Sync {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tidegate_base::raw_message::RawMessage;
 use crate::input::queue::rows::InputRows;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 pub(crate) const MAX_SAMPLES: usize = 20;
 /// The newest sample is kept whatever its size.

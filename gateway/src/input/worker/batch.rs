@@ -15,7 +15,8 @@ use crate::input::queue::rows::{DELETE_HELD, DELETE_WAITING, InputRows};
 use crate::input::queue::state::{QueueState, Storage};
 use crate::input::status::samples::{Sample, Samples};
 use crate::input::status::statistics::InputFault;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 static UNKNOWN_SOURCE: LazyLock<SourceId> = LazyLock::new(|| "".into());
 

@@ -24,7 +24,7 @@ use crate::input::queue::InputQueue;
 use crate::input::queue::handovers::{PendingHandover, reply_to_all};
 use crate::input::queue::ownership::Readiness;
 use crate::input::queue::state::QueueState;
-use crate::store::WriteEffect;
+use tidegate_store::WriteEffect;
 
 /// A batch whose rows are final.
 struct SealedBatch<'a> {

@@ -10,7 +10,7 @@ use crate::core::devices::descriptions::{ValueDescription, describe_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::engine::writer::WriteError;
 use crate::plugin::{AnnouncedValue, StatefulOutcome};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// With more descriptions than this, all are forgotten, and compared with their rows again.
 const MAX_CACHED_DESCRIPTIONS: usize = 50_000;

@@ -47,7 +47,7 @@ use crate::core::error::ApiError;
 use crate::engine::plugin_state::StateTable;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
 const MAX_BATCH_MESSAGES: usize = 1_024;

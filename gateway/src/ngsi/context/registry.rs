@@ -23,7 +23,8 @@ use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::header_tenant_name;
 use crate::output::PushManager;
-use crate::store::{Statement, Value as Column};
+use tidegate_store::Statement;
+use tidegate_store::Value as Column;
 
 /// The path under which hosted contexts are served.
 pub(crate) const PATH: &str = "/ngsi-ld/v1/jsonldContexts/";

@@ -15,7 +15,10 @@ use crate::ngsi::error::Error;
 use crate::ngsi::subscriptions::throttling_and_intervals::ThrottledMessages;
 use crate::ngsi::subscriptions::triggers::EntityEvent;
 use crate::ngsi::subscriptions::{NgsiSubscription, payload};
-use crate::store::{Statement, StoreError, Value, WriteEffect};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
+use tidegate_store::WriteEffect;
 
 /// The creation, update or deletion of one entity.
 pub(crate) struct EntityChange {

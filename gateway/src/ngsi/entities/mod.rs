@@ -30,7 +30,9 @@ use super::entity_model::Entity;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// Maximum number of entities in the cache.
 const CACHE_CAPACITY: NonZeroUsize = NonZeroUsize::new(4_096).expect("invariant: the capacity is not 0");

@@ -18,7 +18,7 @@ use crate::ngsi::NgsiApp;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::Error;
 use crate::ngsi::visibility::EntityVisibility;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// A step ends at the first of these limits, after at least one entity.
 const MAX_STEP_ROWS: usize = 256;

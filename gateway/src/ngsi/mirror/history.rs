@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 
 use crate::ngsi::entity_model::RawJson;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// The history of one managed object. It is stored in the same commit as the entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -40,7 +40,8 @@ use crate::ngsi::subscriptions::endpoint::{EndpointAddress, MediaType};
 use crate::ngsi::visibility::{EntityVisibility, has_mirrored_entities};
 use crate::ngsi::{NgsiApp, NgsiAppExtractor};
 use crate::plugin::World;
-use crate::store::{Statement, Value as Column};
+use tidegate_store::Statement;
+use tidegate_store::Value as Column;
 
 const PATH: &str = "/ngsi-ld/v1/subscriptions";
 

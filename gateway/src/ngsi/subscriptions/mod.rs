@@ -27,7 +27,7 @@ use super::context::JsonLdContext;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::LogThrottle;
 use crate::engine::backlog::TopicKey;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// The name of the push consumer on each subscription's topic.
 pub const CONSUMER: &str = "notifications";

@@ -38,7 +38,7 @@ use crate::output::kinds::mqtt::payload::encode_payload;
 use crate::output::transport::{OutgoingMessage, PushNotifier};
 use crate::output::{PushManager, transport};
 use crate::plugin::{PluginFault, PluginInstance, Plugins};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Maximum number of attempts for a notification that the endpoint refuses.
 const MAX_REFUSALS: u32 = 3;

@@ -16,7 +16,7 @@ use crate::ngsi::entity_model::render::{EntityRenderer, InstanceView, ObjectBuil
 use crate::ngsi::entity_model::update::AttributeChange;
 use crate::ngsi::entity_model::{Attribute, AttributeInstance, AttributeKind, Entity};
 use crate::ngsi::visibility::EntityVisibility;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 pub(super) const API: ApiName = ApiName::new("entities", "entities".len());
 /// The limit on related entities that are joined to one entity.

@@ -16,7 +16,7 @@ use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::ngsi::NgsiApp;
 use crate::ngsi::context::JsonLdContext;
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// Loads and activates the stored subscriptions at startup.
 pub(crate) async fn resume(app: &Arc<NgsiApp>) -> anyhow::Result<()> {

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use tidegate_base::time::timestamps;
-use crate::store::{Statement, Value as Column};
+use tidegate_store::Statement;
+use tidegate_store::Value as Column;
 
 /// Counts and times of delivery attempts. Times are in milliseconds since the epoch. The field names are stored in the
 /// database.

@@ -22,7 +22,7 @@ use crate::input::command::{CommandAction, CommandIssuer, CommandRequest, Comman
 use crate::plugin::DeviceValue;
 use crate::rules::logic::{Cause, CommandResult, Effect, Event, Firing};
 use crate::rules::spec::{Action, FALLBACK_DEVICE, Rule, ValueRef};
-use crate::store::WriteEffect;
+use tidegate_store::WriteEffect;
 
 /// The `type` of measurements with computed values.
 const MEASUREMENT_TYPE: &str = "tidegate_Computed";

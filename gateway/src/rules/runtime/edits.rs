@@ -11,7 +11,7 @@ use crate::core::mixed_batch::store_reaction;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::{Name, Rule, RuleSpec};
-use crate::store::WriteEffect;
+use tidegate_store::WriteEffect;
 
 impl TenantRules {
     pub(super) async fn edit_rules(&self, puts: Vec<(String, RuleSpec)>, deletes: Vec<String>) -> Result<(), ApiError> {

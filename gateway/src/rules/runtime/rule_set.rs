@@ -14,7 +14,8 @@ use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoad
 use crate::plugin::{PluginInstance, World};
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::{Name, Rule, RuleSpec};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// One stored rule.
 #[derive(Clone)]

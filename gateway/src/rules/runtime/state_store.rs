@@ -24,7 +24,8 @@ use super::firings::{ActionOutcome, FiringRecord};
 use crate::engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
 use crate::rules::logic::StateChange;
 use crate::rules::spec::Name;
-use crate::store::{Statement, StoreError};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
 
 const INSTANCES: usize = 0;
 const FIRINGS: usize = 1;

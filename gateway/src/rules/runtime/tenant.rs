@@ -28,7 +28,8 @@ use crate::engine::writer::{ChainLink, CommitChain};
 use crate::http::caller::Caller;
 use crate::input::command::{RuleResult, StagedCommands, delete_statements};
 use crate::rules::logic::Event;
-use crate::store::{Statement, WriteEffect};
+use tidegate_store::Statement;
+use tidegate_store::WriteEffect;
 
 /// How soon clock jumps and deleted devices are noticed, and a failed step is repeated.
 const POLL_INTERVAL_MS: i64 = 1_000;

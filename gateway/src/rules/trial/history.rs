@@ -16,7 +16,9 @@ use crate::core::history_query::reader::{HistoryReader, SNAPSHOT_TIME, StoredVal
 use crate::core::history_query::series_set::SeriesName;
 use crate::plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, ValueRef};
-use crate::store::{LongReads, Snapshot, StoreError};
+use tidegate_store::LongReads;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// How many devices a `*` can stand for.
 const MAX_DEVICES: usize = 2_000;

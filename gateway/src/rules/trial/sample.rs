@@ -2,7 +2,7 @@
 
 use crate::core::csv_readings::Sample;
 use crate::rules::spec::ValueRef;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The simulated time, including both ends.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use crate::core::error::ApiError;
 use crate::http::problem::Problem;
 use crate::rules::logic::{Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::rules::spec::{Rule, Trigger};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// The most reports in a step, and about the most timers.
 const STEP_SIZE: usize = 4_096;

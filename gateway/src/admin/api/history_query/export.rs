@@ -30,7 +30,7 @@ use crate::http::caller::Caller;
 use crate::http::keep_alive::EndlessResponse;
 use crate::http::problem::Problem;
 use crate::http::request::{parameter, query};
-use crate::store::Snapshot;
+use tidegate_store::Snapshot;
 
 const LIMITS: StreamLimits = StreamLimits {
     per_user: 4,

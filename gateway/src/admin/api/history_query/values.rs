@@ -19,7 +19,8 @@ use crate::core::history_query::latest::LatestSearch;
 use crate::core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
 use crate::core::history_query::series_set::{SeriesName, SeriesSet};
 use crate::http::caller::Caller;
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// A state fills every step, so unlike with numbers, the stored data does not limit the size of the response.
 const MAX_STATE_STEPS: i64 = 2_000_000;

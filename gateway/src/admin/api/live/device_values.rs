@@ -12,7 +12,9 @@ use crate::core::error::ApiError;
 use crate::core::measurements::value_search::CurrentValue;
 use crate::core::{App, ownership};
 use crate::http::caller::Caller;
-use crate::store::{FeedEntry, FeedValues, ValueWatcher};
+use tidegate_store::FeedEntry;
+use tidegate_store::FeedValues;
+use tidegate_store::ValueWatcher;
 
 /// Watches one device, or all devices of a tenant.
 pub(super) struct WatchedDevices {

@@ -19,7 +19,7 @@ use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::PathParams;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 pub const BRIDGES_PATH: &str = "/tidegate/v1/bridges";
 const ROLE: Role = Role::TidegateMqttAdmin;

@@ -12,7 +12,7 @@ use crate::admin::AdminState;
 use crate::admin::monitoring::status;
 use crate::admin::monitoring::store_forecast::StoreUsage;
 use tidegate_base::message::Tenant;
-use crate::store::refresh_damaged_chunks;
+use tidegate_store::refresh_damaged_chunks;
 
 /// Totals are reused for this multiple of the time that reading them took. So a small site sees changes at once, and
 /// a large one spends about half a percent of a core.
@@ -91,7 +91,7 @@ mod tests {
 
     use super::*;
     use tidegate_base::config::StoreConfig;
-    use crate::store::Store;
+    use tidegate_store::Store;
 
     #[tokio::test]
     async fn counts_use_their_indexes() {

@@ -15,7 +15,6 @@ use crate::admin::AdminStateExtractor;
 use tidegate_base::time::timestamps;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
-use crate::store;
 
 /// The backup is streamed in chunks of this size.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -24,8 +23,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// database.
 pub(crate) async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
-    let copy = store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
-    let bytes = copy.metadata().map_err(store::BackupError::from)?.len();
+    let copy = tidegate_store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
+    let bytes = copy.metadata().map_err(tidegate_store::BackupError::from)?.len();
     let chunks = stream::try_unfold(copy, |copy| async {
         tokio::task::spawn_blocking(move || read_chunk(copy)).await.map_err(io::Error::other)?
     });

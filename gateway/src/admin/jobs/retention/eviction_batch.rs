@@ -11,7 +11,9 @@ use crate::core::device_data::table_mapping::id_list;
 use crate::core::history::lock::HistoryLock;
 use crate::core::history::removal::RemovalScope;
 use crate::engine::writer::{BackgroundJobError, Change};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// Limit on the rows and chunks deleted per commit.
 const MAX_ITEMS: u32 = 1000;

@@ -21,7 +21,8 @@ use crate::core::history::lock::{History, HistoryLock};
 use crate::core::history::removal::RemovalScope;
 use crate::core::retention_period::{RetentionSetting, days_to_ms};
 use crate::engine::writer::{BackgroundJobError, Change, Writer};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between two commits that delete rows.
@@ -340,7 +341,8 @@ mod tests {
     use crate::engine::backlog::{BacklogLimits, Ledger};
     use crate::engine::consumer::GroupLimits;
     use crate::engine::writer::ConsumerLimits;
-    use crate::store::{ObjectRow, Store};
+    use tidegate_store::ObjectRow;
+    use tidegate_store::Store;
 
     /// A store, its writer, and a retention task with a manual clock.
     struct Fixture {

@@ -5,7 +5,8 @@ use std::ops::Range;
 use rusqlite::{Connection, params};
 
 use tidegate_base::time::timestamps::DAY_MS;
-use crate::store::{StoreError, estimate_table_bytes};
+use tidegate_store::StoreError;
+use tidegate_store::estimate_table_bytes;
 
 /// The small columns of a chunk, and its entries in five indexes.
 const CHUNK_OVERHEAD_BYTES: i64 = 220;

@@ -13,7 +13,8 @@ use tidegate_base::config::StoreConfig;
 use crate::core::App;
 use crate::core::retention_period::{GUARANTEED_DAYS, days_to_ms};
 use crate::engine::writer::BackgroundJobError;
-use crate::store::{DatabaseSize, StoreError};
+use tidegate_store::DatabaseSize;
+use tidegate_store::StoreError;
 
 /// Backlogs may take three quarters of what other data leaves. Below this percentage of the capacity, they have not
 /// reached that limit, and the status does not warn.

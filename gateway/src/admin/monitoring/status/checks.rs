@@ -44,7 +44,7 @@ use crate::http::json_response::ok;
 use crate::http::problem::Problem;
 use crate::ngsi::subscriptions::NgsiSubscription;
 use crate::plugin::{PluginId, QuarantineEntry};
-use crate::store::refresh_damaged_chunks;
+use tidegate_store::refresh_damaged_chunks;
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 const MAX_LISTED_ITEMS: usize = 5;
@@ -629,7 +629,7 @@ mod tests {
     use super::*;
     use crate::access::Roles;
     use crate::engine::backlog::{HeldStatistics, TopicPolicy};
-    use crate::store::DatabaseSize;
+    use tidegate_store::DatabaseSize;
 
     const HOUR_MS: u64 = 3_600_000;
 

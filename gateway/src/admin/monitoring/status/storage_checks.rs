@@ -4,7 +4,7 @@ use super::{StatusProblems, pluralize};
 use crate::admin::AdminState;
 use tidegate_base::telemetry::CORRUPT_REASON;
 use tidegate_base::telemetry::MESSAGES_DROPPED;
-use crate::store::damaged_chunks;
+use tidegate_store::damaged_chunks;
 
 pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
     let mut problems = StatusProblems::new();

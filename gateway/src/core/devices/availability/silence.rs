@@ -16,7 +16,8 @@ use serde_json::json;
 use super::AvailabilityMonitor;
 use crate::core::App;
 use crate::engine::writer::WriteError;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// How often to save changes, such as removing the rows of devices that have sent a message.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,8 @@ use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 
 use tidegate_base::time::timestamps::DAY_MS;
-use crate::store::chunk::{MAX_ROWS, Position};
+use tidegate_store::chunk::MAX_ROWS;
+use tidegate_store::chunk::Position;
 
 /// A chunk with fewer rows is worth extending beyond its day.
 pub(super) const MIN_ROWS: usize = 1000;

@@ -1,8 +1,14 @@
 //! Encodes the rows that one step has gathered, and builds the statements of its commit.
 
 use super::boundaries::Boundaries;
-use crate::store::Statement;
-use crate::store::chunk::{self, ChunkRow, Encoded, MAX_BYTES, MAX_ROWS, Position, table};
+use tidegate_store::Statement;
+use tidegate_store::chunk;
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::Encoded;
+use tidegate_store::chunk::MAX_BYTES;
+use tidegate_store::chunk::MAX_ROWS;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::table;
 
 /// New rows of one source, merged with those of the chunk that they replace.
 #[derive(Default)]

@@ -11,8 +11,13 @@ use super::pacing::StepLimits;
 use super::window::Window;
 use crate::core::history::chunk_cursor::{ChunkEntry, ENTRY_COLUMNS};
 use crate::core::history::rows::position_at;
-use crate::store::chunk::{ChunkRow, MAX_BYTES, MAX_ROW_BYTES, MAX_ROWS, Position};
-use crate::store::{Snapshot, StoreError};
+use tidegate_store::chunk::ChunkRow;
+use tidegate_store::chunk::MAX_BYTES;
+use tidegate_store::chunk::MAX_ROW_BYTES;
+use tidegate_store::chunk::MAX_ROWS;
+use tidegate_store::chunk::Position;
+use tidegate_store::Snapshot;
+use tidegate_store::StoreError;
 
 /// Each draft changes a few pages however small it is, so it counts as at least this many rows of a step.
 const MIN_DRAFT_ROWS: usize = 32;

@@ -16,7 +16,8 @@ use tidegate_base::config::StoreConfig;
 use tidegate_base::time::timestamps::DAY_MS;
 use crate::core::history::lock::History;
 use crate::engine::writer::{BackgroundJobError, WriteError};
-use crate::store::{DatabaseSize, SpaceRequest};
+use tidegate_store::DatabaseSize;
+use tidegate_store::SpaceRequest;
 
 /// Younger measurements stay rows.
 const MIN_AGE_MS: i64 = DAY_MS;

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use tidegate_base::config::StoreConfig;
 use tidegate_base::telemetry::objects_stored;
-use crate::store::{DatabaseSize, StoreError};
+use tidegate_store::DatabaseSize;
+use tidegate_store::StoreError;
 
 /// Below the level at which history is evicted, so that sealing gets the first chance to free space.
 const LOW_SPACE_PERCENT: u64 = 60;

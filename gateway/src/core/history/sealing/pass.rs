@@ -16,8 +16,9 @@ use tidegate_base::process::fault_points;
 use tidegate_base::time::time_zones;
 use crate::core::history::lock::History;
 use crate::engine::writer::{BackgroundJobError, Change, WriteError};
-use crate::store::chunk::Position;
-use crate::store::{SpaceRequest, StoreError};
+use tidegate_store::chunk::Position;
+use tidegate_store::SpaceRequest;
+use tidegate_store::StoreError;
 
 /// A window's chunks are written before its rows are deleted. The chunks for this many bytes of bodies fit in the 4 MiB
 /// that a full store reserves for deletions, unless they hardly compress.

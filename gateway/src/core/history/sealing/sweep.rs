@@ -4,8 +4,9 @@ use rusqlite::{Connection, OptionalExtension as _};
 
 use super::pacing::StepLimits;
 use crate::core::history::rows::position_at;
-use crate::store::Statement;
-use crate::store::chunk::{Position, table};
+use tidegate_store::Statement;
+use tidegate_store::chunk::Position;
+use tidegate_store::chunk::table;
 
 /// A little more than a third of a database page. See [`delete_with_few_writes`].
 const DELETED_LAST_BYTES: usize = 1500;

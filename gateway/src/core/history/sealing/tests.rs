@@ -19,8 +19,13 @@ use crate::core::history::removal::RemovalScope;
 use crate::engine::backlog::{BacklogLimits, Ledger};
 use crate::engine::consumer::GroupLimits;
 use crate::engine::writer::{Change, ConsumerLimits, WriteError, Writer};
-use crate::store::chunk::{Chunk, MAX_ROW_BYTES, Position};
-use crate::store::{FILE_NAME, ObjectRow, Statement, Store};
+use tidegate_store::chunk::Chunk;
+use tidegate_store::chunk::MAX_ROW_BYTES;
+use tidegate_store::chunk::Position;
+use tidegate_store::FILE_NAME;
+use tidegate_store::ObjectRow;
+use tidegate_store::Statement;
+use tidegate_store::Store;
 
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use super::boundaries::Boundaries;
 use crate::core::history::rows::position_at;
-use crate::store::chunk::Position;
+use tidegate_store::chunk::Position;
 
 /// A window ends at the first midnight after this many rows.
 const MIN_WINDOW_ROWS: u64 = 16_384;

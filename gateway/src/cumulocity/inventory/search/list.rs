@@ -20,7 +20,7 @@ use crate::core::device_data::list::{ListError, ListResult};
 use crate::core::device_data::table_mapping::{id_column, id_list};
 use crate::core::devices::managed_object::ManagedObject;
 use crate::core::paging::PageRequest;
-use crate::store::LongReads;
+use tidegate_store::LongReads;
 
 /// Objects per step, which is a few milliseconds of work.
 const OBJECTS_PER_CHUNK: usize = 200;
@@ -243,7 +243,7 @@ mod tests {
     use crate::core::devices::hierarchy::InventoryIndex;
     use crate::core::devices::relation::LinkKind;
     use crate::cumulocity::inventory::search::query_language::InventoryQuery;
-    use crate::store::Store;
+    use tidegate_store::Store;
 
     const MAX_BYTES: usize = 1 << 20;
 

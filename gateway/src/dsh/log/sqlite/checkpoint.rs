@@ -10,7 +10,8 @@ use std::sync::Arc;
 use super::{OFFSET_BITS, changes_latest, offset_of};
 use tidegate_base::fast_hash::FastHashMap;
 use crate::dsh::log::record::StreamPublication;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Limits on the number and size of the latest values saved in one commit.
 const MAX_COMMIT_VALUES: usize = 500;

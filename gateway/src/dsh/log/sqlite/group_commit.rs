@@ -16,7 +16,8 @@ use tidegate_base::telemetry::RefusedPublication;
 use tidegate_base::telemetry::counters;
 use crate::dsh::log::record::LogMark;
 use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// Soft limit on the records in one commit. A batch from `append_all` is never split.
 pub(super) const MAX_COMMIT_RECORDS: usize = 1024;

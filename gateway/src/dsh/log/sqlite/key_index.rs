@@ -23,7 +23,9 @@ use super::{OFFSET_BITS, SharedLogState, record_id};
 use crate::dsh::log::envelope::decode_key_only;
 use crate::dsh::log::key_signature::{KeyPattern, NO_KEY, signature};
 use crate::engine::writer::{BackgroundJobError, Change, WriteError};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// A search reads up to this many unindexed records of each partition from the log.
 const IDS_PER_BLOCK: i64 = 1024;

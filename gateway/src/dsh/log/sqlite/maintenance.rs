@@ -8,7 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{OFFSET_BITS, SharedLogState, record_id};
 use crate::engine::writer::{BackgroundJobError, WriteError};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a failed maintenance run.

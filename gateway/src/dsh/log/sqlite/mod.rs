@@ -67,7 +67,8 @@ use tidegate_base::clock::Clock;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::telemetry::invalid_records;
 use crate::engine::writer::{BackgroundJobError, Writer};
-use crate::store::{Statement, StoreError};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
 
 /// The number of low bits of a record id that hold the offset.
 const OFFSET_BITS: u32 = 40;

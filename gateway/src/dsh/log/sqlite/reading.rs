@@ -14,7 +14,7 @@ use super::{Partition, StreamLog, offset_of};
 use crate::dsh::log::key_signature::KeyPattern;
 use crate::dsh::log::record::{LogMark, LogRecord, RecordLocation};
 use crate::dsh::log::{ReadPosition, SearchQuery, SearchResult};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// A read adds no more records once it reaches this size.
 const MAX_READ_BYTES: usize = 4 << 20;

@@ -21,7 +21,7 @@ use tidegate_base::process::supervisor::supervised;
 use crate::dsh::log::PublicationSink;
 use crate::dsh::log::record::{LogMark, LogRecord, StreamPublication};
 use crate::engine::writer::{BackgroundJobError, Writer};
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 impl SqliteLogs {
     /// Opens the logs in `store` and spawns their background tasks. Cancelling `stop` ends indexing and retention, and

@@ -16,7 +16,9 @@ use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope, KeyHeader, PublisherI
 use crate::engine::backlog::{BacklogLimits, Ledger};
 use crate::engine::consumer::GroupLimits;
 use crate::engine::writer::ConsumerLimits;
-use crate::store::{Statement, Store, Value};
+use tidegate_store::Statement;
+use tidegate_store::Store;
+use tidegate_store::Value;
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -11,7 +11,13 @@ use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::backlog::topic_log::TopicLog;
 use crate::engine::backlog::{AttachRequest, ConsumerConnection, staged_batch};
 use crate::engine::consumer::{Cursor, GroupLimits, JoinError};
-use crate::store::{CursorRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
+use tidegate_store::CursorRow;
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Transaction;
+use tidegate_store::Value;
+use tidegate_store::WriteConnection;
+use tidegate_store::WriteEffect;
 
 impl Ledger {
     /// Unparks a consumer that connects, so that it gets every message from now on.

@@ -23,7 +23,13 @@ use super::topic_settings::{SettingsScope, TopicSettings};
 use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
 use crate::engine::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 use crate::engine::consumer::Slot;
-use crate::store::{MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
+use tidegate_store::MessageRow;
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Transaction;
+use tidegate_store::Value;
+use tidegate_store::WriteConnection;
+use tidegate_store::WriteEffect;
 
 /// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
 const MAX_GARBAGE_PER_COMMIT: usize = 1000;

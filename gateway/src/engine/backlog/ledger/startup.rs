@@ -17,7 +17,8 @@ use crate::engine::backlog::topic_registry::TopicRegistry;
 use crate::engine::backlog::topic_settings::{OnFull, SettingsRegistry, TopicPolicy};
 use crate::engine::backlog::{BodyCache, gap_messages};
 use crate::engine::consumer::{Cursor, Slot};
-use crate::store::{StoreError, WriteConnection};
+use tidegate_store::StoreError;
+use tidegate_store::WriteConnection;
 
 /// Messages per query in the startup scan.
 const SCAN_PAGE_SIZE: i64 = 20_000;

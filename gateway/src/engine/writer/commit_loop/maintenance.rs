@@ -8,7 +8,7 @@ use super::{CommitLoop, RETRY_INTERVAL};
 use tidegate_base::process::fault_points;
 use tidegate_base::process::memory;
 use crate::engine::writer::WriterCommand;
-use crate::store::StoreError;
+use tidegate_store::StoreError;
 
 /// How long the writer must be idle before it warms up the WAL or vacuums.
 const MAINTENANCE_IDLE_TIME: Duration = Duration::from_millis(200);

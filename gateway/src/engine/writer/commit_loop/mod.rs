@@ -24,7 +24,11 @@ use tidegate_base::telemetry::counters;
 use crate::engine::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
-use crate::store::{Statement, StoreError, Transaction, WriteConnection, WriteEffect};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Transaction;
+use tidegate_store::WriteConnection;
+use tidegate_store::WriteEffect;
 
 /// Interval for retrying failed acknowledgements and checkpoints, and for checking whether another process still locks
 /// the database.

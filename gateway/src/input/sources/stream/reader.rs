@@ -13,7 +13,8 @@ use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::input::sources::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest};
 use crate::mqtt::topics::TopicTree;
-use crate::store::{Statement, StoreError};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
 
 /// The delay after an error, and while the input is full.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

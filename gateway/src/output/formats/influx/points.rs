@@ -11,7 +11,9 @@ use std::ops::RangeInclusive;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// How many points an output remembers.
 const MAX_POINTS: usize = 10_000;

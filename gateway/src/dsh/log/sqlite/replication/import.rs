@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::PartitionId;
 use crate::dsh::log::sqlite::{RecordSource, StreamLog, changes_latest, queue_kib};
 use crate::dsh::log::{RecordAppendError, RecordEntry};
-use crate::store::Statement;
+use tidegate_store::Statement;
 
 /// A record that was read from Kafka.
 pub(crate) struct ImportedRecord {

@@ -46,7 +46,9 @@ pub(super) use self::versions::Versions;
 use super::{QueuedRecord, RecordSource, SharedLogState, SqliteLog, StreamLog, changes_latest};
 use crate::dsh::log::{RecordAppendError, RecordEntry};
 use crate::engine::writer::{BackgroundJobError, WriteError};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// An origin and a partition number.
 pub(crate) type PartitionId = (Arc<str>, u32);

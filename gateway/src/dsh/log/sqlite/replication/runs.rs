@@ -15,7 +15,8 @@ use super::versions::{Version, Versions};
 use tidegate_base::random::random;
 use crate::dsh::log::sqlite::{OFFSET_BITS, SharedLogState};
 use crate::engine::writer::BackgroundJobError;
-use crate::store::{Statement, Value};
+use tidegate_store::Statement;
+use tidegate_store::Value;
 
 /// The number of runs that are remembered for each stream.
 const MAX_RUNS: i64 = 10_000;

@@ -18,7 +18,9 @@ use tokio::time::{Instant, timeout};
 use super::{PartitionId, ReplicationOptions, partition_values};
 use crate::dsh::log::sqlite::{QueuedRecord, RecordSource};
 use crate::dsh::log::{Envelopes, ReceiptSender, RecordAppendError, RecordLocation};
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// Identifies a gateway's record in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

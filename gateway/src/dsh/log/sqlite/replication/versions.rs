@@ -11,7 +11,9 @@ use sqlx::SqlitePool;
 
 use super::PartitionId;
 use crate::dsh::log::StreamPublication;
-use crate::store::{Statement, StoreError, Value};
+use tidegate_store::Statement;
+use tidegate_store::StoreError;
+use tidegate_store::Value;
 
 /// The number of deletions that are remembered. At twice as many, the older half is forgotten.
 const KEPT_DELETIONS: usize = 100_000;

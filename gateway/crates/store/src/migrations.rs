@@ -1,0 +1,140 @@
+//! The schema migrations, which upgrade a database from any earlier version.
+//!
+//! They are listed by hand because `sqlx::migrate!` would build SQLite a second time, for its procedural macros.
+
+use std::sync::LazyLock;
+
+use sqlx::SqlSafeStr as _;
+use sqlx::migrate::{Migration, MigrationType, Migrator};
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        [$(($name, include_str!(concat!("../migrations/", $name, ".sql")))),*]
+    };
+}
+
+/// In order. A released migration must never change, because databases record its checksum.
+const FILES: [(&str, &str); 43] = files![
+    "0001_line",
+    "0002_inventory",
+    "0003_objects",
+    "0004_access",
+    "0005_shares",
+    "0006_policies",
+    "0007_push",
+    "0008_removal",
+    "0009_hold",
+    "0010_plugins",
+    "0011_quarantine",
+    "0012_places",
+    "0013_search",
+    "0014_binaries",
+    "0016_series",
+    "0017_registration",
+    "0018_streams",
+    "0019_api_clients",
+    "0020_ngsi",
+    "0021_rights",
+    "0022_deferred_indexes",
+    "0023_key_index",
+    "0024_entity_counts",
+    "0025_mirror_history",
+    "0026_kafka",
+    "0027_mqtt_broker",
+    "0028_inputs",
+    "0029_outputs",
+    "0030_uplink",
+    "0031_object_shares",
+    "0032_influx_points",
+    "0033_installation",
+    "0034_discrete_values",
+    "0035_commands",
+    "0036_settable_values",
+    "0037_rules",
+    "0038_imported_access",
+    "0039_bridges",
+    "0040_discovery",
+    "0041_value_descriptions",
+    "0042_allowed_destinations",
+    "0043_sealed_history",
+    "0044_pinned_charts",
+];
+
+pub static MIGRATIONS: LazyLock<Migrator> =
+    LazyLock::new(|| Migrator::with_migrations(FILES.into_iter().map(parse_migration).collect()));
+
+fn parse_migration((name, sql): (&'static str, &'static str)) -> Migration {
+    let (number, description) = name.split_once('_').expect("invariant: migration names are <number>_<description>");
+    let number = number.parse().expect("invariant: migration names are <number>_<description>");
+    let description = description.replace('_', " ").into();
+    Migration::new(number, description, MigrationType::Simple, sql.into_sql_str(), false)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn all_migrations_are_listed_and_unchanged() {
+        let directory = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations")).unwrap();
+        let mut on_disk: Vec<_> = directory.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+        on_disk.sort();
+        assert_eq!(on_disk, FILES.map(|(name, _)| format!("{name}.sql")));
+        let digests: Vec<_> =
+            MIGRATIONS.iter().map(|migration| (migration.version, hex(&migration.checksum[..6]))).collect();
+        assert_eq!(digests, RELEASED.map(|(version, digest)| (version, digest.to_owned())));
+    }
+
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Prefixes of the migrations' SHA-384 checksums.
+    const RELEASED: [(i64, &str); 43] = [
+        (1, "3bb18ae48239"),
+        (2, "29c9d020eb80"),
+        (3, "e50638eb0372"),
+        (4, "c640ca53ce42"),
+        (5, "4b0abd551c4b"),
+        (6, "611184d44e28"),
+        (7, "501011713b28"),
+        (8, "eeaace61da95"),
+        (9, "05f3e6d427b3"),
+        (10, "7b118fa51a87"),
+        (11, "0a6b77bfbfa6"),
+        (12, "36be10dede55"),
+        (13, "1bdbc007183a"),
+        (14, "5df0165092ac"),
+        (16, "b209e4553b49"),
+        (17, "1749c4304d46"),
+        (18, "0d5a33971748"),
+        (19, "a5c6c26521fb"),
+        (20, "776c6750a8aa"),
+        (21, "d3e77b2522ec"),
+        (22, "0daf0d4ab921"),
+        (23, "e8d95ceeb26c"),
+        (24, "3175adebc017"),
+        (25, "3d11b005d0c0"),
+        (26, "e82b3dd59259"),
+        (27, "ebcf701f095c"),
+        (28, "8eb51826e203"),
+        (29, "9bae4b459f00"),
+        (30, "d0f020e639bb"),
+        (31, "566a56440d2d"),
+        (32, "8f162f407729"),
+        (33, "0fef1060a6cc"),
+        (34, "3746dac81fca"),
+        (35, "c232bb7016af"),
+        (36, "61187056ab6c"),
+        (37, "363985cdd80b"),
+        (38, "ab9d98fbf521"),
+        (39, "d45d26cea759"),
+        (40, "c265d2b55c42"),
+        (41, "91fd9d9f01ae"),
+        (42, "24a316880bbd"),
+        (43, "50dcae161e4e"),
+        (44, "f8726f761e74"),
+    ];
+}

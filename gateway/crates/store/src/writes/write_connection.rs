@@ -1,0 +1,645 @@
+//! The write connection: commits transactions, schedules checkpoints, and enforces the limits on database size, WAL
+//! size and free disk space.
+
+use std::fs::File;
+use std::io::{self, Seek as _, SeekFrom};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
+use tidegate_base::config;
+use tidegate_base::config::Durability;
+use tidegate_base::process::fault_points;
+use tokio::time::Instant;
+
+use crate::disk_space::{
+    HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
+};
+use crate::measurements::index::MeasurementIndexer;
+use crate::measurements::series::SeriesCache;
+use crate::measurements::watch::MeasurementWatch;
+use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
+use crate::wal::format::FRAME_BYTES;
+use crate::wal::unclean_stop::CLEAR_RUNNING;
+use crate::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path};
+
+/// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
+const FULL_STORE_RESERVE_PAGES: u64 = 1024;
+/// Free pages that a vacuum leaves in the file for future messages.
+const MIN_FREE_PAGES: u64 = 1024;
+/// Pages released for one [`SpaceRequest::Vacuum`]. Other commits wait for it.
+const REQUESTED_VACUUM_PAGES: u64 = 1024;
+/// A background checkpoint starts when this many WAL pages have not been checkpointed.
+const BACKGROUND_CHECKPOINT_PAGES: u64 = 500;
+/// The threshold after a commit of only messages and cursors. Those rewrite the same few pages, so a checkpoint has
+/// little to copy.
+const BACKGROUND_CHECKPOINT_PAGES_BACKLOG: u64 = 1100;
+/// At this WAL length, the writer finishes the checkpoint itself between two commits, so that the next commit restarts
+/// the WAL.
+const WAL_RESTART_PAGES: u64 = 1500;
+/// Delay before retrying a failed checkpoint.
+const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// This many consecutive checkpoint failures count as a persistent fault.
+const PERSISTENT_AFTER_FAILURES: u32 = 3;
+/// Pages to vacuum after warming up the WAL.
+const WARM_UP_PAGES: u64 = WAL_RESTART_PAGES + 200;
+/// How long a truncating checkpoint waits for readers.
+const TRUNCATE_BUSY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delay before retrying a truncating checkpoint that timed out.
+const TRUNCATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// With `store.durability = "second"`, a power cut loses at most this interval plus the duration of the flush.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+const STATEMENT_CACHE_CAPACITY: usize = 64;
+
+/// The only connection that writes to the database.
+///
+/// With `store.durability = "commit"`, every commit is flushed (WAL with `synchronous=FULL`). Otherwise commits are
+/// flushed together once a second.
+///
+/// sqlx needs two thread switches per statement, which costs more than the statements of a commit themselves. So
+/// commits use the same SQLite handle directly through rusqlite, on the writer's thread.
+pub struct WriteConnection {
+    /// Declared before `connection`, so that its statements are dropped before the handle is closed.
+    direct_connection: rusqlite::Connection,
+    connection: SqliteConnection,
+    directory: PathBuf,
+    wal: Arc<File>,
+    max_wal_bytes: u64,
+    reserve_bytes: u64,
+    held_reserve: HeldReserve,
+    max_commit_delay: Duration,
+    /// `store.max_bytes` in pages, or the file's size at startup if that was larger.
+    max_pages: u64,
+    /// See [`SpaceRequest::KeepFree`].
+    kept_free_pages: u64,
+    /// Free disk space is close to `reserve_bytes`.
+    disk_is_low: bool,
+    long_reads: LongReads,
+    indexer: MeasurementIndexer,
+    series: SeriesCache,
+    watch: MeasurementWatch,
+    checkpointer: BackgroundCheckpointer,
+    /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a
+    /// checkpoint.
+    pending_maintenance: Option<u64>,
+    /// Earliest retry after a failed checkpoint.
+    next_checkpoint_retry: Option<Instant>,
+    /// Consecutive failed checkpoints.
+    failed_checkpoints: u32,
+    /// Earliest retry of truncating an oversized WAL.
+    next_truncate: Option<Instant>,
+    periodic_flush: Option<PeriodicFlush>,
+    waits_for_locks: bool,
+    /// The error message, once the disk has failed.
+    disk_failure: Option<String>,
+}
+
+/// State of the once-a-second flush.
+struct PeriodicFlush {
+    /// The time of the oldest unflushed commit.
+    unflushed_since: Option<Instant>,
+}
+
+impl WriteConnection {
+    pub(crate) async fn new(
+        mut connection: SqliteConnection,
+        directory: PathBuf,
+        config: &config::StoreConfig,
+        long_reads: LongReads,
+    ) -> Result<Self, StoreError> {
+        let file = directory.join(FILE_NAME);
+        // The file is missing if SQLite could not switch to WAL mode, which all commits rely on.
+        let wal = Arc::new(File::open(wal_path(&file)).map_err(|error| StoreError::Database(error.into()))?);
+        let periodic_flush = match config.durability {
+            Durability::Commit => None,
+            Durability::Second => Some(PeriodicFlush { unflushed_since: None }),
+        };
+        let handle = connection.lock_handle().await?.as_raw_handle();
+        #[allow(unsafe_code, reason = "the only way to commit without a thread switch per statement")]
+        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct_connection`.
+        // The connection is in serialized mode, in which SQLite lets any thread use it at any time.
+        let direct_connection = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
+        direct_connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
+        let mut writer = Self {
+            indexer: MeasurementIndexer::load(&direct_connection)?,
+            series: SeriesCache::default(),
+            watch: MeasurementWatch::default(),
+            direct_connection,
+            connection,
+            held_reserve: HeldReserve::new(&directory, config.reserve_bytes),
+            directory,
+            wal,
+            max_wal_bytes: config.wal_bytes,
+            reserve_bytes: config.reserve_bytes,
+            max_commit_delay: Duration::from_millis(config.max_commit_delay_ms),
+            max_pages: config.max_bytes / PAGE_BYTES,
+            kept_free_pages: 0,
+            disk_is_low: false,
+            long_reads,
+            checkpointer: BackgroundCheckpointer::spawn(&file)?,
+            pending_maintenance: None,
+            next_checkpoint_retry: None,
+            failed_checkpoints: 0,
+            next_truncate: None,
+            periodic_flush,
+            waits_for_locks: true,
+            disk_failure: None,
+        };
+        writer.apply_size_limit().await?;
+        // The writes made at startup must not depend on the WAL; see `unclean_stop.rs`. On a full disk that is
+        // unavoidable, so other errors are ignored.
+        if let Err(error @ StoreError::DiskFailed(_)) = writer.checkpoint_now() {
+            return Err(error);
+        }
+        writer.measure_free_space(0);
+        Ok(writer)
+    }
+
+    /// Enforces `store.max_bytes`, which a migration may have exceeded. An oversized file is vacuumed first, because
+    /// the reserve for deletions starts at the end of the file.
+    async fn apply_size_limit(&mut self) -> Result<(), StoreError> {
+        self.vacuum_excess().await?;
+        self.max_pages = self.max_pages.max(self.page_count()?);
+        self.limit_pages(self.max_pages).await
+    }
+
+    async fn vacuum_excess(&mut self) -> Result<(), StoreError> {
+        let excess = self.page_count()?.saturating_sub(self.max_pages);
+        if excess > 0 {
+            self.execute(format!("PRAGMA incremental_vacuum({excess})")).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits all rows of `transaction` atomically, blocking the thread. It leaves [`WriteConnection::maintain_wal`]
+    /// for later, so that callers get their replies first.
+    ///
+    /// Not cancel safe: dropping the future would leave the transaction open.
+    pub async fn commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        if transaction.is_empty() {
+            return Ok(());
+        }
+        self.maintain_wal().await;
+        if let Some(error) = self.disk_failure() {
+            return Err(error);
+        }
+        let grows = transaction.effect == WriteEffect::Grows;
+        if grows && self.is_wal_full() {
+            return Err(StoreError::Unwritable("the write-ahead log has reached store.wal_bytes".into()));
+        }
+        if grows && !self.has_space_for(transaction)? {
+            self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
+            return Err(StoreError::Full);
+        }
+        fault_points::point("before-commit");
+        if fault_points::commits_fail() {
+            return Err(StoreError::Unwritable("failure injected by TIDEGATE_FAULT_SWITCHES".into()));
+        }
+        if grows {
+            self.try_commit(transaction).await?;
+        } else {
+            self.commit_using_reserve(transaction).await?;
+        }
+        fault_points::point("after-commit");
+        self.indexer.add(transaction.measurements.len());
+        self.watch.record(&transaction.measurements);
+        if let Some(periodic_flush) = &mut self.periodic_flush {
+            periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
+        }
+        let checkpoint_threshold = if transaction.is_backlog_only() {
+            BACKGROUND_CHECKPOINT_PAGES_BACKLOG
+        } else {
+            BACKGROUND_CHECKPOINT_PAGES
+        };
+        self.pending_maintenance = Some(checkpoint_threshold);
+        Ok(())
+    }
+
+    /// Commits a transaction that a full store must not refuse.
+    async fn commit_using_reserve(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        let available = self.measure_free_space(transaction.max_disk_bytes());
+        let mut max_pages = self.max_pages + FULL_STORE_RESERVE_PAGES;
+        if let Some(available) = available.filter(|_| self.disk_is_low) {
+            // Pages that no checkpoint can write would keep the WAL from restarting, and so block all later commits.
+            max_pages = max_pages.min((self.database_length() + available) / PAGE_BYTES);
+        }
+        if max_pages >= self.max_pages {
+            let result = self.try_commit(transaction).await;
+            if !matches!(result, Err(StoreError::Full)) {
+                return result;
+            }
+        }
+        self.limit_pages(max_pages).await?;
+        let mut result = self.try_commit(transaction).await;
+        if matches!(result, Err(StoreError::Full)) && self.disk_is_low {
+            // The WAL may be out of space. A checkpoint lets it restart, and the reserve lets it grow.
+            let _ = self.checkpoint_now();
+            self.held_reserve.release_for(transaction.max_disk_bytes().saturating_sub(self.wal_length()));
+            result = self.try_commit(transaction).await;
+        }
+        self.limit_pages(self.max_pages).await?;
+        result
+    }
+
+    /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
+    /// next commit does.
+    pub async fn maintain_wal(&mut self) {
+        if self.has_failed_checkpoints() {
+            self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
+        }
+        let Some(checkpoint_threshold) = self.pending_maintenance.take() else { return };
+        self.checkpoint_if_due(checkpoint_threshold);
+        self.enforce_wal_limit().await;
+    }
+
+    /// Checkpoints before the WAL gets long. SQLite's automatic checkpoint would instead delay every commit that
+    /// crosses its threshold.
+    fn checkpoint_if_due(&mut self, checkpoint_threshold: u64) {
+        if self.next_checkpoint_retry.is_some_and(|next| Instant::now() < next) {
+            return;
+        }
+        if self.has_failed_checkpoints() {
+            // Retry synchronously, to learn the outcome.
+            let _ = self.checkpoint_now();
+        } else if let Err(error) = self.try_checkpoint_if_due(checkpoint_threshold) {
+            self.record_checkpoint_failure(error);
+        }
+    }
+
+    /// Frees the space by which the next checkpoint will grow the database file, if the disk lacks it.
+    fn prepare_checkpoint(&mut self) {
+        if (self.disk_is_low || self.has_failed_checkpoints())
+            && let Ok(pages) = self.page_count()
+        {
+            self.held_reserve.release_for((pages * PAGE_BYTES).saturating_sub(self.database_length()));
+        }
+    }
+
+    fn checkpoint_now(&mut self) -> Result<(), StoreError> {
+        self.prepare_checkpoint();
+        let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct_connection));
+        result.map_err(|error| self.record_checkpoint_failure(error))?;
+        if std::mem::take(&mut self.failed_checkpoints) > 0 {
+            tracing::info!("checkpoints of the write-ahead log succeed again");
+        }
+        self.next_checkpoint_retry = None;
+        Ok(())
+    }
+
+    fn record_checkpoint_failure(&mut self, error: StoreError) -> StoreError {
+        if !self.has_failed_checkpoints() {
+            tracing::warn!(%error, cause = ?error, "cannot checkpoint the write-ahead log; retrying");
+        }
+        self.failed_checkpoints = self.failed_checkpoints.saturating_add(1);
+        self.next_checkpoint_retry = Some(Instant::now() + CHECKPOINT_RETRY_INTERVAL);
+        self.record_error(error)
+    }
+
+    /// Whether the last checkpoint failed, so that [`WriteConnection::maintain_wal`] should be called even without
+    /// commits.
+    #[must_use]
+    pub fn has_failed_checkpoints(&self) -> bool {
+        self.failed_checkpoints > 0
+    }
+
+    /// Whether writes to the database file have been failing for several seconds. Commits are still safe in the WAL.
+    #[must_use]
+    pub fn checkpoints_keep_failing(&self) -> bool {
+        self.failed_checkpoints >= PERSISTENT_AFTER_FAILURES
+    }
+
+    fn try_checkpoint_if_due(&mut self, checkpoint_threshold: u64) -> Result<(), StoreError> {
+        let wal_status = WalStatus::query(&self.direct_connection)?;
+        // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
+        // if the WAL cannot restart, no deletion can free any.
+        let must_drain = self.disk_is_low && wal_status.checkpointed < wal_status.pages;
+        if must_drain || wal_status.pages >= WAL_RESTART_PAGES {
+            self.checkpointer.wait()?;
+            fault_points::point("end-log");
+            self.prepare_checkpoint();
+            WalStatus::checkpoint(&self.direct_connection)?;
+        } else if wal_status.pages.saturating_sub(wal_status.checkpointed) >= checkpoint_threshold
+            && !self.checkpointer.is_busy()?
+        {
+            self.checkpointer.start_checkpoint();
+        }
+        Ok(())
+    }
+
+    async fn try_commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        let new_series = self.series.record(&transaction.measurements);
+        let must_index = self.indexer.must_index(transaction.measurements.len());
+        let committed =
+            transaction.run(&self.direct_connection, &new_series, must_index).map_err(|error| self.record_error(error));
+        if committed.is_err() {
+            self.roll_back().await;
+        }
+        if (committed.is_err() && !new_series.is_empty()) || transaction.invalidates_series {
+            self.series = SeriesCache::default();
+        }
+        self.set_wait_for_locks(!matches!(committed, Err(StoreError::Locked)));
+        committed
+    }
+
+    /// Only the first commit waits for another process's lock. Later ones fail at once until it is released, so that
+    /// their timeouts do not add up.
+    fn set_wait_for_locks(&mut self, wait: bool) {
+        if self.waits_for_locks != wait {
+            self.waits_for_locks = wait;
+            // Fails only if the connection is closed.
+            let _ = self.direct_connection.busy_timeout(if wait { BUSY_TIMEOUT } else { Duration::ZERO });
+        }
+    }
+
+    /// Whether the write lock is available, that is, not held by another process.
+    pub async fn can_lock(&mut self) -> bool {
+        self.execute("BEGIN IMMEDIATE; ROLLBACK".to_owned()).await.is_ok()
+    }
+
+    /// Reports the measurements that this connection commits.
+    #[must_use]
+    pub fn measurement_watch(&self) -> MeasurementWatch {
+        self.watch.clone()
+    }
+
+    /// The value of `store.max_commit_delay_ms`.
+    #[must_use]
+    pub fn max_commit_delay(&self) -> Duration {
+        self.max_commit_delay
+    }
+
+    /// For reads during startup, before anything else uses the connection.
+    pub fn connection(&mut self) -> &mut SqliteConnection {
+        &mut self.connection
+    }
+
+    /// Returns [`StoreError::DiskFailed`] once the disk has failed. From then on all commits fail, and the process must
+    /// exit.
+    #[must_use]
+    pub fn disk_failure(&self) -> Option<StoreError> {
+        self.disk_failure.clone().map(StoreError::DiskFailed)
+    }
+
+    /// Moves measurements into the index by source while too many are pending; see `measurement_index.rs`.
+    pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
+        while self.indexer.needs_move() {
+            fault_points::point("place");
+            let transaction =
+                self.indexer.next_move(&self.direct_connection).map_err(|error| self.record_error(error))?;
+            self.commit(&transaction).await?;
+            self.indexer.recount(&self.direct_connection).map_err(|error| self.record_error(error))?;
+        }
+        Ok(())
+    }
+
+    /// Releases up to `pages` free pages from the end of the file, if much of it is free. Returns whether it did.
+    pub async fn vacuum_step(&mut self, pages: u64) -> Result<bool, StoreError> {
+        let total = self.page_count()?;
+        let free = self.free_pages()?.saturating_sub(self.kept_free_pages);
+        if free <= MIN_FREE_PAGES || free <= total / 4 {
+            return Ok(false);
+        }
+        fault_points::point("vacuum");
+        self.execute(format!("PRAGMA incremental_vacuum({})", pages.min(free - MIN_FREE_PAGES))).await?;
+        Ok(true)
+    }
+
+    /// Returns whether the request is complete. Otherwise the caller repeats it.
+    pub async fn manage_space(&mut self, request: SpaceRequest) -> Result<bool, StoreError> {
+        self.maintain_wal().await;
+        match request {
+            SpaceRequest::KeepFree(bytes) => {
+                self.kept_free_pages = bytes / PAGE_BYTES;
+                // Pages of the reserve are never kept: new data would fill them, and leave no reserve for next time.
+                self.vacuum_excess().await?;
+                self.limit_pages(self.max_pages).await?;
+                Ok(true)
+            }
+            SpaceRequest::Vacuum => {
+                let is_last = self.free_pages()? <= REQUESTED_VACUUM_PAGES;
+                fault_points::point("vacuum");
+                self.execute(format!("PRAGMA incremental_vacuum({REQUESTED_VACUUM_PAGES})")).await?;
+                self.pending_maintenance = Some(BACKGROUND_CHECKPOINT_PAGES);
+                Ok(is_last)
+            }
+            SpaceRequest::Checkpoint => self.checkpoint(),
+        }
+    }
+
+    /// Runs a passive checkpoint, which is also when a vacuumed file shrinks. Returns whether the whole WAL was copied.
+    pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
+        self.checkpoint_now()?;
+        WalStatus::query(&self.direct_connection)
+            .map(|wal_status| wal_status.checkpointed == wal_status.pages)
+            .map_err(|error| self.record_error(error))
+    }
+
+    /// When [`WriteConnection::flush`] is due.
+    #[must_use]
+    pub fn flush_due(&self) -> Option<Instant> {
+        Some(self.periodic_flush.as_ref()?.unflushed_since? + FLUSH_INTERVAL)
+    }
+
+    /// Flushes the commits that have been written but not yet synced.
+    ///
+    /// # Errors
+    /// - [`StoreError::Unwritable`]: the disk has become read-only. The flush stays due.
+    /// - [`StoreError::DiskFailed`]: the kernel may have dropped the unflushed data, although readers still see it.
+    pub async fn flush(&mut self) -> Result<(), StoreError> {
+        let Some(periodic_flush) = &mut self.periodic_flush else { return Ok(()) };
+        periodic_flush.unflushed_since = None;
+        let wal = self.wal.clone();
+        let flushed = tokio::task::spawn_blocking(move || wal.sync_data()).await;
+        flushed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+                periodic_flush.unflushed_since = Some(Instant::now());
+                return StoreError::Unwritable(error.into());
+            }
+            self.disk_failure = Some(error.to_string());
+            StoreError::DiskFailed(error.to_string())
+        })
+    }
+
+    /// Grows the WAL once, so that later commits overwrite it in place. While the file grows, each commit also waits
+    /// for the file system's journal. The filler pages are freed before the checkpoint, so they never reach the
+    /// database file.
+    pub async fn warm_up(&mut self) -> Result<(), StoreError> {
+        let target_len = WAL_RESTART_PAGES * FRAME_BYTES;
+        let free_space =
+            self.available_bytes().map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
+        if self.wal_length() >= target_len || free_space < 2 * target_len {
+            return Ok(());
+        }
+        let warmed = self
+            .execute(format!(
+                "BEGIN IMMEDIATE; CREATE TABLE warm_up(b BLOB);
+                 INSERT INTO warm_up
+                 WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 96) \
+                   SELECT zeroblob(65536) FROM n;
+                 DROP TABLE warm_up; COMMIT; PRAGMA incremental_vacuum({WARM_UP_PAGES}); PRAGMA wal_checkpoint(RESTART);
+                 PRAGMA shrink_memory",
+            ))
+            .await;
+        if warmed.is_err() {
+            self.roll_back().await;
+        }
+        warmed
+    }
+
+    /// Checkpoints the WAL and closes the database.
+    pub async fn close(self) -> Result<(), StoreError> {
+        let Self { direct_connection, mut connection, checkpointer, directory, wal, .. } = self;
+        drop((direct_connection, checkpointer, wal));
+        if let Err(error) = connection.execute(CLEAR_RUNNING).await {
+            tracing::warn!(%error, "the stop could not be recorded; the next start will treat it as a crash");
+        }
+        let (busy, _, _): (bool, i64, i64) =
+            sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut connection).await?;
+        if busy {
+            tracing::warn!(
+                "another program is reading the database, so the write-ahead log is kept until the next start"
+            );
+        }
+        connection.close().await?;
+        create_start_reserve(&directory);
+        Ok(())
+    }
+
+    async fn roll_back(&mut self) {
+        // Fails harmlessly if SQLite has already rolled back.
+        let _ = self.connection.execute("ROLLBACK").await;
+    }
+
+    async fn execute(&mut self, sql: String) -> Result<(), StoreError> {
+        let result = self.connection.execute(AssertSqlSafe(sql)).await;
+        result.map(drop).map_err(|error| self.record_error(error))
+    }
+
+    fn record_error(&mut self, error: impl Into<StoreError>) -> StoreError {
+        let error = error.into();
+        if let StoreError::DiskFailed(text) = &error {
+            self.disk_failure = Some(text.clone());
+        }
+        error
+    }
+
+    async fn limit_pages(&mut self, pages: u64) -> Result<(), StoreError> {
+        self.execute(format!("PRAGMA max_page_count = {pages}")).await
+    }
+
+    /// Whether all limits leave space for a commit of ordinary size.
+    pub fn has_headroom(&mut self) -> bool {
+        let small = Transaction::default();
+        !self.is_wal_full()
+            && self.measure_fill().is_ok_and(|fill| fill.used_bytes + small.max_disk_bytes() <= fill.max_bytes)
+            && self.has_space_for(&small).unwrap_or(false)
+    }
+
+    fn is_wal_full(&self) -> bool {
+        self.checkpoints_keep_failing() && self.wal_length() > self.max_wal_bytes
+    }
+
+    /// Whether the disk has space for the transaction on top of the reserve for deletions.
+    ///
+    /// Each page needs space twice: in the WAL, and in the database file after a checkpoint. Growth that is still
+    /// pending from the WAL counts as used. Otherwise the checkpoint would run out of space, and so would every later
+    /// write.
+    fn has_space_for(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
+        let max_bytes = transaction.max_disk_bytes();
+        // If the free space is unknown, rely on SQLite's own error.
+        let Some(available) = self.measure_free_space(max_bytes) else { return Ok(true) };
+        if !self.disk_is_low {
+            return Ok(true);
+        }
+        let wal_len = self.wal_length();
+        let (total, free) = (self.page_count()? * PAGE_BYTES, self.free_pages()? * PAGE_BYTES);
+        let wal_status = WalStatus::query(&self.direct_connection)?;
+        // A fully checkpointed WAL restarts from its beginning.
+        let written = if wal_status.checkpointed < wal_status.pages { wal_status.pages * FRAME_BYTES } else { 0 };
+        let growth = max_bytes.saturating_sub(free) + max_bytes.saturating_sub(wal_len.saturating_sub(written));
+        let pending_growth = total.saturating_sub(self.database_length());
+        Ok(growth == 0 || available >= self.reserve_bytes + pending_growth + growth)
+    }
+
+    /// The free disk space, including the part that the gateway holds.
+    fn available_bytes(&self) -> Option<u64> {
+        Some(available_bytes_for_file(&self.wal).ok()? + self.held_reserve.bytes())
+    }
+
+    /// Returns [`WriteConnection::available_bytes`], and decides whether that is low for a commit of `max_bytes`.
+    fn measure_free_space(&mut self, max_bytes: u64) -> Option<u64> {
+        let available = self.available_bytes()?;
+        // Without a query, assume the worst case: that every WAL page will grow the file.
+        self.disk_is_low = available < self.reserve_bytes + self.wal_length() + 2 * max_bytes;
+        if available >= self.reserve_bytes {
+            self.held_reserve.refill();
+        }
+        Some(available)
+    }
+
+    fn database_length(&self) -> u64 {
+        file_len(&self.directory.join(FILE_NAME))
+    }
+
+    /// Avoids `stat`: once a file's timestamps have been read, Linux updates them on the next write, which can make the
+    /// flush 25 % slower.
+    fn wal_length(&self) -> u64 {
+        (&*self.wal).seek(SeekFrom::End(0)).unwrap_or(0)
+    }
+
+    /// Measures the database without a call to the file system.
+    pub fn measure_fill(&self) -> Result<StoreFill, StoreError> {
+        let used_pages = self.page_count()?.saturating_sub(self.free_pages()?);
+        Ok(StoreFill { used_bytes: used_pages * PAGE_BYTES, max_bytes: self.max_pages * PAGE_BYTES })
+    }
+
+    fn page_count(&self) -> Result<u64, StoreError> {
+        self.query_pragma("PRAGMA page_count")
+    }
+
+    fn free_pages(&self) -> Result<u64, StoreError> {
+        self.query_pragma("PRAGMA freelist_count")
+    }
+
+    fn query_pragma(&self, pragma: &str) -> Result<u64, StoreError> {
+        let number: i64 = self.direct_connection.prepare_cached(pragma)?.query_row([], |row| row.get(0))?;
+        Ok(number.cast_unsigned())
+    }
+
+    /// Truncates a WAL that readers have caused to exceed `store.wal_bytes`, interrupting long reads if necessary.
+    async fn enforce_wal_limit(&mut self) {
+        let now = Instant::now();
+        let must_wait = self.has_failed_checkpoints() || self.next_truncate.is_some_and(|next| now < next);
+        if must_wait || self.wal_length() <= self.max_wal_bytes {
+            return;
+        }
+        self.long_reads.set_wal_pressure(true);
+        let truncated = self.truncate_wal().await;
+        self.long_reads.set_wal_pressure(false);
+        self.next_truncate = match truncated {
+            Ok(true) => None,
+            Ok(false) => {
+                tracing::warn!(
+                    "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents \
+                     truncating it"
+                );
+                Some(now + TRUNCATE_RETRY_INTERVAL)
+            }
+            Err(error) => {
+                self.record_checkpoint_failure(error);
+                None
+            }
+        };
+    }
+
+    async fn truncate_wal(&mut self) -> Result<bool, StoreError> {
+        self.checkpointer.wait().map_err(|error| self.record_error(error))?;
+        self.execute(format!("PRAGMA busy_timeout = {}", TRUNCATE_BUSY_TIMEOUT.as_millis())).await?;
+        let row = sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut self.connection).await;
+        self.execute(format!("PRAGMA busy_timeout = {}", BUSY_TIMEOUT.as_millis())).await?;
+        let (busy, _, _): (bool, i64, i64) = row.map_err(|error| self.record_error(error))?;
+        Ok(!busy)
+    }
+}
