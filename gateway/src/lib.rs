@@ -38,5 +38,4 @@ mod input;
 pub mod mqtt;
 pub mod ngsi;
 pub mod output;
-pub mod plugin;
 mod rules;

@@ -8,8 +8,8 @@ use anyhow::{Result, ensure};
 use tidegate_base::config::PluginEngine;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate::core::api::Api;
-use tidegate::plugin::compiler::Compiler;
-use tidegate::plugin::{PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World};
+use tidegate_plugin::compiler::Compiler;
+use tidegate_plugin::{PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World};
 use tokio::runtime::Runtime;
 
 use crate::Plan;

@@ -64,7 +64,7 @@ use self::subscription_commands::SubscriptionsArgs;
 use self::terminal::{StdoutClosed, eprint};
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
 use self::users_and_tenants::{TenantArgs, UserArgs};
-use crate::plugin::loading::compiler;
+use tidegate_plugin::loading::compiler;
 
 /// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
 const SIGPIPE_EXIT_CODE: u8 = 141;

@@ -17,7 +17,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueName;
 use tidegate_base::reading::for_each_value;
 use crate::engine::pipeline::PipelineRequest;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Values of one device and time, in the form in which they are stored.
 #[derive(Clone, Copy)]

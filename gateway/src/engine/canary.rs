@@ -14,7 +14,11 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::plugin::{BuiltInPlugin, PluginFault, PluginInstance, Verdict, World};
+use tidegate_plugin::BuiltInPlugin;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::Verdict;
+use tidegate_plugin::World;
 
 const SLOT_COUNT: f64 = 65_536.0;
 

@@ -18,8 +18,14 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::locks::KeyedSemaphore;
 use tidegate_base::message::Tenant;
-use crate::plugin;
-use crate::plugin::{Plugin, PluginError, PluginFault, PluginId, PluginSource, Plugins, WeakPlugin, World};
+use tidegate_plugin::Plugin;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginId;
+use tidegate_plugin::PluginSource;
+use tidegate_plugin::Plugins;
+use tidegate_plugin::WeakPlugin;
+use tidegate_plugin::World;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;
@@ -231,7 +237,7 @@ impl PluginRegistry {
         let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
         let _upload_guard = self.upload_locks.lock(tenant.clone()).await;
         let plugin = self.load_next_version(tenant, &upload, source).await?;
-        let digest = plugin::digest(&upload.body);
+        let digest = tidegate_plugin::digest(&upload.body);
         let stored = self.store_version(tenant, &plugin, upload, digest.clone(), now_ms).await;
         match stored {
             Ok(_) => self.cache_loaded(&plugin),
@@ -649,7 +655,7 @@ fn check_name(name: &str) -> Result<(), InvalidInput> {
             format!("must have 1 to {MAX_NAME_CHARS} lowercase letters, digits and hyphens, and start with a letter");
         return Err(InvalidInput::new("name", text));
     }
-    if plugin::is_reserved_name(name) {
+    if tidegate_plugin::is_reserved_name(name) {
         return Err(InvalidInput::new("name", format!("is reserved: '{name}' is built in")));
     }
     Ok(())

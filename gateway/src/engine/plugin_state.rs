@@ -20,7 +20,7 @@ use sqlx::SqlitePool;
 
 use tidegate_base::config::Config;
 use tidegate_base::message::SourceId;
-use crate::plugin::PluginFault;
+use tidegate_plugin::PluginFault;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;

@@ -5,7 +5,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::writer::Writer;
 use tidegate_base::message::Tenant;
-use crate::plugin::{PluginId, Plugins, QuarantineChange, QuarantineEntry};
+use tidegate_plugin::PluginId;
+use tidegate_plugin::Plugins;
+use tidegate_plugin::QuarantineChange;
+use tidegate_plugin::QuarantineEntry;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -15,7 +15,10 @@ use super::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginP
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::SourceId;
 use tidegate_base::message::Tenant;
-use crate::plugin::{PluginFault, PluginId, PluginInstance, World};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginId;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::World;
 use tidegate_store::StoreError;
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.

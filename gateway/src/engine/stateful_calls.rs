@@ -9,9 +9,13 @@ use bytes::Bytes;
 use super::canary::{ActiveCanary, TimedResult};
 use super::consumer::slot_of;
 use tidegate_base::message::SourceId;
-use crate::plugin::{
-    BatchResults, MAX_DECODING_TIME, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome,
-};
+use tidegate_plugin::BatchResults;
+use tidegate_plugin::MAX_DECODING_TIME;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::Plugins;
+use tidegate_plugin::StatefulInput;
+use tidegate_plugin::StatefulOutcome;
 
 /// Returns a result for each input, in order. [`PluginFault::Stopped`] means that the input was not evaluated.
 ///

@@ -15,7 +15,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::for_each_element;
 use tidegate_base::spec;
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 /// Limit on a subscription's filters, and separately on its transforms.
 pub const MAX_PLUGINS_PER_LIST: usize = 8;

@@ -4,7 +4,14 @@ use super::plugin_registry::{PluginRegistry, RegistryError};
 use super::subscription_extension::{CanarySpec, PluginRef};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, TrialRunner, World};
+use tidegate_plugin::BuiltInPlugin;
+use tidegate_plugin::Plugin;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginId;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::TrialRunner;
+use tidegate_plugin::World;
 
 /// How strictly plugins are loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -14,7 +14,8 @@ use crate::engine::plugin_registry::RegistryError;
 use crate::engine::subscription_plugin_loader::PluginLoadError;
 use crate::engine::writer::{AttachError, BackgroundJobError, WriteError};
 use crate::output::CreatePushError;
-use crate::plugin::{PluginError, PluginFault};
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginFault;
 use tidegate_store::BackupError;
 use tidegate_store::StoreError;
 

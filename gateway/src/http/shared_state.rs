@@ -22,7 +22,7 @@ use crate::engine::routing_table::RoutingTable;
 use crate::engine::writer::Writer;
 use crate::http::refused_logins::RefusedLogins;
 use crate::output::PushManager;
-use crate::plugin::Plugins;
+use tidegate_plugin::Plugins;
 use tidegate_store::LongReads;
 
 /// The state of the running gateway that all protocol families share.

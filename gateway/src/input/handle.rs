@@ -25,7 +25,7 @@ use crate::core::devices::deferred_data::DeferredDataSource;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::mqtt::topics::filters_overlap;
-use crate::plugin::StatefulEvent;
+use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;
 
 /// The delay after the store has failed.

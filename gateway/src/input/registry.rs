@@ -29,7 +29,7 @@ use tidegate_base::process::supervisor::supervised;
 use crate::broker::DurableSubscriber;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
-use crate::plugin::PluginId;
+use tidegate_plugin::PluginId;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;

@@ -22,7 +22,7 @@ use super::target_options::PushTarget;
 use super::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, Transport};
 use crate::client::failure::{PushFailure, PushFailureKind};
 use crate::engine::backlog::{TopicKey, message_id};
-use crate::plugin::SourceDirectory;
+use tidegate_plugin::SourceDirectory;
 use tidegate_store::Statement;
 
 /// What a user can change about a push consumer.

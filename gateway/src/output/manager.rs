@@ -41,7 +41,7 @@ use crate::client::http::{EndpointClient, HttpPushClient, RequestOptions};
 use crate::engine::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 use crate::engine::writer::{AttachError, WriteError, Writer};
-use crate::plugin::SourceDirectory;
+use tidegate_plugin::SourceDirectory;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -18,7 +18,7 @@ use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::time::timestamps;
 use crate::client::failure::PushFailure;
 use crate::engine::backlog::TopicKey;
-use crate::plugin::SourceDirectory;
+use tidegate_plugin::SourceDirectory;
 
 /// The value of `{device}` and `{name}` in a test message.
 const TEST_DEVICE: &str = "tidegate-test";

@@ -24,7 +24,7 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, parameter, query};
-use crate::plugin::SourceDirectory as _;
+use tidegate_plugin::SourceDirectory as _;
 
 /// The list is truncated once its messages reach this total size.
 const MAX_LISTED_BYTES: usize = 4 << 20;

@@ -26,7 +26,8 @@ use crate::dsh::kafka::{ConnectionState, KafkaStatus};
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
-use crate::plugin::{PluginFault, Plugins};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::Plugins;
 use tidegate_store::damaged_chunks;
 use tidegate_store::refresh_damaged_chunks;
 

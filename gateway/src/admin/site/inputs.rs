@@ -19,7 +19,7 @@ use crate::core::error::ApiError;
 use crate::http::request::json_limits;
 use crate::input::sources::{GeneratedSecret, SpecOrigin};
 use crate::input::{self, Input, InputSpec, replace_secrets};
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 const KIND: ItemKind = ItemKind::Input;
 

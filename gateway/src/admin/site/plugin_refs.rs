@@ -21,7 +21,8 @@ use crate::core::error::ApiError;
 use crate::engine::plugin_registry::{PluginVersion, RegistryError};
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
-use crate::plugin::{Plugin, World};
+use tidegate_plugin::Plugin;
+use tidegate_plugin::World;
 
 /// The plugins that a site can refer to, besides the built-in ones.
 pub(super) struct PluginCatalog {

@@ -16,7 +16,7 @@ use crate::admin::api::plugins::handlers::{delete_versions, parse_world};
 use crate::core::error::ApiError;
 use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, plugin_source};
 use crate::http::caller::Caller;
-use crate::plugin::{self, PluginSource};
+use tidegate_plugin::PluginSource;
 
 const KIND: ItemKind = ItemKind::Plugin;
 
@@ -37,7 +37,7 @@ pub(super) async fn plan(
         let is_first = planner.used.insert((KIND, name.clone()));
         let entry = catalog.files.entry(label.clone()).or_default();
         let Some(upload) = parse(planner, &path, &name, fields) else { continue };
-        let digest = plugin::digest(&upload.body);
+        let digest = tidegate_plugin::digest(&upload.body);
         let versions = catalog.stored.get(&name).map_or(&[][..], Vec::as_slice);
         let is_same = |row: &PluginVersion| {
             row.digest == digest

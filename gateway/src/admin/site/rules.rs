@@ -18,7 +18,7 @@ use crate::admin::AdminState;
 use crate::admin::api::rules::validation::{Candidate, RuleValidator, parse_rule};
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
-use crate::plugin::World;
+use tidegate_plugin::World;
 use crate::rules::spec::{Name, Rule, RuleSpec, check_name};
 
 const KIND: ItemKind = ItemKind::Rule;

@@ -20,7 +20,8 @@ use crate::engine::pipeline::RouteChangeError;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{PluginPosition, PluginRef, SubscriptionExtension};
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
-use crate::plugin::{BuiltInPlugin, World};
+use tidegate_plugin::BuiltInPlugin;
+use tidegate_plugin::World;
 
 const KIND: ItemKind = ItemKind::Subscription;
 const PLUGIN_LISTS: [(&str, World); 2] = [("filters", World::Filter), ("transforms", World::Transform)];

@@ -25,7 +25,7 @@ use crate::cli::terminal::{eprint, print, show_progress, text};
 use crate::core::csv_readings::{self, ColumnSelection, CsvTable, Sample};
 use crate::core::devices::address::split_value_address;
 use crate::http::request::encode_path_segment;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::ValueRef;
 
 /// The file is sorted in memory, possibly on the gateway's own small machine.

@@ -14,7 +14,7 @@ use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;
 use crate::input::{DiscoveryFormat, sources};
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 /// The value of an option that resets its field.
 const DEFAULT: &str = "default";

@@ -20,7 +20,7 @@ use crate::cli::terminal::{cell, eprint, text};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 use crate::input::{InputSpec, sources};
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 /// Applies the options to the `current` plugin of an input, or else to the default for its `fields`.
 pub(super) async fn resolve_plugin(

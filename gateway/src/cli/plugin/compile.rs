@@ -7,8 +7,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 
 use crate::cli::terminal::print;
-use crate::plugin::loading::compile_target::CompileTarget;
-use crate::plugin::loading::precompiled::{compile_to_dir, embedded_components};
+use tidegate_plugin::loading::compile_target::CompileTarget;
+use tidegate_plugin::loading::precompiled::compile_to_dir;
+use tidegate_plugin::loading::precompiled::embedded_components;
 
 /// `tidegate plugin compile`
 #[derive(Args, Debug)]

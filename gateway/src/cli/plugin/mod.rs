@@ -37,7 +37,7 @@ use super::terminal::{cell, parse_subscription_id, print, table};
 use crate::cli::plugin::arguments::{
     LATEST, PLUGINS_PATH, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
 };
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 /// `tidegate plugin`
 #[derive(Args, Debug)]

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use crate::cli::terminal::print;
-use crate::plugin::{World, is_reserved_name};
+use tidegate_plugin::World;
+use tidegate_plugin::is_reserved_name;
 
 /// A file's relative path and its contents. `{{…}}` placeholders are substituted in both.
 type TemplateFile = (&'static str, &'static str);

@@ -36,8 +36,16 @@ use crate::cli::plugin::arguments::{detect_language, parse_raw_json, parse_versi
 use crate::cli::terminal::{eprint, parse_subscription_id, print};
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use crate::http::request::json_limits;
-use crate::plugin::loading::compiler::Compiler;
-use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, built_ins, digest};
+use tidegate_plugin::loading::compiler::Compiler;
+use tidegate_plugin::Plugin;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginId;
+use tidegate_plugin::PluginLimits;
+use tidegate_plugin::Plugins;
+use tidegate_plugin::TrialRunner;
+use tidegate_plugin::World;
+use tidegate_plugin::built_ins;
+use tidegate_plugin::digest;
 
 /// `tidegate plugin try`
 #[derive(Args, Debug)]

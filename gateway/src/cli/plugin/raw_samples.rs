@@ -15,7 +15,7 @@ use super::arguments::input_path;
 use super::sample_input::{self, InputSample, RawMessageList};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::eprint;
-use crate::plugin::model::exchange::parse_hex;
+use tidegate_plugin::model::exchange::parse_hex;
 
 pub(super) const NO_SAMPLES: &str = "the input has not received a message yet; pass one with --topic and --payload";
 

@@ -10,8 +10,10 @@ use bytes::Bytes;
 
 use super::simulated_input::SimulatedInput;
 use crate::cli::terminal::eprint;
-use crate::plugin::DriverEvent;
-use crate::plugin::model::exchange::{ExchangeEntry, ExchangeLine, format_bytes};
+use tidegate_plugin::DriverEvent;
+use tidegate_plugin::model::exchange::ExchangeEntry;
+use tidegate_plugin::model::exchange::ExchangeLine;
+use tidegate_plugin::model::exchange::format_bytes;
 
 /// Ends the replay of a driver that sets timers for ever.
 const MAX_TIMERS_PER_LINE: usize = 10_000;

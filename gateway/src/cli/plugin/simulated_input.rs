@@ -10,11 +10,18 @@ use crate::admin::api::plugins::sample_runner::{Sample, SampleRunner};
 use crate::admin::api::plugins::samples::{TrialOutcome, VerdictCounts};
 use tidegate_base::raw_message::RawMessage;
 use crate::cli::terminal::print;
-use crate::plugin::model::exchange::{format_bytes, printable_text};
-use crate::plugin::{
-    CommandResult, DeviceValue, DriverEvent, DriverMessage, DriverStep, LiveDriver, LogLine, QueryAnswer,
-    WaitingCommand, World,
-};
+use tidegate_plugin::model::exchange::format_bytes;
+use tidegate_plugin::model::exchange::printable_text;
+use tidegate_plugin::CommandResult;
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::DriverEvent;
+use tidegate_plugin::DriverMessage;
+use tidegate_plugin::DriverStep;
+use tidegate_plugin::LiveDriver;
+use tidegate_plugin::LogLine;
+use tidegate_plugin::QueryAnswer;
+use tidegate_plugin::WaitingCommand;
+use tidegate_plugin::World;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -14,7 +14,7 @@ use self::rows::RowReader;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use tidegate_base::time::time_input::is_local_time;
 use tidegate_base::time::time_input::parse_time;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// The header can follow a title or comments.
 const MAX_HEADER_LINE: usize = 20;

@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
-use crate::plugin::SourceDirectory as _;
+use tidegate_plugin::SourceDirectory as _;
 
 /// How many of the objects with an ambiguous address an error names.
 const MAX_CANDIDATES: i64 = 10;

@@ -14,7 +14,7 @@ use super::object_shares::ObjectShares;
 use super::relation::{LinkKind, LinkSide, Relation};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use crate::plugin::SourceDirectory;
+use tidegate_plugin::SourceDirectory;
 
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, 150 bytes per external id, and
 /// 40 bytes per link.

@@ -10,7 +10,7 @@ use tidegate_base::message::Tenant;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::fields::parse_id;
-use crate::plugin::SourceDirectory as _;
+use tidegate_plugin::SourceDirectory as _;
 
 /// The address of a device that may not exist.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -420,7 +420,7 @@ mod tests {
     use crate::engine::subscription_extension::{
         CanarySpec, MAX_PLUGINS_PER_LIST, OnFault, PluginPosition, PluginRef, PluginSettings,
     };
-    use crate::plugin::World;
+    use tidegate_plugin::World;
 
     fn parse_error(body: &str) -> String {
         Subscription::parse(body.as_bytes()).unwrap_err().to_string()

@@ -13,7 +13,9 @@ use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtensio
 use crate::engine::subscription_plugin_loader::{
     LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
 };
-use crate::plugin::{BuiltInPlugin, PluginInstance, World};
+use tidegate_plugin::BuiltInPlugin;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::World;
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub async fn build_route(

@@ -25,7 +25,7 @@ use crate::core::device_data::object::raw_field;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::devices::managed_object;
 use crate::core::devices::managed_object::ManagedObject;
-use crate::plugin::SourceDirectory as _;
+use tidegate_plugin::SourceDirectory as _;
 
 /// How long after its creation a device may still get its external id. Most clients add it in a second request.
 const EXTERNAL_ID_WAIT_MS: i64 = 3000;

@@ -9,7 +9,8 @@ use tidegate_base::message::Message;
 use tidegate_base::telemetry::messages_dropped;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
-use crate::plugin::{PluginFault, World};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::World;
 
 impl PipelineState {
     /// Runs each route's filters in order, until one drops the message. Each step is batched across all routes.

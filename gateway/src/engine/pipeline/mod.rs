@@ -45,7 +45,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::requests_refused;
 use crate::engine::plugin_state::StateLimits;
-use crate::plugin::{PluginFault, Plugins};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::Plugins;
 
 /// A batch stops collecting at this many messages. Also the limit for one plugin call.
 const MAX_BATCH_MESSAGES: usize = 256;

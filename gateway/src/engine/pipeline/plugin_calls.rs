@@ -6,7 +6,11 @@ use super::{MAX_BATCH_MESSAGES, RouteOutcome, RoutedMessage};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Message;
 use crate::engine::canary::TimedResult;
-use crate::plugin::{BatchResults, PluginFault, PluginInstance, Verdict, World};
+use tidegate_plugin::BatchResults;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::Verdict;
+use tidegate_plugin::World;
 
 /// The plugin calls for one step of a batch, grouped by instance.
 pub(super) struct PluginCalls<'a> {

@@ -13,7 +13,10 @@ use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::engine::plugin_state::{PreparedStates, SourceState, StateChanges, StateKey, StateTable};
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::stateful_calls::call_stateful;
-use crate::plugin::{PluginFault, StatefulEvent, StatefulInput, StatefulOutcome};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::StatefulEvent;
+use tidegate_plugin::StatefulInput;
+use tidegate_plugin::StatefulOutcome;
 use tidegate_store::Statement;
 
 /// The state changes of one batch, by subscription.

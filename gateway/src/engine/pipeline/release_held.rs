@@ -27,7 +27,7 @@ use crate::engine::consumer::{self, Slot};
 use crate::engine::delivery::decode_held;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::writer::WriteError;
-use crate::plugin::PluginFault;
+use tidegate_plugin::PluginFault;
 use tidegate_store::StoreError;
 
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held

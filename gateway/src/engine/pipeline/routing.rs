@@ -10,7 +10,8 @@ use tidegate_base::message::Message;
 use crate::engine::consumer;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::writer::WriteError;
-use crate::plugin::{CachedVerdicts, World};
+use tidegate_plugin::CachedVerdicts;
+use tidegate_plugin::World;
 
 /// A batch whose routed messages exceed this number or size goes to the writer in parts.
 const MAX_PART_MESSAGES: usize = 1 << 14;

@@ -18,9 +18,12 @@ use crate::core::operations::executor::executor;
 use crate::input::queue::InputQueue;
 use crate::input::spec::ActiveInput;
 use crate::mqtt::topics::filters_overlap;
-use crate::plugin::{
-    CommandAcknowledgement, PluginError, SettableDeclaration, StatefulEvent, StatefulOutcome, Verdict,
-};
+use tidegate_plugin::CommandAcknowledgement;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::SettableDeclaration;
+use tidegate_plugin::StatefulEvent;
+use tidegate_plugin::StatefulOutcome;
+use tidegate_plugin::Verdict;
 
 /// The limits on decoding earlier messages, during which the input decodes no new ones.
 const MAX_EARLIER_MESSAGES: usize = 10_000;

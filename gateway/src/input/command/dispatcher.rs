@@ -22,7 +22,8 @@ use crate::broker::Outbound;
 use crate::input::CommandMessage;
 use crate::input::driver::commands::DriverResult;
 use crate::mqtt::transmission::Ticket;
-use crate::plugin::{Confirmation, WaitingCommand};
+use tidegate_plugin::Confirmation;
+use tidegate_plugin::WaitingCommand;
 
 /// Limits how long reports wait for the lock of the outbox.
 const STEPS_PER_LOCK: usize = 256;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::model::Command;
 use super::{Commands, values};
 use crate::input::{CommandMessage, CommandRoute, CommandToEncode};
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Keeps the queue of an input bounded if its decoder never loads.
 const ENCODE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::model::{CommandOutcome, CommandState, SendPolicy};
 use tidegate_base::net::backoff::ExponentialBackoff;
-use crate::plugin::Confirmation;
+use tidegate_plugin::Confirmation;
 
 /// The longest time between two steps. It is also the delay after an attempt that reached nobody, which costs little.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -63,7 +63,7 @@ pub use self::staging::convert_value;
 use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::input::Inputs;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 const TENANT_DELETED: &str = "the tenant was deleted";
 const RULE_CHANGED: &str = "its rule was changed or deleted";

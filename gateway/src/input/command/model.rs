@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
-use crate::plugin::{Confirmation, DeviceValue};
+use tidegate_plugin::Confirmation;
+use tidegate_plugin::DeviceValue;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -14,7 +14,8 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use crate::broker::Transmission;
 use crate::input::CommandMessage;
-use crate::plugin::{DeviceValue, EncodedCommand};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::EncodedCommand;
 
 /// The message of a pending command.
 pub(super) enum Encoding {

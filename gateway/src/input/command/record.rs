@@ -16,7 +16,7 @@ use crate::core::operations::executor::COMMAND_FRAGMENT;
 use crate::core::operations::operation::{FAILED, Operation, PENDING, SUCCESSFUL};
 use crate::core::operations::storage;
 use crate::http::caller::Caller;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 const FAILURE_REASON: &str = "failureReason";
 const TYPICAL_BODY_BYTES: usize = 256;

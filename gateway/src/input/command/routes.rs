@@ -15,7 +15,11 @@ use crate::core::devices::value_names;
 use crate::input::handle::Input;
 use crate::input::registry::Inputs;
 use crate::mqtt::topics::filters_overlap;
-use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, WaitingCommand};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::EncodeRequest;
+use tidegate_plugin::EncodedCommand;
+use tidegate_plugin::Settable;
+use tidegate_plugin::WaitingCommand;
 use tidegate_store::StoreError;
 
 /// A value that a device can set, and the input that sends its commands.

@@ -13,7 +13,7 @@ use sqlx::SqlitePool;
 
 use tidegate_base::message::Tenant;
 use crate::input::queue::rows::InputRows;
-use crate::plugin::Settable;
+use tidegate_plugin::Settable;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;

@@ -22,7 +22,9 @@ use crate::engine::pipeline::PipelineRequest;
 use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::input::CommandRoute;
-use crate::plugin::{Confirmation, DeviceValue, Settable};
+use tidegate_plugin::Confirmation;
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::Settable;
 use tidegate_store::Statement;
 
 /// How much of an unknown name an error repeats.

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use super::limits::{CommandLimits, CommandPermit};
 use super::model::{Command, CommandAction, CommandBody, CommandIssuer, CommandState, SendPolicy};
 use super::outbox::{Outbox, PendingCommand};
-use crate::plugin::{Confirmation, DeviceValue};
+use tidegate_plugin::Confirmation;
+use tidegate_plugin::DeviceValue;
 
 const ON: DeviceValue = DeviceValue::OnOff(true);
 

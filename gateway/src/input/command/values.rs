@@ -1,7 +1,8 @@
 //! Converts a requested value to the kind that a device takes.
 
 use tidegate_base::text::join_with_or;
-use crate::plugin::{DeviceValue, SettableKind};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::SettableKind;
 
 /// A device cannot report a longer text, so it could not confirm one.
 const MAX_TEXT_CHARS: usize = 255;

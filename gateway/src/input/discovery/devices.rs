@@ -23,7 +23,8 @@ use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 use crate::input::worker::devices::{DevicePlan, described_device};
-use crate::plugin::{AnnouncedDevice, SourceDirectory as _};
+use tidegate_plugin::AnnouncedDevice;
+use tidegate_plugin::SourceDirectory as _;
 
 type Fields = Map<String, Value>;
 

@@ -21,7 +21,7 @@ use crate::input::queue::InputQueue;
 use crate::input::worker::commit::BatchCommitter;
 use crate::input::worker::descriptions::describe;
 use crate::input::worker::devices::DevicePlan;
-use crate::plugin::Announcement;
+use tidegate_plugin::Announcement;
 use tidegate_store::Statement;
 
 /// Uncommitted changes of a catalog.

@@ -3,7 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use tidegate_base::raw_message::RawMessage;
-use crate::plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, TopicBinding};
+use tidegate_plugin::AnnouncedCommand;
+use tidegate_plugin::AnnouncedEntity;
+use tidegate_plugin::Announcement;
+use tidegate_plugin::Binding;
+use tidegate_plugin::TopicBinding;
 
 /// The memory of an entity, and of a topic that it reads, beyond their JSON.
 const ENTITY_BYTES: usize = 400;

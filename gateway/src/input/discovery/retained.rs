@@ -22,7 +22,12 @@ use crate::engine::writer::{Change, WriteError};
 use crate::input::worker::commit::BatchCommitter;
 use crate::input::worker::devices::parse_objects;
 use crate::mqtt::topics::TopicFilter;
-use crate::plugin::{Binding, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
+use tidegate_plugin::Binding;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::StatefulEvent;
+use tidegate_plugin::StatefulInput;
+use tidegate_plugin::StatefulOutcome;
 
 /// A page takes a few commits, during which new messages wait.
 pub(super) const PAGE_SIZE: usize = 1_000;

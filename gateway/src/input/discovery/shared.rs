@@ -21,7 +21,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use crate::core::App;
 use crate::mqtt::topics::filters_overlap;
-use crate::plugin::StatefulEvent;
+use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;
 
 /// Ends the wait for an announcement that never reaches the decoder, because it was refused or evicted.

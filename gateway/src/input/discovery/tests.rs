@@ -7,7 +7,11 @@ use super::edit::value_names;
 use super::entry::EntryState::{Active, Refused, Waiting};
 use super::entry::{Announcer, CatalogEntry};
 use crate::core::devices::descriptions::MAX_DESCRIBED_VALUES;
-use crate::plugin::{AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, TopicBinding};
+use tidegate_plugin::AnnouncedDevice;
+use tidegate_plugin::AnnouncedEntity;
+use tidegate_plugin::AnnouncedValue;
+use tidegate_plugin::Announcement;
+use tidegate_plugin::TopicBinding;
 
 /// A user may use the topics that start with its name.
 impl TopicRights for Announcer {

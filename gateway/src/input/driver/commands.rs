@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::mqtt::transmission::{Ticket, Transmission};
-use crate::plugin::{Confirmation, WaitingCommand};
+use tidegate_plugin::Confirmation;
+use tidegate_plugin::WaitingCommand;
 
 /// Each call of the driver gets a copy of this many.
 const MAX_OFFERED_COMMANDS: usize = 256;

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use crate::plugin::{ExchangeEntry, ExchangeLine};
+use tidegate_plugin::ExchangeEntry;
+use tidegate_plugin::ExchangeLine;
 
 const MAX_FRAMES: usize = 100;
 /// The newest frame is kept whatever its size.

@@ -9,7 +9,9 @@ use super::commands::DriverCommands;
 use super::frames::RecentFrames;
 use super::queries::DriverQueries;
 use crate::core::error::ApiError;
-use crate::plugin::{ExchangeEntry, ExchangeLine, PluginInstance};
+use tidegate_plugin::ExchangeEntry;
+use tidegate_plugin::ExchangeLine;
+use tidegate_plugin::PluginInstance;
 
 /// The counters start at 0 with the gateway.
 #[derive(Clone, Default)]

@@ -271,7 +271,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::plugin::PluginFault;
+    use tidegate_plugin::PluginFault;
 
     #[test]
     fn a_decoder_cannot_make_its_errors_look_like_an_outage() {

@@ -42,7 +42,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use crate::engine::writer::{WriteError, Writer};
 use crate::http::shared_state::SharedState;
-use crate::plugin::{SourceKey, StatefulEvent};
+use tidegate_plugin::SourceKey;
+use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;
 
 /// An input is behind once a message has waited this long, plus two commit delays.

@@ -27,7 +27,7 @@ pub(super) use self::kind::ReaderContext;
 pub(super) use self::kind::SourceRequest;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 /// The kinds that an input selects with a field of the kind's name.
 pub(super) static KINDS: &[&SourceKind] =

@@ -21,7 +21,10 @@ use crate::engine::canary::ActiveCanary;
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use crate::engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};
 use crate::mqtt::topics::check_filter;
-use crate::plugin::{PluginId, PluginInstance, SourceKey, World};
+use tidegate_plugin::PluginId;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::SourceKey;
+use tidegate_plugin::World;
 
 pub(super) const DEFAULT_MAX_DEVICES: u64 = 10_000;
 const MIN_QUOTA_BYTES: u64 = 1 << 10;

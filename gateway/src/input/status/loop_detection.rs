@@ -9,7 +9,7 @@ use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
 use crate::input::spec::ActiveInput;
 use crate::output::loop_detection::InputRef;
-use crate::plugin::StatefulOutcome;
+use tidegate_plugin::StatefulOutcome;
 
 /// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their devices.
 pub(crate) fn record_decoded(

@@ -15,7 +15,9 @@ use crate::core::App;
 use crate::core::discrete::cache::UnwrittenValues;
 use crate::core::discrete::device_state::MAX_VALUES_PER_DEVICE;
 use crate::core::mixed_batch::ParsedObject;
-use crate::plugin::{DecoderNotices, Notice, StatefulOutcome};
+use tidegate_plugin::DecoderNotices;
+use tidegate_plugin::Notice;
+use tidegate_plugin::StatefulOutcome;
 
 /// At this limit, a new notice replaces the one that was reported longest ago.
 const MAX_NOTICES: usize = 32;

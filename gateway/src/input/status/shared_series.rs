@@ -5,7 +5,8 @@ use std::hash::BuildHasher as _;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::reading::for_each_value;
 use tidegate_base::text::shorten;
-use crate::plugin::{DecodedObject, Notice};
+use tidegate_plugin::DecodedObject;
+use tidegate_plugin::Notice;
 
 /// The limit on tracked topics, and on tracked series. Mixed series repeat on every device of a kind, so the first
 /// devices are enough to find them.

@@ -25,7 +25,11 @@ use crate::engine::stateful_calls::call_and_parse;
 use crate::input::queue::InputQueue;
 use crate::input::queue::fair_share::Origin;
 use crate::input::spec::{ActiveInput, InputOnFault};
-use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulInput, StatefulOutcome};
+use tidegate_plugin::MAX_DECODING_TIME;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::StatefulInput;
+use tidegate_plugin::StatefulOutcome;
 
 /// Roughly what a trap costs, including the new instance.
 const TRAP_TIME: Duration = Duration::from_millis(5);

@@ -9,7 +9,8 @@ use tidegate_base::raw_message::RawMessage;
 use crate::core::devices::descriptions::{ValueDescription, describe_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::engine::writer::WriteError;
-use crate::plugin::{AnnouncedValue, StatefulOutcome};
+use tidegate_plugin::AnnouncedValue;
+use tidegate_plugin::StatefulOutcome;
 use tidegate_store::Statement;
 
 /// With more descriptions than this, all are forgotten, and compared with their rows again.

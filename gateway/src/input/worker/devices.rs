@@ -25,7 +25,10 @@ use crate::http::request::json_limits;
 use crate::input::queue::fair_share::Origin;
 use crate::input::queue::rows::InputRows;
 use crate::input::spec::{DEFAULT_MAX_DEVICES, InputSpec};
-use crate::plugin::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome};
+use tidegate_plugin::DecodedObject;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::ReportedValues;
+use tidegate_plugin::StatefulOutcome;
 
 /// The type that Cumulocity gives to devices that it creates for decoded messages.
 const DEVICE_TYPE: &str = "c8y_GeneratedDeviceType";

@@ -15,7 +15,7 @@ use crate::core::api::Api;
 use crate::core::discrete::cache::DiscreteReport;
 use crate::core::mixed_batch::{ParsedObject, has_waiting_observer};
 use crate::input::queue::held::HoldCause;
-use crate::plugin::StatefulOutcome;
+use tidegate_plugin::StatefulOutcome;
 
 /// Messages with what the decoder has made of them. Objects and reports come with the id of their device.
 pub(crate) struct DecodedResults {

@@ -39,7 +39,7 @@ use crate::ngsi::request::{
 use crate::ngsi::subscriptions::endpoint::{EndpointAddress, MediaType};
 use crate::ngsi::visibility::{EntityVisibility, has_mirrored_entities};
 use crate::ngsi::{NgsiApp, NgsiAppExtractor};
-use crate::plugin::World;
+use tidegate_plugin::World;
 use tidegate_store::Statement;
 use tidegate_store::Value as Column;
 

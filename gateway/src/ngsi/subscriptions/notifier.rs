@@ -37,7 +37,9 @@ use crate::ngsi::{NgsiApp, tenants};
 use crate::output::kinds::mqtt::payload::encode_payload;
 use crate::output::transport::{OutgoingMessage, PushNotifier};
 use crate::output::{PushManager, transport};
-use crate::plugin::{PluginFault, PluginInstance, Plugins};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::Plugins;
 use tidegate_store::Statement;
 
 /// Maximum number of attempts for a notification that the endpoint refuses.

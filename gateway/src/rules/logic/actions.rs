@@ -4,7 +4,8 @@ use super::firing::{Cause, Effect, RULE_TYPE, alarm_type};
 use super::state::{DelayedAction, LastCommand, OpenAlarm, RetryScope, RetryState, count_timers};
 use super::step::InstanceStep;
 use super::values::{Row, tidy};
-use crate::plugin::{DeviceValue, PluginFault};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::PluginFault;
 use crate::rules::spec::{Action, ActionKind, Branch, Name, Operand, TextTemplate, WILDCARD};
 
 /// Describes the failure of an expression, which users do not know as a plugin.

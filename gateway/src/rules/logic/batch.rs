@@ -17,7 +17,9 @@ use super::state::{DailyTotal, InstanceState};
 use super::triggers::Stimulus;
 use super::values::{LatestValues, MINUTE_MS};
 use tidegate_base::fast_hash::FastHashMap;
-use crate::plugin::{DeviceValue, PluginFault, RuleTrigger};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::RuleTrigger;
 use crate::rules::spec::{Name, Trigger, ValueRef, is_off};
 
 /// Limit on the rules in a row that trigger each other through `store`.

@@ -6,7 +6,7 @@ use super::state::{InstanceState, LastCommand, RetryScope, RetryState};
 use super::step::InstanceStep;
 use super::values::MINUTE_MS;
 use crate::core::discrete::ONLINE;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Rule, Severity, Trigger, ValueRef, is_off};
 
 /// Limit on the unconfirmed commands that are remembered for a target.

@@ -6,9 +6,14 @@ use std::sync::Arc;
 use super::values::Row;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use crate::plugin::{
-    DeviceValue, ExpressionBatch, PluginFault, PluginInstance, Plugins, RuleDecision, RuleMode, RuleSituation,
-};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::ExpressionBatch;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::Plugins;
+use tidegate_plugin::RuleDecision;
+use tidegate_plugin::RuleMode;
+use tidegate_plugin::RuleSituation;
 use crate::rules::spec::{Name, Rule};
 
 /// The cache is full when the expressions of its rows have this many arguments and results.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.

@@ -1,6 +1,6 @@
 //! What the engine reacts to.
 
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, ValueRef};
 
 #[derive(Clone, Debug)]

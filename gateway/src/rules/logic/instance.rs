@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::state::{DelayedAction, InstanceState, LastCommand, RetryState};
 use super::values::{LatestValues, MINUTE_MS};
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::calendar::Calendar;
 use crate::rules::spec::{Branch, Name, Rule, Trigger, ValueRef};
 

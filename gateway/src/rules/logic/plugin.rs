@@ -9,7 +9,10 @@ use super::step::InstanceStep;
 use super::values::Arrivals;
 use tidegate_base::text::shorten;
 use tidegate_base::text::suggestion;
-use crate::plugin::{PluginFault, RuleDecision, RuleSituation, RuleTrigger};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::RuleDecision;
+use tidegate_plugin::RuleSituation;
+use tidegate_plugin::RuleTrigger;
 use crate::rules::spec::{Action, Branch};
 
 /// Keeps a plugin that asks for a time in the past from spinning.

@@ -8,7 +8,7 @@ use super::index::InstanceKey;
 use super::state::{DelayedAction, LastCommand, RetryState};
 use super::step::InstanceStep;
 use super::values::MINUTE_MS;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Action, Branch, Rule, ValueRef};
 
 const LAST_COMMAND_TIMEOUT_MS: i64 = 24 * 60 * MINUTE_MS;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::firing::Effect;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

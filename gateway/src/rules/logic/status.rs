@@ -8,7 +8,7 @@ use super::engine::{RuleEngine, RunningRule};
 use super::instance::Instance;
 use super::values::{MINUTE_MS, Row};
 use tidegate_base::time::timestamps::format_ms;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, Trigger};
 
 /// How long a rule shows that it has dropped or held up something.

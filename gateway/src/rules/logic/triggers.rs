@@ -9,7 +9,8 @@ use super::step::InstanceStep;
 use super::values::Arrivals;
 use tidegate_base::time::duration::format_ms;
 use tidegate_base::time::timestamps;
-use crate::plugin::{DeviceValue, RuleSituation};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::RuleSituation;
 use crate::rules::spec::{Branch, Trigger};
 
 /// Why an instance is evaluated.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::input::{Freshness, Report};
 use super::state::DailyTotal;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::calendar::Calendar;
 use crate::rules::spec::{Derivation, Rule, ValueSource};
 

@@ -19,7 +19,7 @@ use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{WriteError, WriterHealthError};
 use crate::http::caller::Caller;
 use crate::input::command::{CommandAction, CommandIssuer, CommandRequest, CommandState, RuleResult, StagedCommands};
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::logic::{Cause, CommandResult, Effect, Event, Firing};
 use crate::rules::spec::{Action, FALLBACK_DEVICE, Rule, ValueRef};
 use tidegate_store::WriteEffect;

@@ -10,7 +10,7 @@ use crate::core::devices::{status, value_names};
 use crate::core::error::ApiError;
 use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 use crate::core::reported::{Arrival, ValueReport};
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Few enough for the limit on the values of one read.
 const DEVICES_PER_READ: usize = 32;

@@ -21,7 +21,7 @@ use crate::core::reported::{Arrival, ValueReport};
 use crate::engine::subscription_plugin_loader::LoadMode;
 use crate::engine::writer::WriteError;
 use crate::input::command::{CommandState, RuleResult};
-use crate::plugin::RuleMode;
+use tidegate_plugin::RuleMode;
 use crate::rules::logic::{Cause, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::rules::spec::{Name, Rule};
 

@@ -13,7 +13,7 @@ use crate::core::discrete::ONLINE;
 use crate::core::error::ApiError;
 use crate::core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use crate::engine::pipeline::PipelineRequest;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::logic::{Event, alarm_owner};
 
 impl Rules {

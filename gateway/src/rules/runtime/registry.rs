@@ -22,7 +22,7 @@ use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::input::Inputs;
 use crate::input::command::{Commands, delete_statements};
-use crate::plugin::PluginId;
+use tidegate_plugin::PluginId;
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::{Name, Rule, RuleSpec};
 

@@ -8,7 +8,7 @@ use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part, i
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::duration::format_ms;
 use crate::input::command::MAX_TIMEOUT_MS;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Gets the alarms and events that have no other device.
 pub(crate) const FALLBACK_DEVICE: &str = "tidegate-rules";

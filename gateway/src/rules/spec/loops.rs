@@ -12,7 +12,7 @@ use super::rule::Rule;
 use super::trigger::Trigger;
 use super::values::{Name, ValueRef};
 use tidegate_base::text::shorten;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Rules of which each triggers the next, and the last the first.
 #[derive(Debug)]

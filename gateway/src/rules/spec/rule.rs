@@ -8,7 +8,7 @@ use super::trigger::{MIN_INTERVAL_MS, Trigger};
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
 use tidegate_base::json::InvalidInput;
 use crate::engine::subscription_extension::PluginRef;
-use crate::plugin::Expression;
+use tidegate_plugin::Expression;
 
 const MAX_NAME_CHARS: usize = 64;
 /// The parameters that follow the aliases if an expression uses one of them.

@@ -9,7 +9,7 @@ use tidegate_base::text::shorten;
 use tidegate_base::text::suggestion;
 use crate::broker::check_ordinary_topic;
 use crate::output::placeholders::escape_for_topic;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Bounds the size of a rendered text.
 const MAX_PLACEHOLDERS: usize = 128;

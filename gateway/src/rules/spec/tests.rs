@@ -7,7 +7,7 @@ use super::{ActionKind, Rule, RuleSpec, ValueRef, Write, find_loop};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::spec;
 use crate::mqtt::topics::filters_overlap;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// Parses TOML in which `;` also ends a line.
 pub(crate) fn fields(text: &str) -> Value {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fields::{RuleSpec, ValueSpec, parse_duration, refuse_combination};
 use tidegate_base::json::InvalidInput;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 /// The name of a rule, device, value or alias.
 pub type Name = Arc<str>;

@@ -6,7 +6,7 @@
 use serde::Serialize;
 
 use super::sample::Period;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 const BUCKETS: i64 = 1_000;
 

@@ -14,7 +14,7 @@ use crate::core::devices::value_names;
 use crate::core::history_query::page::EntryData;
 use crate::core::history_query::reader::{HistoryReader, SNAPSHOT_TIME, StoredValue};
 use crate::core::history_query::series_set::SeriesName;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Name, Rule, ValueRef};
 use tidegate_store::LongReads;
 use tidegate_store::Snapshot;

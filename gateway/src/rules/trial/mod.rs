@@ -39,7 +39,8 @@ use crate::core::csv_readings::CsvTable;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::problem::Problem;
-use crate::plugin::{RuleMode, World};
+use tidegate_plugin::RuleMode;
+use tidegate_plugin::World;
 
 const MAX_TRIALS: usize = 2;
 const MAX_TRIALS_PER_TENANT: usize = 1;

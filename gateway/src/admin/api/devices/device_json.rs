@@ -9,7 +9,7 @@ use crate::core::devices::descriptions::DeviceDescription;
 use crate::core::devices::status::DeviceStatus;
 use crate::core::measurements::value_search::CurrentValue;
 use crate::input::CommandRoute;
-use crate::plugin::SettableKind;
+use tidegate_plugin::SettableKind;
 
 pub(super) fn render_device(device: &DeviceStatus, routes: &[CommandRoute]) -> Value {
     let mut rendered = json!({

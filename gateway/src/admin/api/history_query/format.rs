@@ -13,7 +13,7 @@ use tidegate_base::text::csv;
 use tidegate_base::time::timestamps::write_local;
 use crate::core::history_query::aggregate::{Aggregate, TableCell};
 use crate::core::history_query::table::HistoryTable;
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 
 struct TableColumn {
     /// What precedes each cell: a comma, and in JSON the field's name.

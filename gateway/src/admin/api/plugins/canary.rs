@@ -32,7 +32,7 @@ use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRe
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -37,7 +37,9 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::plugin::{PluginFault, Verdict, World};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::Verdict;
+use tidegate_plugin::World;
 
 /// The response body.
 #[derive(Serialize)]

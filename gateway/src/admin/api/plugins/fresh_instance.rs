@@ -14,9 +14,14 @@ use crate::core::error::ApiError;
 use crate::core::parameters::parse_flag;
 use crate::engine::plugin_state::StateTable;
 use crate::http::request::query;
-use crate::plugin::{
-    PluginError, PluginFault, PluginInstance, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
-};
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::StatefulEvent;
+use tidegate_plugin::TrialResult;
+use tidegate_plugin::TrialRunner;
+use tidegate_plugin::Verdict;
+use tidegate_plugin::World;
 
 /// One call of a plugin, as an explanation shows it.
 #[derive(Serialize)]

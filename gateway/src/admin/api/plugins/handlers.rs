@@ -29,7 +29,14 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::json_response::{created, ok};
 use crate::http::request::{BodyLimit, PathParams, parameter, query, read_body};
-use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
+use tidegate_plugin::LastFault;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginId;
+use tidegate_plugin::PluginInstance;
+use tidegate_plugin::PluginUsage;
+use tidegate_plugin::QuarantineEntry;
+use tidegate_plugin::World;
+use tidegate_plugin::built_ins;
 
 const PATH: &str = "/tidegate/v1/plugins";
 /// How many users of each kind the "in use" error lists.

@@ -20,7 +20,7 @@ use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoad
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
 use crate::input::{ActiveInput, Input};
-use crate::plugin::World;
+use tidegate_plugin::World;
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.
 pub(crate) async fn get(

@@ -27,7 +27,8 @@ use crate::engine::plugin_state::StateTable;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
 use crate::input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFault, PlannedDevice, parse_objects};
-use crate::plugin::{PluginFault, Verdict};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::Verdict;
 
 type ValidObjects = Vec<(ExternalId, ParsedObject)>;
 

@@ -15,7 +15,12 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::time::timestamps;
 use crate::input::parse_objects;
 use crate::mqtt::topics::{check_filter, filters_overlap};
-use crate::plugin::{PluginError, SourceKey, StatefulEvent, TrialRunner, Verdict, World};
+use tidegate_plugin::PluginError;
+use tidegate_plugin::SourceKey;
+use tidegate_plugin::StatefulEvent;
+use tidegate_plugin::TrialRunner;
+use tidegate_plugin::Verdict;
+use tidegate_plugin::World;
 
 /// Refuses a rule plugin, which needs a rule's values and actions instead of messages.
 pub fn check_takes_samples(world: World) -> Result<(), InvalidInput> {

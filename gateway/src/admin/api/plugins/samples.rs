@@ -27,10 +27,19 @@ use crate::core::device_data::message::{id_text, message_from_fields};
 use crate::core::device_data::object::raw_field;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::fields::parse_id;
-use crate::plugin::{
-    CommandAcknowledgement, DecodedObject, LogLine, Notice, PluginError, PluginFault, ReportedValues, ScriptPosition,
-    SettableDeclaration, StatefulOutcome, TrialResult, Verdict, World,
-};
+use tidegate_plugin::CommandAcknowledgement;
+use tidegate_plugin::DecodedObject;
+use tidegate_plugin::LogLine;
+use tidegate_plugin::Notice;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::ReportedValues;
+use tidegate_plugin::ScriptPosition;
+use tidegate_plugin::SettableDeclaration;
+use tidegate_plugin::StatefulOutcome;
+use tidegate_plugin::TrialResult;
+use tidegate_plugin::Verdict;
+use tidegate_plugin::World;
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
 /// measurements and `action` to CREATE. The other fields default to their values in the body.

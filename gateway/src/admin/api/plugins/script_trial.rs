@@ -17,7 +17,11 @@ use crate::core::error::ApiError;
 use crate::engine::plugin_registry::script_world;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
-use crate::plugin::{MAX_SCRIPT_BYTES, Plugin, PluginError, PluginFault, ScriptPosition};
+use tidegate_plugin::MAX_SCRIPT_BYTES;
+use tidegate_plugin::Plugin;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::ScriptPosition;
 
 /// The response for a script that cannot start. It has the status 200, because that is an ordinary result of trying an
 /// unfinished script.

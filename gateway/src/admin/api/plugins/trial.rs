@@ -37,7 +37,9 @@ use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::plugin::{Plugin, PluginError, World};
+use tidegate_plugin::Plugin;
+use tidegate_plugin::PluginError;
+use tidegate_plugin::World;
 
 /// The fields that every trial accepts.
 const FIELDS: [&str; 7] = ["settings", "messages", "subscription", "last", "withBodies", "input", "topic"];

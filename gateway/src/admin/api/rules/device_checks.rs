@@ -12,7 +12,10 @@ use crate::core::devices::address::{ambiguous_address, candidates};
 use crate::core::devices::value_names;
 use crate::core::error::ApiError;
 use crate::input::command::convert_value;
-use crate::plugin::{DeviceValue, Settable, TrialRunner, World};
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::Settable;
+use tidegate_plugin::TrialRunner;
+use tidegate_plugin::World;
 use crate::rules::spec::{Name, Rule, ValueRef, Write};
 
 /// Looking for a similar name compares the names of all devices.

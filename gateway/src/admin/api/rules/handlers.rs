@@ -27,7 +27,7 @@ use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoad
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, parameter, query};
-use crate::plugin::World;
+use tidegate_plugin::World;
 use crate::rules::runtime::RuleStatus;
 use crate::rules::spec::RuleSpec;
 

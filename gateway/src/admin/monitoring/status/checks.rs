@@ -43,7 +43,8 @@ use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::problem::Problem;
 use crate::ngsi::subscriptions::NgsiSubscription;
-use crate::plugin::{PluginId, QuarantineEntry};
+use tidegate_plugin::PluginId;
+use tidegate_plugin::QuarantineEntry;
 use tidegate_store::refresh_damaged_chunks;
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.

@@ -13,7 +13,8 @@ use super::offline::mark_devices_offline;
 use super::session::{RunningDriver, SessionEnd};
 use tidegate_base::net::backoff::ExponentialBackoff;
 use crate::input::sources::kind::ReaderContext;
-use crate::plugin::{PluginFault, PluginInstance};
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::PluginInstance;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::new(MIN_RETRY_DELAY, Duration::from_secs(30));

@@ -13,7 +13,12 @@ use super::address::ConnectAddress;
 use super::connection::EquipmentConnection;
 use crate::input::driver::limits::{DriverRates, DriverUsage};
 use crate::input::queue::InputQueue;
-use crate::plugin::{DriverEvent, DriverStep, ExchangeEntry, LiveDriver, PluginFault, WaitingCommand};
+use tidegate_plugin::DriverEvent;
+use tidegate_plugin::DriverStep;
+use tidegate_plugin::ExchangeEntry;
+use tidegate_plugin::LiveDriver;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::WaitingCommand;
 
 /// How many reads may go before another event, so that endless noise cannot keep a timer from firing.
 const MAX_READS_AHEAD: usize = 4;

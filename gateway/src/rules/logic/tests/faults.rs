@@ -1,7 +1,7 @@
 //! Old readings, failing commands, expressions and plugins, and the limits.
 
 use super::site::{LIMITS, Site, report};
-use crate::plugin::PluginFault;
+use tidegate_plugin::PluginFault;
 use crate::rules::logic::{CommandResult, Freshness, Limits};
 use crate::rules::spec::tests::fields;
 

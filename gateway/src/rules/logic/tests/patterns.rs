@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::site::{DAY, Site, report};
-use crate::plugin::DeviceValue;
+use tidegate_plugin::DeviceValue;
 use crate::rules::logic::{Event, Freshness, alarm_owner};
 use crate::rules::spec::tests::fields;
 

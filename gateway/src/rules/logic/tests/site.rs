@@ -7,7 +7,12 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
-use crate::plugin::{ChosenAction, DeviceValue, PluginFault, RuleDecision, RuleSituation, RuleTrigger};
+use tidegate_plugin::ChosenAction;
+use tidegate_plugin::DeviceValue;
+use tidegate_plugin::PluginFault;
+use tidegate_plugin::RuleDecision;
+use tidegate_plugin::RuleSituation;
+use tidegate_plugin::RuleTrigger;
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::logic::evaluator::{Evaluated, Evaluator};
 use crate::rules::logic::values::{MINUTE_MS, Row, as_number};

@@ -20,7 +20,7 @@ use crate::engine::backlog::TopicKey;
 use crate::engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
 use crate::output::PushConsumer;
 use crate::output::target_options::PushTarget;
-use crate::plugin::BuiltInPlugin;
+use tidegate_plugin::BuiltInPlugin;
 
 /// The error for one of these fields in an output that reads a subscription's topic.
 pub(crate) const NOT_WITH_SUBSCRIPTION: &str =

@@ -1,0 +1,139 @@
+//! The instance of a driver that talks to the equipment of one input.
+//!
+//! Its state is in its memory, and a new instance in the middle of a dialogue could take an answer for that of another
+//! request. So it bypasses the cache of instances, retries and quarantine: the input owns it, lends it to a worker
+//! thread for each call, and learns of its end through a fault.
+//!
+//! A driver chooses how often it is called, so the time limit of a call does not protect the other plugins on its
+//! thread. While it needs more than its share of the CPU, it runs on the isolation worker.
+
+use std::time::{Duration, Instant};
+
+use super::caller::PluginCaller;
+use super::driver;
+use super::driver::{DriverEvent, DriverStep, WaitingCommand};
+use crate::sandbox::cpu_time::CpuStopwatch;
+use crate::sandbox::guest::LiveInstance;
+use crate::workers::thread::Worker;
+use crate::{LogLine, PluginFault, PluginInstance, Plugins};
+
+/// A driver may use one part in this many of a shared worker's time.
+const CPU_SHARE_DIVISOR: u32 = 10;
+/// The time over which that share is averaged.
+const CPU_SHARE_PERIOD: Duration = Duration::from_secs(1);
+
+/// A running driver. Dropping it frees the instance.
+pub struct LiveDriver {
+    plugins: Plugins,
+    instance: PluginInstance,
+    /// `None` during a call, and for good if the call fails or is cancelled.
+    live: Option<Box<LiveInstance>>,
+    cpu_share: CpuShare,
+    log: Vec<LogLine>,
+}
+
+impl Plugins {
+    /// Creates a live instance that nobody else uses. The instance must be a driver.
+    ///
+    /// # Errors
+    /// If the plugin is not loaded, fails on its settings, or the gateway is stopping.
+    pub async fn start_driver(&self, instance: &PluginInstance) -> Result<LiveDriver, PluginFault> {
+        if let Some(fault) = instance.plugin().load_fault() {
+            return Err(fault.clone());
+        }
+        let live = self.0.pool.run_on_own_worker(instance, |Worker { caller, .. }, instance| {
+            instance.0.usage.record_instantiation();
+            let live = caller.instantiate(instance, caller.limits.configure_timeout());
+            live.map(Box::new).inspect_err(|fault| report_fault(caller, instance, fault))
+        });
+        let live = Some(live.await??);
+        let cpu_share = CpuShare { used_until: Instant::now() };
+        Ok(LiveDriver { plugins: self.clone(), instance: instance.clone(), live, cpu_share, log: Vec::new() })
+    }
+}
+
+impl LiveDriver {
+    /// Passes one event to the driver. See `handle` in `wit/plugin.wit`.
+    ///
+    /// # Errors
+    /// Any fault ends the instance, as does dropping the future. All later calls then fail.
+    pub async fn handle(
+        &mut self,
+        event: DriverEvent,
+        elapsed_ms: u64,
+        commands: Vec<WaitingCommand>,
+    ) -> Result<DriverStep, PluginFault> {
+        let mut live = self.live.take().ok_or_else(|| PluginFault::Unavailable("its instance has ended".into()))?;
+        let call = move |Worker { caller, .. }: &mut Worker, instance: &PluginInstance| {
+            let stopwatch = CpuStopwatch::start_cached();
+            live.begin_call(stopwatch, caller.limits.call_timeout());
+            let step = driver::handle(&mut live, &event, elapsed_ms, &commands);
+            let cpu_time = stopwatch.stop(Instant::now());
+            (live, step.inspect_err(|fault| report_fault(caller, instance, fault)), cpu_time)
+        };
+        let is_isolated = self.cpu_share.is_exceeded(Instant::now());
+        let (mut live, step, cpu_time) = self.plugins.0.pool.run_on_worker(&self.instance, is_isolated, call).await?;
+        self.record_usage(cpu_time, live.memory_bytes());
+        self.log = live.take_log();
+        self.live = step.is_ok().then_some(live);
+        step
+    }
+
+    /// The lines that the driver logged during its last call.
+    #[must_use]
+    pub fn log(&self) -> &[LogLine] {
+        &self.log
+    }
+
+    fn record_usage(&mut self, cpu_time: Duration, memory_bytes: usize) {
+        self.cpu_share.charge(cpu_time, Instant::now());
+        let key = &self.instance.0;
+        key.usage.record_call();
+        key.usage.record_memory(memory_bytes);
+        key.usage.record_cpu_time(cpu_time);
+        key.subscription_usage.record_cpu_time(cpu_time);
+    }
+}
+
+fn report_fault(caller: &PluginCaller, instance: &PluginInstance, fault: &PluginFault) {
+    instance.isolate_if_over_limits(fault);
+    instance.0.subscription_usage.record_fault(fault, 1);
+    caller.report_fault(instance, fault);
+}
+
+/// A leaky bucket of CPU time.
+struct CpuShare {
+    /// The driver has used up its share of the time until then.
+    used_until: Instant,
+}
+
+impl CpuShare {
+    fn charge(&mut self, cpu_time: Duration, now: Instant) {
+        let used_until = self.used_until.max(now) + cpu_time * CPU_SHARE_DIVISOR;
+        // A driver that has calmed down should not pay for hours.
+        self.used_until = used_until.min(now + 2 * CPU_SHARE_PERIOD);
+    }
+
+    fn is_exceeded(&self, now: Instant) -> bool {
+        self.used_until > now + CPU_SHARE_PERIOD
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_load_exceeds_the_cpu_share() {
+        for (cpu_ms, calls, is_exceeded) in [(9, 1000, false), (45, 2, false), (45, 4, true), (12, 1000, true)] {
+            let mut now = Instant::now();
+            let mut share = CpuShare { used_until: now };
+            for _ in 0..calls {
+                now += Duration::from_millis(100);
+                share.charge(Duration::from_millis(cpu_ms), now);
+            }
+            assert_eq!(share.is_exceeded(now), is_exceeded, "{calls} calls of {cpu_ms} ms");
+            assert!(!share.is_exceeded(now + CPU_SHARE_PERIOD));
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Checks and evaluates the JavaScript expressions of rules.
+//!
+//! All expressions of a tenant share one instance of the script runner, because an instance takes more than a megabyte.
+//! Trials and checks use a second one, on the trial thread. Expressions are pure, and the runner compiles them on first
+//! use, so an instance can be replaced at any time and a call can be repeated.
+//!
+//! An exception affects only its row. The time and memory limits end the whole call, so its rows are repeated one by
+//! one to find the expression that is at fault. That expression is suspended for `plugins.quarantine_seconds`. The
+//! runner itself is never quarantined.
+
+mod batch;
+mod cells;
+mod evaluation;
+mod expression;
+
+use tidegate_base::message::Tenant;
+
+pub use self::batch::ExpressionBatch;
+use self::evaluation::Evaluation;
+pub use self::expression::Expression;
+use super::workers::thread::Worker;
+use super::{DeviceValue, PluginError, PluginFault, PluginInstance, Plugins, RuleMode};
+
+impl Plugins {
+    /// Checks the syntax and the names of each expression without running it. An error is meant for the rule's author,
+    /// and ends with the position if that is known.
+    pub async fn check_expressions(&self, tenant: &Tenant, expressions: &[Expression]) -> Vec<Result<(), String>> {
+        let mut results = Vec::with_capacity(expressions.len());
+        for expression in expressions {
+            let checked = self.check_expression(tenant, expression.clone()).await;
+            results.push(checked.unwrap_or_else(|fault| Err(format!("could not be checked: {fault}"))));
+        }
+        results
+    }
+
+    async fn check_expression(
+        &self,
+        tenant: &Tenant,
+        expression: Expression,
+    ) -> Result<Result<(), String>, PluginFault> {
+        let instance = self.expression_instance(tenant).await?;
+        let work = move |worker: &mut Worker, instance: &PluginInstance| {
+            let mut live = worker.take_or_instantiate(instance)?;
+            let checked = live.call_expressions(worker.caller.limits.configure_timeout(), |runner, store| {
+                runner.call_check(store, expression.source(), expression.parameters())
+            })?;
+            worker.cache.put(instance, live);
+            Ok(checked)
+        };
+        self.0.pool.run_on_trial_thread(&instance, work).await?
+    }
+
+    /// Returns a result for each row, in the order in which they were added. An exception is
+    /// [`PluginFault::Refused`], and so is a result that is not on/off, a finite number or a text.
+    pub async fn evaluate_expressions(
+        &self,
+        tenant: &Tenant,
+        mode: RuleMode,
+        batch: ExpressionBatch,
+    ) -> Vec<Result<DeviceValue, PluginFault>> {
+        let rows = batch.len();
+        match self.run_evaluation(tenant, mode, Evaluation::new(batch)).await {
+            Ok(evaluation) => evaluation.into_results(),
+            Err(fault) => vec![Err(fault); rows],
+        }
+    }
+
+    /// Queues the evaluation again after each time slice, so that it does not block the thread's other work.
+    async fn run_evaluation(
+        &self,
+        tenant: &Tenant,
+        mode: RuleMode,
+        mut evaluation: Evaluation,
+    ) -> Result<Evaluation, PluginFault> {
+        let pool = &self.0.pool;
+        while evaluation.skip_suspended() {
+            let instance = match self.expression_instance(tenant).await {
+                Ok(instance) => instance,
+                Err(PluginFault::Stopped) => return Err(PluginFault::Stopped),
+                Err(fault) => {
+                    // Otherwise every reading would wait for another attempt to compile the runner.
+                    evaluation.suspend_rest(&fault, pool.limits());
+                    break;
+                }
+            };
+            let work = move |worker: &mut Worker, instance: &PluginInstance| {
+                evaluation.run_time_slice(worker, instance);
+                evaluation
+            };
+            evaluation = match mode {
+                RuleMode::Live => pool.run_on_own_worker(&instance, work).await?,
+                RuleMode::Trial => pool.run_on_trial_thread(&instance, work).await?,
+            };
+        }
+        Ok(evaluation)
+    }
+
+    async fn expression_instance(&self, tenant: &Tenant) -> Result<PluginInstance, PluginFault> {
+        let runner = self.0.loader.expression_runner().await;
+        runner.and_then(|runner| self.unvalidated_instance(tenant, runner, "")).map_err(|error| match error {
+            PluginError::Fault { fault, .. } => fault,
+            error => PluginFault::Unavailable(error.to_string().into()),
+        })
+    }
+}

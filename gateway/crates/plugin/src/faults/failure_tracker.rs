@@ -1,0 +1,319 @@
+//! Decides for which sources a failing plugin is still called, and when it is quarantined.
+//!
+//! A payload can make a correct plugin crash, so a failure is first held against its source. Once a plugin fails too
+//! often, it is *restricted* for `plugins.quarantine_seconds`: it is no longer called for the sources on which it has
+//! crashed. It is quarantined only if it works for no source. Even then it is tried on other sources, and one success
+//! ends the quarantine.
+//!
+//! The errors that a decoder returns never count, and its input limits the time that crashes take
+//! (`input/scheduler.rs`). The built-in decoders bound their work, so that a hostile payload gives an error instead of
+//! a timeout.
+
+use std::hash::BuildHasher as _;
+use std::time::{Duration, Instant};
+
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::SourceId;
+
+use crate::{PluginFault, PluginLimits};
+
+/// With more sources than this, all are forgotten.
+const MAX_SOURCES: usize = 50_000;
+/// The share of a restriction that may be spent on failed calls for sources that have no result yet.
+const TRIAL_SHARE: f64 = 0.25;
+/// Replaces [`TRIAL_SHARE`] once a quarantine has outlasted one restriction.
+const RENEWED_TRIAL_SHARE: f64 = 0.02;
+
+/// How a plugin is protected from its sources.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailurePolicy {
+    /// The plugin of a subscription or rule, which delays its tenant's other messages while it runs.
+    Subscription,
+    /// An uploaded decoder. Its input limits the time that crashes take, so only a quarantine restricts it.
+    UploadedDecoder,
+    /// A built-in decoder, which unrelated inputs share, or a driver, which must recover without a person.
+    NeverQuarantined,
+}
+
+/// The latest result for a source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SourceResult {
+    Succeeded,
+    Refused,
+    Crashed,
+}
+
+/// Counts failures in a time window that starts with the first one.
+#[derive(Default)]
+struct FailureWindow {
+    since: Option<Instant>,
+    count: u32,
+}
+
+impl FailureWindow {
+    fn has_expired(&self, limits: &PluginLimits, now: Instant) -> bool {
+        self.since.is_some_and(|since| now.saturating_duration_since(since) >= period(limits))
+    }
+
+    /// Counts a failure, and returns whether the limit is reached.
+    fn record(&mut self, limits: &PluginLimits, now: Instant) -> bool {
+        if self.since.is_none() || self.has_expired(limits, now) {
+            *self = Self { since: Some(now), count: 0 };
+        }
+        self.count = self.count.saturating_add(1);
+        self.count >= limits.quarantine_faults
+    }
+}
+
+struct Restriction {
+    until: Instant,
+    /// The time that is left for sources without a result.
+    trial_time: Duration,
+}
+
+/// The recent results of one plugin in one tenant.
+#[derive(Default)]
+pub(crate) struct FailureTracker {
+    crashes: FailureWindow,
+    /// Refusals since the last success.
+    refusals: FailureWindow,
+    /// By the hash of the source.
+    sources: FastHashMap<u32, SourceResult>,
+    working_sources: usize,
+    restriction: Option<Restriction>,
+    last_crash: Option<PluginFault>,
+}
+
+impl FailureTracker {
+    pub(crate) fn record_success(&mut self, source: &SourceId) {
+        self.refusals = FailureWindow::default();
+        self.set(source, SourceResult::Succeeded);
+    }
+
+    /// Records that a subscription's plugin returned an error. Returns whether it must be quarantined.
+    pub(crate) fn record_refusal(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
+        self.set(source, SourceResult::Refused);
+        let is_broken = self.refusals.record(limits, now) && self.working_sources == 0;
+        if is_broken && self.restriction.is_none() {
+            self.restrict(TRIAL_SHARE, limits, now);
+        }
+        is_broken
+    }
+
+    /// Records a failed call. Returns whether the plugin must be quarantined.
+    pub(crate) fn record_crash(&mut self, crash: &Crash<'_>, limits: &PluginLimits, now: Instant) -> bool {
+        if self.restriction.is_none() && self.crashes.has_expired(limits, now) {
+            self.forget_failures();
+        }
+        self.last_crash = Some(crash.fault.clone());
+        let previous = crash.source.and_then(|source| self.set(source, SourceResult::Crashed));
+        if let (Some(restriction), None) = (&mut self.restriction, previous) {
+            restriction.trial_time = restriction.trial_time.saturating_sub(crash.duration);
+        }
+        if !self.crashes.record(limits, now) {
+            return false;
+        }
+        let is_broken = self.working_sources == 0
+            && match crash.policy {
+                FailurePolicy::Subscription => true,
+                FailurePolicy::UploadedDecoder => self.sources.len() > 1,
+                FailurePolicy::NeverQuarantined => false,
+            };
+        if self.restriction.is_none() && (is_broken || crash.policy == FailurePolicy::Subscription) {
+            self.restrict(TRIAL_SHARE, limits, now);
+        }
+        is_broken
+    }
+
+    /// Whether a call has failed in the current period.
+    pub(crate) fn has_crashed_recently(&self, limits: &PluginLimits, now: Instant) -> bool {
+        self.crashes.count > 0 && !self.crashes.has_expired(limits, now)
+    }
+
+    /// Starts or ends the restriction as needed, and returns whether there is one.
+    pub(crate) fn is_restricted(&mut self, is_quarantined: bool, limits: &PluginLimits, now: Instant) -> bool {
+        match &self.restriction {
+            Some(restriction) if now >= restriction.until => {
+                self.forget_failures();
+                if is_quarantined {
+                    self.restrict(RENEWED_TRIAL_SHARE, limits, now);
+                }
+            }
+            // The quarantine was stored. Without this pause, a plugin that causes restarts would run after each.
+            None if is_quarantined => self.restrict(0.0, limits, now),
+            _ => {}
+        }
+        self.restriction.is_some()
+    }
+
+    /// Whether a restricted plugin may be called for this source.
+    pub(crate) fn admits(
+        &self,
+        source: &SourceId,
+        policy: FailurePolicy,
+        is_quarantined: bool,
+        limits: &PluginLimits,
+    ) -> bool {
+        let is_decoder = policy != FailurePolicy::Subscription;
+        match self.sources.get(&self.key_of(source)) {
+            Some(SourceResult::Succeeded) => true,
+            Some(SourceResult::Refused) => !is_quarantined,
+            // In each period a decoder may crash again, to get past bad messages to the good ones behind them.
+            Some(SourceResult::Crashed) => {
+                is_decoder && (!is_quarantined || self.crashes.count < limits.quarantine_faults)
+            }
+            None => is_decoder || self.restriction.as_ref().is_none_or(|restriction| !restriction.trial_time.is_zero()),
+        }
+    }
+
+    /// The fault for a source that is not admitted, while the plugin is not in quarantine.
+    pub(crate) fn restriction_fault(&self) -> PluginFault {
+        let cause = self.last_crash.as_ref().map(|fault| format!(": {fault}")).unwrap_or_default();
+        PluginFault::Quarantined(format!("only for this source, until plugins.quarantine_seconds pass{cause}").into())
+    }
+
+    /// Ends the restriction, and gives every source another chance.
+    pub(crate) fn forget_failures(&mut self) {
+        self.sources.retain(|_, result| *result == SourceResult::Succeeded);
+        self.crashes = FailureWindow::default();
+        self.refusals = FailureWindow::default();
+        self.restriction = None;
+    }
+
+    fn restrict(&mut self, trial_share: f64, limits: &PluginLimits, now: Instant) {
+        let period = period(limits);
+        self.restriction = Some(Restriction { until: now + period, trial_time: period.mul_f64(trial_share) });
+    }
+
+    fn key_of(&self, source: &SourceId) -> u32 {
+        self.sources.hasher().hash_one(source) as u32
+    }
+
+    /// Returns the source's previous result.
+    fn set(&mut self, source: &SourceId, result: SourceResult) -> Option<SourceResult> {
+        if self.sources.len() >= MAX_SOURCES {
+            self.sources.clear();
+            self.working_sources = 0;
+        }
+        let previous = self.sources.insert(self.key_of(source), result);
+        self.working_sources += usize::from(result == SourceResult::Succeeded);
+        self.working_sources -= usize::from(previous == Some(SourceResult::Succeeded));
+        previous
+    }
+}
+
+/// A call that ended without results.
+pub(crate) struct Crash<'a> {
+    pub(crate) fault: &'a PluginFault,
+    /// `None` if it is not known which message caused it.
+    pub(crate) source: Option<&'a SourceId>,
+    pub(crate) duration: Duration,
+    pub(crate) policy: FailurePolicy,
+}
+
+fn period(limits: &PluginLimits) -> Duration {
+    Duration::from_secs(limits.quarantine_seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FailurePolicy::{NeverQuarantined, Subscription, UploadedDecoder};
+    use super::*;
+
+    fn limits() -> PluginLimits {
+        PluginLimits { quarantine_faults: 3, quarantine_seconds: 10, ..PluginLimits::default() }
+    }
+
+    fn crash(tracker: &mut FailureTracker, source: &str, policy: FailurePolicy, now: Instant) -> bool {
+        let (fault, source) = (PluginFault::Deadline, source.into());
+        let crash = Crash { fault: &fault, source: Some(&source), duration: Duration::from_secs(1), policy };
+        tracker.record_crash(&crash, &limits(), now)
+    }
+
+    /// Each word is a source, followed by `+` for a success, `-` for a refusal or `!` for a crash. Also returns whether
+    /// the sequence triggers quarantine.
+    fn replay(messages: &str, policy: FailurePolicy, now: Instant) -> (FailureTracker, bool) {
+        let mut tracker = FailureTracker::default();
+        let mut is_quarantined = false;
+        for message in messages.split(' ') {
+            let (source, sign) = message.split_at(1);
+            match sign {
+                "+" => tracker.record_success(&source.into()),
+                "-" => is_quarantined |= tracker.record_refusal(&source.into(), &limits(), now),
+                _ => is_quarantined |= crash(&mut tracker, source, policy, now),
+            }
+        }
+        (tracker, is_quarantined)
+    }
+
+    fn triggers_quarantine(messages: &str, policy: FailurePolicy) -> bool {
+        replay(messages, policy, Instant::now()).1
+    }
+
+    /// Those of the sources `a` to `e` for which a subscription's plugin is called.
+    fn admitted(tracker: &mut FailureTracker, is_quarantined: bool, now: Instant) -> String {
+        let is_restricted = tracker.is_restricted(is_quarantined, &limits(), now);
+        let admits = |source: &&str| {
+            !is_restricted || tracker.admits(&(*source).into(), Subscription, is_quarantined, &limits())
+        };
+        ["a", "b", "c", "d", "e"].into_iter().filter(admits).collect()
+    }
+
+    #[test]
+    fn failures_count_within_a_time_window() {
+        let (mut tracker, start) = (FailureTracker::default(), Instant::now());
+        let fail_at = |seconds| crash(&mut tracker, "a", Subscription, start + Duration::from_secs(seconds));
+        assert_eq!([0, 9, 10, 11, 12].map(fail_at), [false, false, false, false, true]);
+    }
+
+    #[test]
+    fn refusals_count_if_consecutive_and_no_source_works() {
+        for messages in ["a- a- a-", "a- b- c-", "a+ a- a- a-", "a+ b+ a- b- a- b-", "a- a- a+ a- b- a-"] {
+            assert!(triggers_quarantine(messages, Subscription), "{messages}");
+        }
+        for messages in
+            ["a- a- a+ a- a-", "b+ a- a- a- a- a-", "a+ b+ a- a- a- a-", "b+ a- a- a- b+ c- c- c-", "e+ a- b- c- d-"]
+        {
+            assert!(!triggers_quarantine(messages, Subscription), "{messages}");
+        }
+    }
+
+    #[test]
+    fn a_decoder_is_quarantined_only_if_it_is_uploaded_and_crashes_for_all_of_several_sources() {
+        assert!(triggers_quarantine("a! b! a!", UploadedDecoder));
+        assert!(!triggers_quarantine("a! b! a!", NeverQuarantined));
+        assert!(!triggers_quarantine("a+ a! a! a! a!", UploadedDecoder));
+        assert!(!triggers_quarantine("e+ a! b! c! d!", UploadedDecoder));
+    }
+
+    #[test]
+    fn crashes_exclude_only_their_sources_for_one_period() {
+        let start = Instant::now();
+        let (mut tracker, is_quarantined) = replay("e+ d- a! a! b!", Subscription, start);
+        assert!(!is_quarantined);
+        assert_eq!(admitted(&mut tracker, false, start), "cde");
+        assert_eq!(admitted(&mut tracker, false, start + Duration::from_secs(10)), "abcde");
+    }
+
+    #[test]
+    fn the_time_for_untried_sources_is_limited() {
+        let start = Instant::now();
+        let (mut tracker, is_quarantined) = replay("a! a! a! b! c!", Subscription, start);
+        assert!(is_quarantined);
+        assert_eq!(admitted(&mut tracker, true, start), "de");
+        crash(&mut tracker, "d", Subscription, start);
+        assert_eq!(admitted(&mut tracker, true, start), "");
+
+        let later = start + Duration::from_secs(10);
+        assert_eq!(admitted(&mut tracker, true, later), "abcde");
+        crash(&mut tracker, "a", Subscription, later);
+        assert_eq!(admitted(&mut tracker, true, later), "");
+    }
+
+    #[test]
+    fn a_stored_quarantine_starts_with_a_period_without_calls() {
+        let (mut tracker, start) = (FailureTracker::default(), Instant::now());
+        assert_eq!(admitted(&mut tracker, true, start), "");
+        assert_eq!(admitted(&mut tracker, true, start + Duration::from_secs(10)), "abcde");
+    }
+}

@@ -1,0 +1,166 @@
+//! Tracks the resource usage and failures of each plugin.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tidegate_base::clock::Clock;
+
+use super::failure_tracker::FailureTracker;
+use crate::PluginFault;
+use crate::host::functions::truncate;
+
+/// The resources that a plugin's instances have used since the plugin was loaded.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct PluginUsage {
+    /// Calls, including failed ones and their retries.
+    pub calls: u64,
+    /// Live instances created for those calls.
+    pub instances: u64,
+    /// Messages filtered or transformed.
+    pub messages: u64,
+    /// Messages that a filter dropped.
+    pub dropped: u64,
+    /// Messages that a processor counted as late.
+    pub late: u64,
+    /// Counts by fault kind: messages that got a fault, and failed calls whose messages were retried.
+    pub faults: [u64; PluginFault::KINDS.len()],
+    /// The CPU time of the calls, including the gateway's work around them.
+    pub cpu_time: Duration,
+    /// The linear memory of the largest instance, in bytes.
+    pub memory_bytes: u64,
+    /// The latest fault that was caused by the plugin.
+    pub last_fault: Option<LastFault>,
+}
+
+/// The most recent fault of a plugin.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LastFault {
+    /// Milliseconds since the epoch.
+    pub time_ms: i64,
+    /// [`PluginFault::kind`].
+    pub kind: &'static str,
+    /// The message of the fault, truncated.
+    pub reason: Box<str>,
+}
+
+impl PluginUsage {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.calls += other.calls;
+        self.instances += other.instances;
+        self.messages += other.messages;
+        self.dropped += other.dropped;
+        self.late += other.late;
+        for (sum, faults) in self.faults.iter_mut().zip(other.faults) {
+            *sum += faults;
+        }
+        self.cpu_time += other.cpu_time;
+        self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
+        let last_faults = [self.last_fault.take(), other.last_fault.clone()];
+        self.last_fault = last_faults.into_iter().flatten().max_by_key(|fault| fault.time_ms);
+    }
+}
+
+/// Once this many instances of a plugin have hit their limits, all its instances are treated as if they had.
+const MAX_TRACKED_OFFENDERS: usize = 1000;
+
+/// One tenant's use of one plugin.
+#[derive(Default)]
+pub(crate) struct TenantUsage {
+    calls: AtomicU64,
+    instances: AtomicU64,
+    messages: AtomicU64,
+    dropped: AtomicU64,
+    late: AtomicU64,
+    faults: [AtomicU64; PluginFault::KINDS.len()],
+    cpu_ns: AtomicU64,
+    memory_bytes: AtomicU64,
+    /// Whether `exceeded_limits` has entries. It is usually empty, and then the lock is skipped.
+    any_exceeded: AtomicBool,
+    /// The hashes of the instances that have ever hit the time or memory limit of a call.
+    exceeded_limits: Mutex<HashSet<u64>>,
+    failures: Mutex<FailureTracker>,
+    last_fault: Mutex<Option<LastFault>>,
+}
+
+impl TenantUsage {
+    pub(crate) fn record_messages(&self, messages: usize, dropped: usize) {
+        self.messages.fetch_add(messages as u64, Relaxed);
+        self.dropped.fetch_add(dropped as u64, Relaxed);
+    }
+
+    pub(crate) fn record_late(&self) {
+        self.late.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn record_call(&self) {
+        self.calls.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn record_instantiation(&self) {
+        self.instances.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn record_cpu_time(&self, cpu_time: Duration) {
+        self.cpu_ns.fetch_add(u64::try_from(cpu_time.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    pub(crate) fn record_memory(&self, memory_bytes: usize) {
+        self.memory_bytes.fetch_max(memory_bytes as u64, Relaxed);
+    }
+
+    /// The linear memory of the largest instance, or 0 before the first call.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        usize::try_from(self.memory_bytes.load(Relaxed)).unwrap_or(usize::MAX)
+    }
+
+    /// Permanently marks an instance as having hit the time or memory limit.
+    pub(crate) fn record_limit_exceeded(&self, instance_hash: u64) {
+        let mut hashes = self.exceeded_limits.lock();
+        if hashes.len() < MAX_TRACKED_OFFENDERS {
+            hashes.insert(instance_hash);
+        }
+        self.any_exceeded.store(true, Relaxed);
+    }
+
+    pub(crate) fn has_exceeded_limits(&self, instance_hash: u64) -> bool {
+        self.any_exceeded.load(Relaxed) && {
+            let hashes = self.exceeded_limits.lock();
+            hashes.contains(&instance_hash) || hashes.len() >= MAX_TRACKED_OFFENDERS
+        }
+    }
+
+    pub(crate) fn record_fault(&self, fault: &PluginFault, messages: usize) {
+        let kind = PluginFault::KINDS.iter().position(|kind| *kind == fault.kind());
+        self.faults[kind.expect("invariant: all kinds are known")].fetch_add(messages as u64, Relaxed);
+        // These faults say nothing about the plugin itself.
+        if !matches!(fault, PluginFault::Stopped | PluginFault::Quarantined(_) | PluginFault::Loading) {
+            let (time_ms, reason) = (Clock::system().now_ms(), truncate(&fault.to_string()).into());
+            *self.last_fault() = Some(LastFault { time_ms, kind: fault.kind(), reason });
+        }
+    }
+
+    fn last_fault(&self) -> MutexGuard<'_, Option<LastFault>> {
+        self.last_fault.lock()
+    }
+
+    pub(crate) fn failures(&self) -> MutexGuard<'_, FailureTracker> {
+        self.failures.lock()
+    }
+
+    pub(crate) fn snapshot(&self) -> PluginUsage {
+        PluginUsage {
+            calls: self.calls.load(Relaxed),
+            instances: self.instances.load(Relaxed),
+            messages: self.messages.load(Relaxed),
+            dropped: self.dropped.load(Relaxed),
+            late: self.late.load(Relaxed),
+            faults: std::array::from_fn(|kind| self.faults[kind].load(Relaxed)),
+            cpu_time: Duration::from_nanos(self.cpu_ns.load(Relaxed)),
+            memory_bytes: self.memory_bytes.load(Relaxed),
+            last_fault: self.last_fault().clone(),
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages, encode commands, talk to
+//! equipment, and run the code of rules.
+//!
+//! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
+//! busy decoder also gets live instances on idle threads. A failed call discards the live instance, and only the
+//! messages that cause the failure get a [`PluginFault`]. No other module uses wasmtime.
+//!
+//! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
+//! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
+//! and encoders get the gateway's time, as an argument, and drivers the time since their start.
+//!
+//! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
+//! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
+
+mod calls;
+mod configured_plugin;
+mod expressions;
+mod faults;
+mod host;
+pub mod loading;
+mod manager;
+pub mod model;
+mod sandbox;
+mod scripts;
+mod settings_error;
+#[cfg(test)]
+mod tests;
+mod workers;
+
+pub use self::calls::driver::{CommandResult, DriverEvent, DriverMessage, DriverStep, QueryAnswer, WaitingCommand};
+pub use self::calls::encoder::{EncodeRequest, EncodedCommand};
+pub use self::calls::live_driver::LiveDriver;
+use self::calls::outcome::Interest;
+pub use self::calls::outcome::{
+    BatchResults, DecodedObject, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
+};
+pub use self::calls::rule::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
+pub use self::calls::stateful::{StatefulEvent, StatefulInput};
+pub use self::calls::trials::{TrialResult, TrialRunner};
+pub use self::calls::verdict_cache::CachedVerdicts;
+pub use self::configured_plugin::PluginInstance;
+pub use self::expressions::{Expression, ExpressionBatch};
+use self::faults::quarantine::Quarantine;
+pub use self::faults::quarantine::{QuarantineChange, QuarantineEntry};
+pub use self::faults::usage_and_failures::{LastFault, PluginUsage};
+pub use self::host::functions::{LogLine, SourceDirectory};
+pub use self::host::notices::{DecoderNotices, Notice};
+pub use self::loading::built_ins::{BuiltInPlugin, built_ins, is_reserved_name};
+pub use self::loading::code_cache::digest;
+pub use self::loading::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
+use self::manager::configure_error;
+pub use self::manager::{MAX_SCRIPT_BYTES, PluginSource, Plugins};
+pub use self::model::announcement::{
+    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, TopicBinding,
+};
+pub use self::model::device_value::DeviceValue;
+pub use self::model::exchange::{ExchangeEntry, ExchangeLine};
+pub use self::model::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};
+pub use self::model::source_key::SourceKey;
+pub use self::sandbox::limits::PluginLimits;
+pub use self::scripts::position::ScriptPosition;
+pub use self::workers::pool::MAX_DECODING_TIME;

@@ -1,0 +1,522 @@
+//! A loaded plugin: its id, its world, and its compiled and linked code.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, Weak};
+
+use metrics::Histogram;
+use parking_lot::Mutex;
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::LogThrottle;
+use wasmtime::component::{Component, HasSelf, InstancePre, Linker};
+use wasmtime::{Engine, Store};
+
+use super::compiler::compilation_counter;
+use crate::PluginFault;
+use crate::calls::decoder::DecoderExports;
+use crate::faults::usage_and_failures::{PluginUsage, TenantUsage};
+use crate::host::functions::HostState;
+use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
+use crate::sandbox::bindings::discovery::tidegate::plugin::discovery;
+use crate::sandbox::bindings::filter::{Filter, FilterPre};
+use crate::sandbox::bindings::metadata::{Metadata, MetadataPre};
+use crate::sandbox::bindings::processor::{Processor, ProcessorPre};
+use crate::sandbox::bindings::script::exports::tidegate::plugin::{deciding, driving, encoding};
+use crate::sandbox::bindings::script::{ScriptRunner, ScriptRunnerPre};
+use crate::sandbox::bindings::transform::{Transform, TransformPre};
+use crate::sandbox::guest::Guest;
+
+/// The kind of a plugin, which is its world in `wit/plugin.wit`.
+#[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum World {
+    /// Decides which messages pass.
+    Filter,
+    /// Rewrites message bodies.
+    Transform,
+    /// Sets the headers of notifications.
+    Metadata,
+    /// Turns the raw messages of an input into objects.
+    Decoder,
+    /// Splits, combines or aggregates messages.
+    Processor,
+    /// Decides when a rule acts.
+    Rule,
+    /// Talks to equipment over TCP or a serial port, and decodes what it has read.
+    Driver,
+}
+
+/// Identifies one version of a plugin.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct PluginId {
+    /// The owner. `None` for built-in plugins, which all tenants can use.
+    pub tenant: Option<Tenant>,
+    /// Unique among the owner's plugins.
+    pub name: Arc<str>,
+    /// Starts at 1. Numbers are never reused.
+    pub version: u32,
+}
+
+/// A plugin in memory. Cheap to clone.
+#[derive(Clone)]
+pub struct Plugin(pub(crate) Arc<LoadedPlugin>);
+
+/// A weak reference to a [`Plugin`].
+#[derive(Clone)]
+pub struct WeakPlugin(Weak<LoadedPlugin>);
+
+impl WeakPlugin {
+    /// Returns the plugin if it is still in memory.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Plugin> {
+        self.0.upgrade().map(Plugin)
+    }
+}
+
+/// A plugin that is compiled and linked.
+pub(crate) struct LoadedPlugin {
+    id: PluginId,
+    code: PluginCode,
+    /// Whether the plugin imports functions, so that its results may depend on more than its arguments.
+    pub(crate) has_imports: bool,
+    /// Usage by tenant. An uploaded plugin has only one entry.
+    usages: Mutex<HashMap<Tenant, Arc<TenantUsage>>>,
+    /// The duration of a batch, including retries.
+    pub(crate) call_seconds: Histogram,
+    /// Keeps faults from flooding the log.
+    pub(crate) fault_log_throttle: LogThrottle,
+    /// Keeps the guest's own lines from flooding the log.
+    pub(crate) guest_log_throttle: Arc<LogThrottle>,
+}
+
+enum PluginCode {
+    Filter(FilterPre<HostState>),
+    Transform(TransformPre<HostState>),
+    Metadata(MetadataPre<HostState>),
+    /// A component of the world `codec` also has an encoder.
+    Decoder(DecoderPre<HostState>, Option<encoding::GuestIndices>),
+    Driver(DecoderPre<HostState>, driving::GuestIndices),
+    Processor(ProcessorPre<HostState>),
+    Rule(InstancePre<HostState>, deciding::GuestIndices),
+    /// The script runner, for the expressions of rules.
+    Expressions(ScriptRunnerPre<HostState>),
+    /// The script runner, with the script's world and text.
+    Script(ScriptRunnerPre<HostState>, World, Box<str>),
+    /// A plugin without code. Every call fails with this fault.
+    Placeholder(World, PluginFault),
+}
+
+impl World {
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Filter, Self::Transform, Self::Metadata, Self::Decoder, Self::Processor, Self::Rule, Self::Driver];
+
+    /// Whether such a plugin decodes the raw messages of an input.
+    #[must_use]
+    pub fn decodes(self) -> bool {
+        matches!(self, Self::Decoder | Self::Driver)
+    }
+
+    /// Whether the gateway stores a state for each source of such a plugin.
+    #[must_use]
+    pub fn has_stored_state(self) -> bool {
+        matches!(self, Self::Decoder | Self::Processor | Self::Rule | Self::Driver)
+    }
+
+    /// The name in `wit/plugin.wit`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Filter => "filter",
+            Self::Transform => "transform",
+            Self::Metadata => "metadata",
+            Self::Decoder => "decoder",
+            Self::Processor => "processor",
+            Self::Rule => "rule",
+            Self::Driver => "driver",
+        }
+    }
+
+    /// Parses a name from `wit/plugin.wit`.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|world| world.name() == name)
+    }
+
+    pub(crate) fn exported_interface(self) -> &'static str {
+        match self {
+            Self::Filter => "filtering",
+            Self::Transform => "transforming",
+            Self::Metadata => "describing",
+            Self::Decoder => "decoding",
+            Self::Processor => "processing",
+            Self::Rule => "deciding",
+            Self::Driver => "driving",
+        }
+    }
+
+    pub(crate) fn from_exported_interface(interface: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|world| world.exported_interface() == interface)
+    }
+
+    pub(crate) fn allowed_imports(self) -> &'static [&'static str] {
+        match self {
+            Self::Filter => &["types", "body-access", "source-access", "log"],
+            Self::Transform => &["types", "source-access", "log"],
+            Self::Metadata => &["types", "log"],
+            Self::Decoder | Self::Driver => {
+                &["types", "log", "notices", "sender", "values", "time-zones", "device-types", "commands", "discovery"]
+            }
+            Self::Processor => &["types", "source-access", "log", "time-zones"],
+            Self::Rule => &["device-types", "log", "time-zones"],
+        }
+    }
+}
+
+impl PluginId {
+    /// The id of a plugin that is embedded in the binary.
+    #[must_use]
+    pub fn built_in(name: &str) -> Self {
+        Self { tenant: None, name: name.into(), version: 1 }
+    }
+
+    /// The label for metrics that outlive the plugin. All uploaded plugins share one.
+    pub(crate) fn metric_label(&self) -> &str {
+        if self.tenant.is_some() { "uploaded" } else { &self.name }
+    }
+}
+
+impl fmt::Display for PluginId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.tenant {
+            None => f.write_str(&self.name),
+            Some(_) => write!(f, "{} version {}", self.name, self.version),
+        }
+    }
+}
+
+impl Plugin {
+    /// Links a component to the imports of its world. If `script` is given, the component must be the script runner.
+    /// The error names the missing import or export.
+    pub(crate) fn new(
+        engine: &Engine,
+        id: PluginId,
+        world: World,
+        component: &Component,
+        script: Option<&str>,
+        log_lines_per_second: u32,
+    ) -> Result<Self, String> {
+        let code = PluginCode::new(engine, world, component, script).map_err(|error| format!("{error:#}"))?;
+        let is_types = |name: &str| name.starts_with("tidegate:plugin/types@");
+        let has_imports = component.component_type().imports(engine).any(|(name, _)| !is_types(name));
+        Ok(Self::from_code(id, code, has_imports, log_lines_per_second))
+    }
+
+    /// Links the script runner for evaluating expressions.
+    pub(crate) fn for_expressions(engine: &Engine, id: PluginId, runner: &Component) -> Result<Self, String> {
+        let pre = link_like_script(engine, runner).and_then(ScriptRunnerPre::new);
+        let code = PluginCode::Expressions(pre.map_err(|error| format!("{error:#}"))?);
+        Ok(Self::from_code(id, code, true, 0))
+    }
+
+    /// A placeholder for a plugin that could not be loaded. Every call fails with [`PluginFault::Unavailable`].
+    #[must_use]
+    pub fn unavailable(id: PluginId, world: World, reason: &str) -> Self {
+        Self::from_code(id, PluginCode::Placeholder(world, PluginFault::Unavailable(reason.into())), false, 0)
+    }
+
+    /// A placeholder for a plugin that is not loaded yet. Every call fails with [`PluginFault::Loading`].
+    #[must_use]
+    pub fn loading(id: PluginId, world: World) -> Self {
+        Self::from_code(id, PluginCode::Placeholder(world, PluginFault::Loading), false, 0)
+    }
+
+    fn from_code(id: PluginId, code: PluginCode, has_imports: bool, log_lines_per_second: u32) -> Self {
+        compilation_counter(id.metric_label()).increment(0);
+        Self(Arc::new(LoadedPlugin {
+            usages: Mutex::default(),
+            call_seconds: metrics::histogram!("tidegate_plugin_call_seconds", "plugin" => id.metric_label().to_owned()),
+            id,
+            code,
+            has_imports,
+            fault_log_throttle: LogThrottle::new(1),
+            guest_log_throttle: Arc::new(LogThrottle::new(log_lines_per_second)),
+        }))
+    }
+
+    /// The owner, name and version.
+    #[must_use]
+    pub fn id(&self) -> &PluginId {
+        &self.0.id
+    }
+
+    /// Creates a weak reference.
+    #[must_use]
+    pub fn downgrade(&self) -> WeakPlugin {
+        WeakPlugin(Arc::downgrade(&self.0))
+    }
+
+    /// The kind of plugin.
+    #[must_use]
+    pub fn world(&self) -> World {
+        match self.0.code {
+            PluginCode::Filter(_) => World::Filter,
+            PluginCode::Transform(_) => World::Transform,
+            PluginCode::Metadata(_) => World::Metadata,
+            PluginCode::Decoder(..) => World::Decoder,
+            PluginCode::Driver(..) => World::Driver,
+            PluginCode::Processor(_) => World::Processor,
+            PluginCode::Rule(..) | PluginCode::Expressions(_) => World::Rule,
+            PluginCode::Script(_, world, _) | PluginCode::Placeholder(world, _) => world,
+        }
+    }
+
+    /// The names of the interfaces that the component imports.
+    #[must_use]
+    pub fn imports(&self) -> Vec<String> {
+        let Ok(pre) = self.0.code.instance_pre() else { return Vec::new() };
+        pre.component().component_type().imports(pre.engine()).map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// The fault of a placeholder, or `None` if the plugin can be called.
+    pub(crate) fn load_fault(&self) -> Option<&PluginFault> {
+        self.0.code.instance_pre().err()
+    }
+}
+
+impl PartialEq for Plugin {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || (self.id(), self.load_fault()) == (other.id(), other.load_fault())
+    }
+}
+
+impl Eq for Plugin {}
+
+impl Hash for Plugin {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id().hash(state);
+    }
+}
+
+impl fmt::Debug for Plugin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.id())
+    }
+}
+
+impl LoadedPlugin {
+    /// Creates the store for one instance.
+    pub(crate) fn new_store(&self, host: HostState) -> Result<Store<HostState>, PluginFault> {
+        Ok(Store::new(self.code.instance_pre().map_err(Clone::clone)?.engine(), host))
+    }
+
+    pub(crate) fn is_script(&self) -> bool {
+        matches!(self.code, PluginCode::Script(..) | PluginCode::Expressions(_))
+    }
+
+    /// The text of the script.
+    pub(crate) fn script(&self) -> Option<&str> {
+        if let PluginCode::Script(.., text) = &self.code { Some(text) } else { None }
+    }
+
+    /// Whether the code runs in the interpreter.
+    pub(crate) fn is_interpreted(&self) -> bool {
+        self.code.instance_pre().is_ok_and(|pre| pre.engine().is_pulley())
+    }
+
+    /// Instantiates and configures the plugin. The inner error is the guest's rejection of the settings.
+    pub(crate) fn configure(
+        &self,
+        store: &mut Store<HostState>,
+        settings: &str,
+    ) -> wasmtime::Result<Result<Guest, String>> {
+        Ok(match &self.code {
+            PluginCode::Filter(pre) => {
+                let filter = pre.instantiate(&mut *store)?;
+                let interest = filter.tidegate_plugin_filtering().call_configure(store, settings)?;
+                interest.map(|interest| Guest::filter(filter, interest))
+            }
+            PluginCode::Transform(pre) => {
+                let transform = pre.instantiate(&mut *store)?;
+                let interest = transform.tidegate_plugin_transforming().call_configure(store, settings)?;
+                interest.map(|interest| Guest::Transform(transform, interest))
+            }
+            PluginCode::Metadata(pre) => {
+                let metadata = pre.instantiate(&mut *store)?;
+                let interest = metadata.tidegate_plugin_describing().call_configure(store, settings)?;
+                interest.map(|interest| Guest::Metadata(metadata, interest))
+            }
+            PluginCode::Decoder(pre, encoder) => {
+                let instance = pre.instance_pre().instantiate(&mut *store)?;
+                let decoder = Decoder::new(&mut *store, &instance)?;
+                let encoder = encoder.as_ref().map(|encoder| encoder.load(&mut *store, &instance)).transpose()?;
+                configure_decoder(DecoderExports::Component(decoder, encoder), store, Some(settings))?
+            }
+            PluginCode::Driver(pre, driver) => {
+                let instance = pre.instance_pre().instantiate(&mut *store)?;
+                let decoder = Decoder::new(&mut *store, &instance)?;
+                let driver = driver.load(&mut *store, &instance)?;
+                configure_decoder(DecoderExports::Driver(decoder, driver), store, Some(settings))?
+            }
+            PluginCode::Processor(pre) => {
+                configure_processor(pre.instantiate(&mut *store)?, store, Some(settings), false)?
+            }
+            PluginCode::Rule(pre, rule) => {
+                let instance = pre.instantiate(&mut *store)?;
+                configure_rule(rule.load(&mut *store, &instance)?, store, Some(settings))?
+            }
+            PluginCode::Expressions(pre) => {
+                let runner = pre.instantiate(&mut *store)?.tidegate_script_runner_expressions().clone();
+                // The first call prepares the instance, which must not count against an expression's time limit.
+                runner.call_evaluate(store, &[], (&[], &[], &[]))?;
+                Ok(Guest::Expressions(runner))
+            }
+            PluginCode::Script(pre, world, text) => configure_script(pre, *world, text, store, settings)?,
+            PluginCode::Placeholder(_, fault) => wasmtime::bail!("{fault}"),
+        })
+    }
+
+    pub(crate) fn tenant_usage(&self, tenant: &Tenant) -> Arc<TenantUsage> {
+        let mut usages = self.usages.lock();
+        Arc::clone(usages.entry(tenant.clone()).or_default())
+    }
+
+    /// The usage by one tenant, or by all tenants.
+    pub(crate) fn usage(&self, tenant: Option<&Tenant>) -> PluginUsage {
+        let usages = self.usages.lock();
+        let selected = usages.iter().filter(|(using_tenant, _)| tenant.is_none_or(|tenant| tenant == *using_tenant));
+        let mut sum = PluginUsage::default();
+        selected.for_each(|(_, tenant_usage)| sum.add(&tenant_usage.snapshot()));
+        sum
+    }
+}
+
+/// With empty settings, the script is only compiled.
+fn configure_script(
+    pre: &ScriptRunnerPre<HostState>,
+    world: World,
+    text: &str,
+    store: &mut Store<HostState>,
+    settings: &str,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let settings = Some(settings).filter(|settings| !settings.is_empty());
+    let instance = pre.instance_pre().instantiate(&mut *store)?;
+    let runner = ScriptRunner::new(&mut *store, &instance)?;
+    let loading = runner.tidegate_script_runner_script_loading();
+    let loaded = match world {
+        World::Decoder => loading.call_load_decoder(&mut *store, text)?,
+        World::Driver => loading.call_load_driver(&mut *store, text)?,
+        World::Processor => loading.call_load_processor(&mut *store, text)?,
+        World::Rule => loading.call_load_rule(&mut *store, text)?,
+        World::Filter | World::Transform | World::Metadata => {
+            let stateful = runner.tidegate_script_runner_scripting().call_configure(store, text, settings)?;
+            return Ok(stateful.map(|stateful| Guest::script(runner, world, stateful)));
+        }
+    };
+    match (loaded, world) {
+        (Err(error), _) => Ok(Err(error)),
+        (Ok(()), World::Decoder | World::Driver) => {
+            configure_decoder(DecoderExports::Script(Box::new(runner)), store, settings)
+        }
+        // The runner exports the same interfaces as components of these worlds.
+        (Ok(()), World::Rule) => configure_rule(runner.tidegate_plugin_deciding().clone(), store, settings),
+        (Ok(()), _) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true),
+    }
+}
+
+/// `settings` is `None` for a script that should only be compiled.
+fn configure_decoder(
+    decoder: DecoderExports,
+    store: &mut Store<HostState>,
+    settings: Option<&str>,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let Some(settings) = settings else { return Ok(Ok(Guest::Decoder(decoder, Arc::default()))) };
+    let source_key = decoder.configure(store, settings)?;
+    Ok(source_key.and_then(|source_key| Guest::decoder(decoder, source_key)))
+}
+
+/// See [`configure_decoder`].
+fn configure_processor(
+    processor: Processor,
+    store: &mut Store<HostState>,
+    settings: Option<&str>,
+    is_script: bool,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let configured = settings.map(|settings| processor.tidegate_plugin_processing().call_configure(store, settings));
+    Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Processor { processor, is_script }))
+}
+
+/// See [`configure_decoder`].
+fn configure_rule(
+    rule: deciding::Guest,
+    store: &mut Store<HostState>,
+    settings: Option<&str>,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let configured = settings.map(|settings| rule.call_configure(store, settings));
+    Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Rule(rule)))
+}
+
+/// Offers all imports of the script runner, and `discovery`. The loader has refused a component that imports more than
+/// its world allows.
+fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
+    let mut linker = Linker::new(engine);
+    ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    linker.instantiate_pre(component)
+}
+
+impl PluginCode {
+    /// The linked component, or the fault of a placeholder.
+    fn instance_pre(&self) -> Result<&InstancePre<HostState>, &PluginFault> {
+        match self {
+            Self::Filter(pre) => Ok(pre.instance_pre()),
+            Self::Transform(pre) => Ok(pre.instance_pre()),
+            Self::Metadata(pre) => Ok(pre.instance_pre()),
+            Self::Decoder(pre, _) | Self::Driver(pre, _) => Ok(pre.instance_pre()),
+            Self::Processor(pre) => Ok(pre.instance_pre()),
+            Self::Rule(pre, _) => Ok(pre),
+            Self::Script(pre, ..) | Self::Expressions(pre) => Ok(pre.instance_pre()),
+            Self::Placeholder(_, fault) => Err(fault),
+        }
+    }
+
+    fn new(engine: &Engine, world: World, component: &Component, script: Option<&str>) -> wasmtime::Result<Self> {
+        if let Some(text) = script {
+            let pre = ScriptRunnerPre::new(link_like_script(engine, component)?)?;
+            return Ok(Self::Script(pre, world, text.into()));
+        }
+        let mut linker = Linker::new(engine);
+        match world {
+            World::Filter => {
+                Filter::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+                FilterPre::new(linker.instantiate_pre(component)?).map(Self::Filter)
+            }
+            World::Transform => {
+                Transform::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+                TransformPre::new(linker.instantiate_pre(component)?).map(Self::Transform)
+            }
+            World::Metadata => {
+                Metadata::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+                MetadataPre::new(linker.instantiate_pre(component)?).map(Self::Metadata)
+            }
+            World::Decoder => {
+                let pre = link_like_script(engine, component)?;
+                let encoder = encoding::GuestIndices::new(&pre).ok();
+                Ok(Self::Decoder(DecoderPre::new(pre)?, encoder))
+            }
+            World::Driver => {
+                let pre = link_like_script(engine, component)?;
+                let driver = driving::GuestIndices::new(&pre)?;
+                Ok(Self::Driver(DecoderPre::new(pre)?, driver))
+            }
+            World::Rule => {
+                let pre = link_like_script(engine, component)?;
+                let rule = deciding::GuestIndices::new(&pre)?;
+                Ok(Self::Rule(pre, rule))
+            }
+            World::Processor => {
+                Processor::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+                ProcessorPre::new(linker.instantiate_pre(component)?).map(Self::Processor)
+            }
+        }
+    }
+}

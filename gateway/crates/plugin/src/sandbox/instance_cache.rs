@@ -1,0 +1,263 @@
+//! The live instances of one worker thread.
+//!
+//! Stateful instances live as long as their subscription, and [`StatefulLimit`] bounds their number. Stateless
+//! instances are cached up to a capacity, and are evicted from the tenant that has the most.
+//!
+//! A filter that loses its state lets the wrong messages through, so a subscription that would exceed the limit is
+//! refused. If a database already exceeds it, the least recently used instance loses its state.
+//!
+//! The cache is not a plain LRU cache: messages call the instances in a cycle, so LRU would evict each one just before
+//! its next use. Instead, a full cache admits only a few of the new instances.
+
+use std::collections::HashMap;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use lru::LruCache;
+use metrics::{Counter, counter};
+use tidegate_base::message::Tenant;
+
+use super::guest::LiveInstance;
+use crate::{Plugin, PluginInstance};
+
+/// When the cache is full and the tenant with the most instances adds another, only one in this many is admitted. It
+/// replaces that tenant's least recently used instance.
+const ADMIT_ONE_IN: usize = 8;
+/// The number of scripts for which an evicted instance is kept, to be reused with other settings.
+const MAX_SPARES: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
+
+/// Limits the stateful instances across all threads and tenants.
+pub(crate) struct StatefulLimit {
+    in_use: AtomicUsize,
+    max: usize,
+}
+
+/// A permit from [`StatefulLimit`]. It is acquired when an instance is configured for a subscription, and released with
+/// the last handle.
+pub(crate) struct StatefulPermit(Arc<StatefulLimit>);
+
+impl StatefulLimit {
+    pub(crate) fn new(max: usize) -> Arc<Self> {
+        Arc::new(Self { in_use: AtomicUsize::new(0), max })
+    }
+
+    pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<StatefulPermit> {
+        let increment = |in_use| (in_use < self.max).then_some(in_use + 1);
+        self.in_use.fetch_update(Relaxed, Relaxed, increment).ok().map(|_| StatefulPermit(Arc::clone(self)))
+    }
+
+    /// Acquires a permit even above the limit, for subscriptions that existed before the limit was set.
+    pub(crate) fn force_acquire(self: &Arc<Self>) -> StatefulPermit {
+        self.in_use.fetch_add(1, Relaxed);
+        StatefulPermit(Arc::clone(self))
+    }
+
+    /// The number of permits in use, if it is above the limit.
+    pub(crate) fn count_if_exceeded(&self) -> Option<usize> {
+        Some(self.in_use.load(Relaxed)).filter(|in_use| *in_use > self.max)
+    }
+
+    pub(crate) fn max(&self) -> usize {
+        self.max
+    }
+}
+
+impl Drop for StatefulPermit {
+    fn drop(&mut self) {
+        self.0.in_use.fetch_sub(1, Relaxed);
+    }
+}
+
+/// See the module documentation.
+pub(crate) struct InstanceCache {
+    stateless: TenantInstances,
+    stateful: TenantInstances,
+    /// Evicted script instances. Reconfiguring one takes a tenth of the time of creating a new one.
+    spares: LruCache<Plugin, LiveInstance>,
+    stateful_limit: Arc<StatefulLimit>,
+    /// The limit on stateless instances. It also applies to stateful ones while [`StatefulLimit`] is exceeded.
+    capacity: usize,
+    idle_timeout: Duration,
+    admission_attempts: usize,
+    /// With more stateful instances than this, those of deleted subscriptions are swept.
+    sweep_threshold: usize,
+}
+
+impl InstanceCache {
+    pub(crate) fn new(capacity: NonZeroUsize, idle_timeout: Duration, stateful_limit: Arc<StatefulLimit>) -> Self {
+        let (stateless, stateful) = (TenantInstances::default(), TenantInstances::default());
+        let spares = LruCache::new(MAX_SPARES);
+        Self {
+            stateless,
+            stateful,
+            spares,
+            stateful_limit,
+            capacity: capacity.get(),
+            idle_timeout,
+            admission_attempts: 0,
+            sweep_threshold: 0,
+        }
+    }
+
+    /// Removes an instance from the cache for a call.
+    pub(crate) fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        if instance.keeps_state() { self.stateful.take(instance) } else { self.stateless.take(instance) }
+    }
+
+    /// Takes a stateless instance of the same script that has other settings.
+    pub(crate) fn take_spare(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        if instance.keeps_state() { None } else { self.spares.pop(instance.plugin()) }
+    }
+
+    /// Returns an instance after a call, or adds a new one.
+    pub(crate) fn put(&mut self, instance: &PluginInstance, live: LiveInstance) {
+        if instance.keeps_state() {
+            self.put_stateful(instance, live);
+        } else if self.stateless.count < self.capacity || self.try_evict_for(instance.tenant()) {
+            self.stateless.push(instance, live);
+        } else {
+            self.keep_as_spare(instance, live);
+        }
+    }
+
+    fn keep_as_spare(&mut self, instance: &PluginInstance, live: LiveInstance) {
+        if instance.plugin().0.is_script() {
+            self.spares.put(instance.plugin().clone(), live);
+        }
+    }
+
+    /// Tries to evict a stateless instance so that `tenant` can add one. A tenant with many instances never evicts from
+    /// one with few.
+    ///
+    /// Messages call all instances in a cycle. With plain LRU and one instance more than the capacity, each would be
+    /// evicted just before its next use. So most new instances are not admitted.
+    fn try_evict_for(&mut self, tenant: &Tenant) -> bool {
+        let Some(largest) = self.stateless.largest_tenant() else { return true };
+        if largest == *tenant {
+            self.admission_attempts += 1;
+            if !self.admission_attempts.is_multiple_of(ADMIT_ONE_IN) {
+                return false;
+            }
+        }
+        if let Some((instance, live)) = self.stateless.pop_oldest(&largest) {
+            self.keep_as_spare(&instance, live);
+        }
+        true
+    }
+
+    fn put_stateful(&mut self, instance: &PluginInstance, live: LiveInstance) {
+        self.stateful.push(instance, live);
+        if self.stateful.count > self.sweep_threshold {
+            self.stateful.drop_unowned();
+            self.sweep_threshold = self.capacity.max(2 * self.stateful.count);
+        }
+        if self.stateful_limit.count_if_exceeded().is_some()
+            && self.stateful.count > self.capacity
+            && let Some(largest) = self.stateful.largest_tenant()
+        {
+            drop(self.stateful.pop_oldest(&largest));
+            state_lost_counter("eviction").increment(1);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        state_lost_counter("trap").increment(self.stateful.count as u64);
+        (self.stateless, self.stateful) = (TenantInstances::default(), TenantInstances::default());
+        self.spares.clear();
+    }
+
+    /// The time until the next instance becomes idle.
+    pub(crate) fn time_until_expiry(&self) -> Option<Duration> {
+        let instances = self.stateless.tenants.values().chain(self.stateful.tenants.values());
+        let oldest = instances.filter_map(LruCache::peek_lru).map(|(_, live)| live);
+        oldest
+            .chain(self.spares.peek_lru().map(|(_, live)| live))
+            .map(|live| self.idle_timeout.saturating_sub(live.last_used.elapsed()))
+            .min()
+    }
+
+    /// Drops idle instances. A stateful one is only dropped if its subscription is gone too.
+    pub(crate) fn drop_idle(&mut self) {
+        self.stateless.drop_idle(self.idle_timeout, |_| true);
+        self.stateful.drop_idle(self.idle_timeout, |instance| !is_owned(instance));
+        while self.spares.peek_lru().is_some_and(|(_, live)| live.last_used.elapsed() >= self.idle_timeout) {
+            self.spares.pop_lru();
+        }
+    }
+}
+
+/// Instances by tenant, in LRU order.
+#[derive(Default)]
+struct TenantInstances {
+    tenants: HashMap<Tenant, LruCache<PluginInstance, LiveInstance>>,
+    count: usize,
+}
+
+impl TenantInstances {
+    fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        let live = self.tenants.get_mut(instance.tenant())?.pop(instance);
+        self.count -= usize::from(live.is_some());
+        live
+    }
+
+    fn push(&mut self, instance: &PluginInstance, live: LiveInstance) {
+        if !self.tenants.contains_key(instance.tenant()) {
+            self.tenants.insert(instance.tenant().clone(), LruCache::unbounded());
+        }
+        let instances = self.tenants.get_mut(instance.tenant()).expect("invariant: it was just inserted");
+        self.count += usize::from(instances.push(instance.without_permit(), live).is_none());
+    }
+
+    fn largest_tenant(&self) -> Option<Tenant> {
+        self.tenants.iter().max_by_key(|(_, instances)| instances.len()).map(|(tenant, _)| tenant.clone())
+    }
+
+    fn pop_oldest(&mut self, tenant: &Tenant) -> Option<(PluginInstance, LiveInstance)> {
+        let oldest = self.tenants.get_mut(tenant)?.pop_lru();
+        self.count -= usize::from(oldest.is_some());
+        oldest
+    }
+
+    /// Drops the instances that are idle and for which `can_drop` returns true.
+    fn drop_idle(&mut self, idle_timeout: Duration, can_drop: impl Fn(&PluginInstance) -> bool) {
+        for instances in self.tenants.values_mut() {
+            // Visit each instance at most once. One that is kept is checked again after another idle timeout.
+            for _ in 0..instances.len() {
+                if instances.peek_lru().is_none_or(|(_, live)| live.last_used.elapsed() < idle_timeout) {
+                    break;
+                }
+                if let Some((instance, mut live)) = instances.pop_lru() {
+                    if can_drop(&instance) {
+                        self.count -= 1;
+                    } else {
+                        live.last_used = Instant::now();
+                        instances.push(instance, live);
+                    }
+                }
+            }
+        }
+    }
+
+    fn drop_unowned(&mut self) {
+        for instances in self.tenants.values_mut() {
+            // Move the instances instead of cloning them, since a clone would count as an owner.
+            let (owned, unowned): (Vec<_>, Vec<_>) =
+                std::iter::from_fn(|| instances.pop_lru()).partition(|(instance, _)| is_owned(instance));
+            self.count -= unowned.len();
+            owned.into_iter().for_each(|(instance, live)| drop(instances.push(instance, live)));
+        }
+    }
+}
+
+/// Whether a subscription or an in-flight message still holds the instance.
+fn is_owned(instance: &PluginInstance) -> bool {
+    Arc::strong_count(&instance.0) > 1
+}
+
+/// Counts stateful instances that were dropped with their state.
+pub(crate) fn state_lost_counter(reason: &'static str) -> Counter {
+    counter!("tidegate_plugin_state_lost_total", "reason" => reason)
+}

@@ -1,0 +1,189 @@
+//! One thread of the worker pool: its queue of jobs, and how long it stays with one batch.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::time::Instant;
+
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::calls::caller::{CallLimits, CallResults, PluginCaller};
+use crate::host::functions::CallBatch;
+use crate::loading::compiler::lower_priority;
+use crate::sandbox::cpu_time::CpuStopwatch;
+use crate::sandbox::guest::{LiveInstance, PluginCall};
+use crate::sandbox::instance_cache::InstanceCache;
+use crate::{BatchResults, PluginFault, PluginInstance};
+
+/// A batch is not continued once its results have this size. See [`PluginCall::buffered_bytes`].
+pub(crate) const MAX_BUFFERED_BYTES: usize = 8 << 20;
+
+/// The unprocessed rest of a batch, with the batch's index in the request.
+pub(crate) struct PendingBatch<C: PluginCall> {
+    pub(crate) index: usize,
+    pub(crate) instance: PluginInstance,
+    pub(crate) batch: CallBatch<C::Input>,
+    /// The worker for this part of a split batch.
+    pub(crate) worker: Option<usize>,
+    /// What is left of its share of [`MAX_BUFFERED_BYTES`].
+    pub(crate) remaining_bytes: usize,
+}
+
+fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
+    results.iter().flatten().map(C::buffered_bytes).sum()
+}
+
+type Job = Box<dyn FnOnce(&mut Worker) + Send>;
+
+pub(crate) enum WorkerCommand {
+    Run(Job),
+    /// Wakes the thread so that it sees that the pool is stopped.
+    Stop,
+}
+
+/// The queue of one worker. The channel has capacity for all permits plus the stop command, so sending never blocks.
+pub(crate) struct WorkerQueue {
+    pub(crate) capacity: usize,
+    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) commands: SyncSender<WorkerCommand>,
+}
+
+impl WorkerQueue {
+    /// Whether no job is queued or running.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.permits.available_permits() == self.capacity
+    }
+
+    /// Waits for a slot in the queue and submits a job. If the job is dropped, the reply channel closes.
+    pub(crate) async fn submit<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Worker) -> T + Send + 'static,
+    ) -> Result<oneshot::Receiver<T>, PluginFault> {
+        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?;
+        let (reply, receiver) = oneshot::channel();
+        let job = Box::new(move |worker: &mut Worker| {
+            if !reply.is_closed() {
+                let result = work(worker);
+                // The caller must find the worker idle when it submits its next batch.
+                drop(permit);
+                let _ = reply.send(result);
+            }
+        });
+        self.commands.try_send(WorkerCommand::Run(job)).map_err(|_| PluginFault::Stopped)?;
+        Ok(receiver)
+    }
+}
+
+/// The state of one worker thread.
+pub(crate) struct Worker {
+    pub(crate) caller: Arc<PluginCaller>,
+    pub(crate) cache: InstanceCache,
+}
+
+impl Worker {
+    pub(crate) fn run_at_low_priority(self, inbox: &Receiver<WorkerCommand>) {
+        if let Err(error) = lower_priority() {
+            tracing::warn!(%error, "could not lower the priority of the thread for plugin trials");
+        }
+        self.run(inbox);
+    }
+
+    pub(crate) fn run(mut self, inbox: &Receiver<WorkerCommand>) {
+        loop {
+            let command = match self.cache.time_until_expiry() {
+                None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                Some(timeout) => inbox.recv_timeout(timeout),
+            };
+            match command {
+                _ if self.caller.stopped.load(Relaxed) => return,
+                Ok(WorkerCommand::Run(job)) => self.run_job(job),
+                Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            self.cache.drop_idle();
+        }
+    }
+
+    fn run_job(&mut self, job: Job) {
+        let caller = Arc::clone(&self.caller);
+        let _ticking = caller.ticker.keep_ticking();
+        if catch_unwind(AssertUnwindSafe(|| job(self))).is_err() {
+            tracing::error!("a plugin call panicked; the thread's instances are dropped");
+            self.cache.clear();
+        }
+    }
+
+    /// Takes a live instance from the cache, or creates one. A failure does not count towards a quarantine.
+    pub(crate) fn take_or_instantiate(&mut self, instance: &PluginInstance) -> Result<LiveInstance, PluginFault> {
+        match self.cache.take(instance) {
+            Some(live) => Ok(live),
+            None => self.caller.instantiate(instance, self.caller.limits.configure_timeout()),
+        }
+    }
+
+    /// Processes batches for about as long as one call may take. The rest is queued again, behind other work for this
+    /// thread. Each successful result is passed through `finish`, with its message.
+    pub(crate) fn run_batches<C: PluginCall, T>(
+        &mut self,
+        batches: Vec<PendingBatch<C>>,
+        finish: impl Fn(&C::Input, C::Output) -> T,
+    ) -> Vec<(PendingBatch<C>, BatchResults<T>)> {
+        let deadline = Instant::now() + self.caller.limits.call_timeout();
+        let mut batch_results = Vec::with_capacity(batches.len());
+        for mut pending in batches {
+            let has_time = batch_results.is_empty() || Instant::now() < deadline;
+            let results = if has_time { self.run_batch::<C>(&mut pending, deadline) } else { BatchResults::default() };
+            let pairs = pending.batch.messages().iter().zip(results.per_message);
+            let per_message = pairs.map(|(message, result)| Ok(finish(message, result?))).collect();
+            batch_results.push((pending, BatchResults { per_message, cpu_time: results.cpu_time }));
+        }
+        batch_results
+    }
+
+    /// Processes messages until `deadline`, but at least one. Stops early if the instance has to move to the isolation
+    /// worker.
+    fn run_batch<C: PluginCall>(
+        &mut self,
+        pending: &mut PendingBatch<C>,
+        deadline: Instant,
+    ) -> BatchResults<C::Output> {
+        let PendingBatch { instance, batch, remaining_bytes, .. } = pending;
+        let stopwatch = CpuStopwatch::start_cached();
+        let mut call_stopwatch = stopwatch;
+        let was_isolated = instance.has_exceeded_limits();
+        let call_limits = CallLimits::for_instance(instance);
+        let mut live = self.cache.take(instance).or_else(|| {
+            let mut spare = self.cache.take_spare(instance)?;
+            spare.reconfigure(instance, self.caller.instantiate_timeout(instance)).then_some(spare)
+        });
+        let mut per_message = Vec::new();
+        while let Some(rest) = batch.skip(per_message.len()) {
+            if !per_message.is_empty() {
+                let is_full = *remaining_bytes == 0;
+                if is_full || Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
+                    break;
+                }
+                call_stopwatch = CpuStopwatch::start_cached();
+            }
+            let mut results = self.caller.call_with_retry::<C>(
+                instance,
+                &mut live,
+                &call_limits.take_for_one_call(&rest),
+                call_stopwatch,
+                deadline,
+            );
+            *remaining_bytes = remaining_bytes.saturating_sub(buffered_bytes::<C>(&results));
+            per_message.append(&mut results);
+        }
+        if let Some(live) = live {
+            self.cache.put(instance, live);
+        }
+        self.caller.record_results::<C>(instance, &per_message);
+        let finished_at = Instant::now();
+        let cpu_time = stopwatch.stop(finished_at);
+        instance.plugin().0.call_seconds.record(finished_at - stopwatch.started);
+        instance.0.usage.record_cpu_time(cpu_time);
+        BatchResults { per_message, cpu_time }
+    }
+}
