@@ -28,7 +28,6 @@ pub mod access;
 pub mod admin;
 pub mod broker;
 pub mod cli;
-pub mod client;
 pub mod core;
 pub mod cumulocity;
 pub mod dsh;

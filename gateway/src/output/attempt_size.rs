@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::failure::Suspicion;
 
 /// A failure that takes this long may be the timeout of a proxy or of the server.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::net::backoff::equal_jitter;
-use crate::client::failure::PushFailure;
+use tidegate_client::failure::PushFailure;
 
 /// Upper bound of the backoff after the first failure.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ impl PushFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::failure::PushFailureKind;
+    use tidegate_client::failure::PushFailureKind;
 
     const MAX_BACKOFF: Duration = Duration::from_secs(60);
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::client::failure::Suspicion;
+use tidegate_client::failure::Suspicion;
 
 /// How often a message must fail before the first probe.
 pub(super) const FAILURES_BEFORE_PROBE: u32 = 5;

@@ -32,8 +32,10 @@ use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::random::random_fraction;
 use tidegate_base::telemetry::LogThrottle;
 use tidegate_base::telemetry::push_requests;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::failure::Suspicion;
 use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};
 use crate::engine::writer::Writer;
 

@@ -21,7 +21,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
-use crate::client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::PushEndpoint;
 
 const TABLE_SLOTS: usize = 1 << 15;
 /// How often the descendants of one message may pass an output. A decoder may end the cycle after a round or two.

@@ -7,13 +7,13 @@ use std::borrow::Cow;
 
 use percent_encoding::{percent_decode_str, percent_encode_byte, utf8_percent_encode};
 
-use crate::client::mqtt::strings::is_disallowed;
+use tidegate_client::mqtt::strings::is_disallowed;
 use super::transport::OutgoingMessage;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::client::http::uri::URL_ESCAPES;
+use tidegate_client::http::uri::URL_ESCAPES;
 
 /// Replaces a missing or empty value, which would give an empty topic level or path segment.
 const MISSING_VALUE: &str = "none";

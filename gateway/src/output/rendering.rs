@@ -16,7 +16,7 @@ use super::transport::{
 use tidegate_base::message::Action;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::time::timestamps;
-use crate::client::failure::PushFailure;
+use tidegate_client::failure::PushFailure;
 use crate::engine::backlog::TopicKey;
 use tidegate_plugin::SourceDirectory;
 

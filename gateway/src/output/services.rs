@@ -9,9 +9,9 @@ use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
 use super::kinds::stream::transport::StreamSink;
 use tidegate_base::message::Tenant;
-use crate::client::connector::PushConnector;
-use crate::client::http::HttpPushClient;
-use crate::client::secret_filter::SecretFilter;
+use tidegate_client::connector::PushConnector;
+use tidegate_client::http::HttpPushClient;
+use tidegate_client::secret_filter::SecretFilter;
 
 /// The clients and connection pools that all outputs share.
 pub(super) struct OutputServices {

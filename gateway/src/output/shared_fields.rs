@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::client::field_checks::MAX_HEADERS;
+use tidegate_client::field_checks::MAX_HEADERS;
 
 /// The fields of every output.
 #[derive(Deserialize, JsonSchema)]

@@ -14,10 +14,10 @@ use super::placeholders::Template;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::field_checks::parse_headers;
-use crate::client::secret_filter::SecretFilter;
-use crate::client::target_secrets;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::field_checks::parse_headers;
+use tidegate_client::secret_filter::SecretFilter;
+use tidegate_client::target_secrets;
 
 /// Where a push consumer sends its messages, and in which form.
 #[derive(Clone)]
@@ -153,7 +153,9 @@ fn to_value(object: &str) -> Result<Value, InvalidInput> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::client::field_checks::{MAX_HEADER_BYTES, MAX_HEADERS, MAX_URI_BYTES};
+    use tidegate_client::field_checks::MAX_HEADER_BYTES;
+    use tidegate_client::field_checks::MAX_HEADERS;
+    use tidegate_client::field_checks::MAX_URI_BYTES;
 
     fn parse(object: &str) -> Result<PushTarget, String> {
         PushTarget::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())

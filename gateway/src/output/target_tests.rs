@@ -9,8 +9,8 @@ use super::kinds;
 use super::target_options::PushTarget;
 use tidegate_base::config;
 use tidegate_base::json::JsonLimits;
-use crate::client::connector::PushConnector;
-use crate::client::target_secrets::sent_secrets;
+use tidegate_client::connector::PushConnector;
+use tidegate_client::target_secrets::sent_secrets;
 
 #[test]
 fn forbidden_endpoints_name_the_setting() {

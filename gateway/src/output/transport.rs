@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use super::dead_letters::DeadLetters;
 use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::failure::PushFailure;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::failure::PushFailure;
 use tidegate_store::Statement;
 
 /// The header that holds a [`NotificationPath`].

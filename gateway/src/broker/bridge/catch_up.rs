@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 
 use super::link::BridgeLink;
 use super::local_session::LocalSession;
-use crate::client::failure::PushFailure;
-use crate::client::mqtt::{RemoteFilter, RetainForwardRule};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::mqtt::RemoteFilter;
+use tidegate_client::mqtt::RetainForwardRule;
 use crate::mqtt::message::{MAX_SESSION_PACKET_ID, MessageDelivery};
 
 /// What the other broker may lack. It outlasts connections.

@@ -13,8 +13,9 @@ use super::catch_up::CatchUp;
 use super::incoming::IncomingMessages;
 use super::link::{BridgeLink, local_failure};
 use super::outgoing::OutgoingMessages;
-use crate::client::failure::PushFailure;
-use crate::client::mqtt::{AckKind, RemotePacket};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::mqtt::AckKind;
+use tidegate_client::mqtt::RemotePacket;
 use crate::mqtt::codec::Reason;
 use crate::mqtt::session::{SendQuota, Session as _, SessionEvent};
 

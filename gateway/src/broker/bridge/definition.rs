@@ -10,10 +10,12 @@ use serde_json::Value;
 use super::routes::{RouteFields, Routes};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::spec;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
-use crate::client::mqtt::login_options::LoginFields;
-use crate::client::target_secrets;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::mqtt::broker_uri::BrokerLogin;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::broker_uri::parse_broker_url;
+use tidegate_client::mqtt::login_options::LoginFields;
+use tidegate_client::target_secrets;
 
 const MAX_NAME_BYTES: usize = 64;
 const MAX_BRIDGES_PER_TENANT: usize = 32;

@@ -9,7 +9,9 @@ use super::link::BridgeLink;
 use super::local_session::RetainedOrigin;
 use super::properties;
 use super::routes::rename;
-use crate::client::mqtt::{AckKind, RemoteAck, RemoteMessage};
+use tidegate_client::mqtt::AckKind;
+use tidegate_client::mqtt::RemoteAck;
+use tidegate_client::mqtt::RemoteMessage;
 use crate::mqtt::codec::{IncomingPublication, MessageProperties, Reason};
 use crate::mqtt::session::Session as _;
 

@@ -6,8 +6,9 @@ use super::local_session::LocalSession;
 use super::routes::Routes;
 use super::status::BridgeStatus;
 use crate::broker::client::BrokerSession;
-use crate::client::failure::{PushFailure, PushFailureKind};
-use crate::client::mqtt::MqttClient;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::mqtt::MqttClient;
 use crate::mqtt::codec::Reason;
 
 /// The connections to the two brokers.

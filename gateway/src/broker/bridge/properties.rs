@@ -4,8 +4,8 @@
 
 use bytes::BytesMut;
 
-use crate::client::mqtt::PublishProperties;
-use crate::client::mqtt::strings::is_disallowed;
+use tidegate_client::mqtt::PublishProperties;
+use tidegate_client::mqtt::strings::is_disallowed;
 use crate::mqtt::codec::MessageProperties;
 
 pub(super) fn to_remote(encoded: &[u8], expiry_seconds: Option<u32>) -> Option<Box<PublishProperties>> {

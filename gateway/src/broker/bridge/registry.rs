@@ -19,7 +19,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use crate::broker::service::Broker;
-use crate::client::mqtt::random_client_id;
+use tidegate_client::mqtt::random_client_id;
 use crate::engine::writer::WriteError;
 use crate::http::shared_state::SharedState;
 use tidegate_store::Statement;

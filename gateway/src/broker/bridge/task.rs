@@ -18,9 +18,13 @@ use super::outgoing::OutgoingMessages;
 use super::status::{BridgeState, BridgeStatus};
 use super::suspects::Suspects;
 use tidegate_base::config::PushConfig;
-use crate::client::connector::PushConnector;
-use crate::client::failure::{PushFailure, PushFailureKind};
-use crate::client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, Reconnection};
+use tidegate_client::connector::PushConnector;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::mqtt::BrokerRefusal;
+use tidegate_client::mqtt::ClientOptions;
+use tidegate_client::mqtt::MqttClient;
+use tidegate_client::mqtt::Reconnection;
 use crate::mqtt::codec::Reason;
 use crate::mqtt::session::Session as _;
 

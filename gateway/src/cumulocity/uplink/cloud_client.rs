@@ -15,8 +15,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::login_guard::LoginGuard;
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
-use crate::client::http::{EndpointClient, SplittableRequest};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::failure::Suspicion;
+use tidegate_client::http::EndpointClient;
+use tidegate_client::http::SplittableRequest;
 use crate::core::devices::external_id::ExternalId;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::engine::writer::WriteError;

@@ -15,7 +15,7 @@ use super::item::{Item, Marker};
 use super::mappings::MappingStore;
 use super::operations::OperationRelay;
 use tidegate_base::process::fault_points;
-use crate::client::failure::PushFailure;
+use tidegate_client::failure::PushFailure;
 use crate::core::api::Api;
 use crate::output::transport::{BatchTransport, OutgoingMessage};
 

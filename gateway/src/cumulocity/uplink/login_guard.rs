@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::time::timestamps::format_duration;
-use crate::client::failure::PushFailure;
+use tidegate_client::failure::PushFailure;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
 /// With this delay, 100 logins take more than six weeks.
@@ -63,7 +63,7 @@ impl LoginGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::failure::PushFailureKind;
+    use tidegate_client::failure::PushFailureKind;
 
     #[test]
     fn six_weeks_with_a_wrong_password_do_not_lock_the_user() {

@@ -31,7 +31,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
-use crate::client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::PushEndpoint;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::engine::subscription_extension::PluginRef;

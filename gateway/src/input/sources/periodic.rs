@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::kind::{ReaderContext, SourceKind};
-use crate::client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
 
 pub(super) const MAX_SECONDS: u32 = 86_400;
 /// The default `topic`, with which messages get the input's name as their topic.

@@ -24,8 +24,9 @@ use super::error::Error;
 use super::visibility::MIRRORED_ID_PREFIX as ID;
 use crate::access::DEFAULT_TENANT;
 use tidegate_base::process::supervisor::supervised;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
 use crate::engine::backlog::TopicKey;
 use crate::output::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, Transport};
 

@@ -7,9 +7,10 @@ use hyper::header::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
 use tidegate_base::json::InvalidInput;
-use crate::client::endpoint;
-use crate::client::http::uri::parse_uri;
-use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
+use tidegate_client::endpoint;
+use tidegate_client::http::uri::parse_uri;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::broker_uri::MqttAddress as Broker;
 
 /// Headers that the gateway sets itself.
 const RESERVED_HEADERS: [&str; 8] =

@@ -12,7 +12,7 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
-use crate::client::http::EndpointClient;
+use tidegate_client::http::EndpointClient;
 use crate::output::kinds::http::batch::BatchEncoding;
 use crate::output::transport::BatchTransport;
 

@@ -28,8 +28,8 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_base::text::join_with_or;
-use crate::client::http::EndpointClient;
-use crate::client::http::uri::parse_uri;
+use tidegate_client::http::EndpointClient;
+use tidegate_client::http::uri::parse_uri;
 
 static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![

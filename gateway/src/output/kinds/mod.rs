@@ -29,8 +29,9 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_base::text::join_with_or;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::field_checks::{MAX_URI_BYTES, check_bytes};
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::field_checks::MAX_URI_BYTES;
+use tidegate_client::field_checks::check_bytes;
 
 static KINDS: LazyLock<Vec<OutputKind>> = LazyLock::new(|| {
     vec![

@@ -25,7 +25,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
-use crate::client::failure::PushFailure;
+use tidegate_client::failure::PushFailure;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::paging::{PageEnvelope, PageRequest};

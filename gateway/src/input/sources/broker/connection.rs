@@ -7,11 +7,16 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::RemoteBrokerSpec;
 use super::session::RemoteSession;
-use crate::client::failure::{PushFailure, PushFailureKind};
-use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
-use crate::client::mqtt::{
-    ClientOptions, MqttClient, PublishProperties, RemoteFilter, RemoteMessage, RetainForwardRule,
-};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::mqtt::broker_uri::BrokerLogin;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::ClientOptions;
+use tidegate_client::mqtt::MqttClient;
+use tidegate_client::mqtt::PublishProperties;
+use tidegate_client::mqtt::RemoteFilter;
+use tidegate_client::mqtt::RemoteMessage;
+use tidegate_client::mqtt::RetainForwardRule;
 use crate::http::shared_state::SharedState;
 use crate::input::command::remote_outbox::RemoteOutbox;
 use crate::mqtt::transmission::Outbound;

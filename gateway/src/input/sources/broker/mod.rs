@@ -12,9 +12,11 @@ use serde_json::{Value, json};
 use self::reader::BrokerReader;
 use super::{GeneratedSecret, InputAddress, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
 use tidegate_base::json::InvalidInput;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_broker_url};
-use crate::client::mqtt::random_client_id;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::broker_uri::MAX_STRING_BYTES;
+use tidegate_client::mqtt::broker_uri::parse_broker_url;
+use tidegate_client::mqtt::random_client_id;
 use crate::core::App;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<RemoteBrokerSpec>("broker", "mqtt");

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::system_files::{CpuTime, SystemFiles};
-use crate::client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
 use crate::input::sources::kind::ReaderContext;
 use crate::input::sources::periodic::PeriodicSource;
 

@@ -10,8 +10,10 @@ use hyper::{Request, Response, StatusCode, Uri};
 use tokio::time::{Instant, timeout_at};
 
 use tidegate_base::net::connection_errors::root_cause;
-use crate::client::failure::{PushFailure, PushFailureKind};
-use crate::client::http::{EndpointClient, drain_response};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::http::EndpointClient;
+use tidegate_client::http::drain_response;
 use crate::http::body_budget::BodyReservation;
 use crate::http::shared_state::SharedState;
 use crate::input::sources::kind::ReaderContext;

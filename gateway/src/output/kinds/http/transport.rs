@@ -14,8 +14,10 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Request, StatusCode, Uri};
 
 use super::batch::BatchEncoding;
-use crate::client::failure::{PushFailure, PushFailureKind};
-use crate::client::http::{EndpointClient, SplittableRequest};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::http::EndpointClient;
+use tidegate_client::http::SplittableRequest;
 use crate::output::kinds::mqtt::payload::write_json_body;
 use crate::output::transport::{ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, PushTransport};
 

@@ -12,7 +12,7 @@ use self::transport::{KafkaAddress, KafkaTransport, SCHEME};
 use super::{Destination, KindConfig};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::client::endpoint::PushEndpoint;
+use tidegate_client::endpoint::PushEndpoint;
 use crate::output::formats::Format;
 use crate::output::services::{OutputServices, TransportContext};
 use crate::output::shared_fields::{InFlightLimit, SharedFields};

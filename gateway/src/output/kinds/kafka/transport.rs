@@ -8,7 +8,9 @@ use hyper::header::HeaderValue;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::failure::Suspicion;
 use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 
 pub(super) const SCHEME: &str = "kafka:";

@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::client::endpoint::PushEndpoint;
-use crate::client::mqtt::broker_uri::BrokerLogin;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::mqtt::broker_uri::BrokerLogin;
 
 /// Held while a connection with the id is open.
 pub(super) type ClientIdLock = tokio::sync::Mutex<()>;

@@ -8,10 +8,11 @@ use serde_json::Value;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::field_checks::default_qos;
-use crate::client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
-use crate::client::mqtt::login_options::LoginFields;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::field_checks::default_qos;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::broker_uri::MqttAddress;
+use tidegate_client::mqtt::login_options::LoginFields;
 use crate::output::formats::Format;
 use crate::output::kinds::{Destination, KindConfig};
 use crate::output::placeholders::{Template, TemplateKind};
@@ -140,7 +141,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use tidegate_base::spec;
-    use crate::client::mqtt::broker_uri::{BrokerLogin, MAX_STRING_BYTES};
+    use tidegate_client::mqtt::broker_uri::BrokerLogin;
+    use tidegate_client::mqtt::broker_uri::MAX_STRING_BYTES;
 
     fn with_options(uri: &str, qos: u8, object: &str) -> Result<MqttAddress, String> {
         let object = format!(r#"{{"uri":"{uri}","qos":{qos},"mqttVersion":"mqtt3.1.1",{}"#, &object[1..]);

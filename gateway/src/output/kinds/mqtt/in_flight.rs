@@ -8,11 +8,19 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use tidegate_base::telemetry::LogThrottle;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
-use crate::client::mqtt::{
-    AckKind, BrokerLimits, BrokerRefusal, MqttClient, RefusalAdvice, RemoteAck, RemoteMessage, RemotePacket,
-};
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::failure::Suspicion;
+use tidegate_client::failure::transfer_allowance;
+use tidegate_client::mqtt::AckKind;
+use tidegate_client::mqtt::BrokerLimits;
+use tidegate_client::mqtt::BrokerRefusal;
+use tidegate_client::mqtt::MqttClient;
+use tidegate_client::mqtt::RefusalAdvice;
+use tidegate_client::mqtt::RemoteAck;
+use tidegate_client::mqtt::RemoteMessage;
+use tidegate_client::mqtt::RemotePacket;
 
 /// Further publications wait until the socket has taken this much.
 const MAX_QUEUED_BYTES: usize = 256 << 10;

@@ -37,10 +37,15 @@ use self::publish_loop::{BrokerPublisher, BrokerRequest};
 use tidegate_base::config::PushConfig;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::random::random_fraction;
-use crate::client::connector::PushConnector;
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
-use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
-use crate::client::mqtt::{PublishProperties, RemoteMessage};
+use tidegate_client::connector::PushConnector;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::failure::Suspicion;
+use tidegate_client::mqtt::broker_uri::BrokerLogin;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::broker_uri::MqttAddress;
+use tidegate_client::mqtt::PublishProperties;
+use tidegate_client::mqtt::RemoteMessage;
 use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 
 /// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,

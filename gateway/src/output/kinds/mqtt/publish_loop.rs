@@ -15,10 +15,16 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::client_id_locks::ClientIdLock;
 use super::in_flight::{BrokerPublication, InFlightPublications, PublishOutcome};
 use tidegate_base::random::random_fraction;
-use crate::client::connector::PushConnector;
-use crate::client::failure::{PushFailure, PushFailureKind};
-use crate::client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
-use crate::client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, RefusalAdvice, random_client_id};
+use tidegate_client::connector::PushConnector;
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
+use tidegate_client::mqtt::broker_uri::BrokerLogin;
+use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
+use tidegate_client::mqtt::BrokerRefusal;
+use tidegate_client::mqtt::ClientOptions;
+use tidegate_client::mqtt::MqttClient;
+use tidegate_client::mqtt::RefusalAdvice;
+use tidegate_client::mqtt::random_client_id;
 
 /// How long to wait for publications in flight when the connection is no longer needed.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);

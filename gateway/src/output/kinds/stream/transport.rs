@@ -11,7 +11,8 @@ use tokio::sync::oneshot;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::failure::PushFailureKind;
 use crate::output::kinds::mqtt::payload::encode_payload;
 use crate::output::transport::{OutgoingMessage, PushTransport, text_headers};
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rumqttc::{PublishProperties, RetainForwardRule};
+use tidegate_base::random::random;
 
 use super::refusals::BrokerRefusal;
-use tidegate_base::random::random;
-use crate::client::failure::PushFailure;
+use crate::failure::PushFailure;
 
 /// Limit on the unacknowledged messages in each direction.
 pub(super) const MAX_IN_FLIGHT: u16 = 1000;

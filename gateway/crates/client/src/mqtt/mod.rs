@@ -18,18 +18,11 @@ pub(crate) mod sas_token;
 mod socket;
 pub mod strings;
 
-pub use rumqttc::PublishProperties;
-pub use rumqttc::RetainForwardRule;
+pub use rumqttc::{PublishProperties, RetainForwardRule};
 
 pub use self::connection::MqttClient;
-pub use self::packets::AckKind;
-pub use self::packets::BrokerLimits;
-pub use self::packets::ClientOptions;
-pub use self::packets::RemoteAck;
-pub use self::packets::RemoteFilter;
-pub use self::packets::RemoteMessage;
-pub use self::packets::RemotePacket;
-pub use self::packets::random_client_id;
+pub use self::packets::{
+    AckKind, BrokerLimits, ClientOptions, RemoteAck, RemoteFilter, RemoteMessage, RemotePacket, random_client_id,
+};
 pub use self::reconnection::Reconnection;
-pub use self::refusals::BrokerRefusal;
-pub use self::refusals::RefusalAdvice;
+pub use self::refusals::{BrokerRefusal, RefusalAdvice};

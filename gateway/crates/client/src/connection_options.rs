@@ -12,12 +12,12 @@ use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio_rustls::TlsConnector;
-
-use super::endpoint::PushEndpoint;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::net::http_proxy::HttpProxy;
 use tidegate_base::tls;
+use tokio_rustls::TlsConnector;
+
+use super::endpoint::PushEndpoint;
 
 /// Large enough for a system's whole list of CAs.
 const MAX_PEM_CHARS: usize = 256 << 10;

@@ -7,7 +7,7 @@ use rumqttc_v4 as v3;
 
 use super::broker_uri::{BrokerLogin, BrokerProtocolVersion, MAX_STRING_BYTES};
 use super::packets::{BrokerLimits, ClientOptions, MAX_IN_FLIGHT, RemoteAck, RemoteFilter, RemoteMessage};
-use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::failure::{PushFailure, PushFailureKind};
 
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];

@@ -2,7 +2,7 @@
 
 use rumqttc::{ConnectReturnCode, DisconnectReasonCode, PubAckReason};
 
-use crate::client::failure::{PushFailure, PushFailureKind};
+use crate::failure::{PushFailure, PushFailureKind};
 
 /// Mosquitto sends this code in an acknowledgement, where the standard does not allow it.
 const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use tidegate_base::config::PushConfig;
 use tidegate_base::random::random_fraction;
-use crate::client::failure::PushFailure;
+use tokio::time::Instant;
+
+use crate::failure::PushFailure;
 
 /// Only a connection that lasts this long resets the backoff, because a broker may close each one after the login.
 const STABLE_AFTER: Duration = Duration::from_secs(10);

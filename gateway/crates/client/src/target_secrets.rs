@@ -4,9 +4,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use tidegate_base::json::InvalidInput;
 
 use super::secret_filter::{SecretFilter, login_secrets};
-use tidegate_base::json::InvalidInput;
 
 pub const REDACTED: &str = "***";
 /// The parameters in which InfluxDB 1, webhooks and others expect a secret.

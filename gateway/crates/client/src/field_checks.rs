@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use hyper::header::{HeaderName, HeaderValue};
-
 use tidegate_base::json::InvalidInput;
 
 pub const MAX_URI_BYTES: usize = 2048;

@@ -9,7 +9,7 @@ use super::packets::{
     AckKind, BrokerLimits, MAX_IN_FLIGHT, MAX_OVERHEAD_BYTES, RemoteAck, RemoteMessage, RemotePacket,
 };
 use super::refusals::{disconnect_refusal, invalid_packet, login_refusal, message_refusal, refusal_failure};
-use crate::client::failure::PushFailure;
+use crate::failure::PushFailure;
 
 const PUBLISH_TYPE: u8 = 3;
 const RETAIN: u8 = 0x01;

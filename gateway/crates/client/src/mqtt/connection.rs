@@ -7,6 +7,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
+use tidegate_base::net::connection_errors::Misconfiguration;
+use tidegate_base::net::outgoing_connections::OutgoingStream;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -16,11 +18,9 @@ use super::encoder::{DISCONNECT, PINGREQ, RemotePacketEncoder};
 use super::packets::{BrokerLimits, ClientOptions, RemotePacket};
 use super::refusals::{BrokerRefusal, RefusalAdvice, invalid_packet};
 use super::socket;
-use tidegate_base::net::connection_errors::Misconfiguration;
-use tidegate_base::net::outgoing_connections::OutgoingStream;
-use crate::client::connector::PushConnector;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::failure::{PushFailure, PushFailureKind, transfer_allowance};
+use crate::connector::PushConnector;
+use crate::endpoint::PushEndpoint;
+use crate::failure::{PushFailure, PushFailureKind, transfer_allowance};
 
 const READ_BYTES: usize = 8 << 10;
 /// Reading stops at about this size, which bounds a commit.

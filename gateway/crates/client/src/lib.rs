@@ -1,5 +1,6 @@
 //! The HTTP and MQTT clients that outputs, inputs and bridges share.
 
+mod backoff;
 pub mod connection_options;
 pub mod connector;
 pub mod endpoint;

@@ -6,28 +6,19 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::net::allowed_destinations::{AllowedDestinations, Destination, DestinationGrant};
+use tidegate_base::net::connection_errors::{Misconfiguration, find_cause, root_cause};
+use tidegate_base::net::http_proxy::{HttpProxy, ProxyError};
+use tidegate_base::net::outgoing_connections::{
+    AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost, is_private,
+};
+use tidegate_base::{config, tls};
 use tokio_rustls::TlsConnector;
 
 use super::connection_options::{ConnectionOptions, TlsOptions};
 use super::endpoint::PushEndpoint;
 use super::failure::{PushFailure, PushFailureKind};
-use tidegate_base::json::InvalidInput;
-use tidegate_base::net::allowed_destinations::AllowedDestinations;
-use tidegate_base::net::allowed_destinations::Destination;
-use tidegate_base::net::allowed_destinations::DestinationGrant;
-use tidegate_base::net::connection_errors::Misconfiguration;
-use tidegate_base::net::connection_errors::find_cause;
-use tidegate_base::net::connection_errors::root_cause;
-use tidegate_base::net::http_proxy::HttpProxy;
-use tidegate_base::net::http_proxy::ProxyError;
-use tidegate_base::net::outgoing_connections::AddressPolicy;
-use tidegate_base::net::outgoing_connections::ForbiddenAddress;
-use tidegate_base::net::outgoing_connections::Networks;
-use tidegate_base::net::outgoing_connections::OutgoingStream;
-use tidegate_base::net::outgoing_connections::RemoteHost;
-use tidegate_base::net::outgoing_connections::is_private;
-use tidegate_base::config;
-use tidegate_base::tls;
 
 /// Opens connections according to the `push` settings and a target's own options. Cheap to clone.
 #[derive(Clone)]

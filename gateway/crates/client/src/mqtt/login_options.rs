@@ -7,13 +7,13 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::http::uri::PathAndQuery;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tidegate_base::json::InvalidInput;
 
 use super::sas_token::SasSigner;
 use super::strings::{MAX_STRING_BYTES, is_disallowed};
-use tidegate_base::json::InvalidInput;
-use crate::client::connection_options::{ConnectionFields, ConnectionOptions};
-use crate::client::endpoint::PushEndpoint;
-use crate::client::field_checks::{check_bytes, default_qos};
+use crate::connection_options::{ConnectionFields, ConnectionOptions};
+use crate::endpoint::PushEndpoint;
+use crate::field_checks::{check_bytes, default_qos};
 
 const DEFAULT_SAS_TOKEN_SECONDS: u64 = 3600;
 

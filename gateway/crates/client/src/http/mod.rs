@@ -23,6 +23,9 @@ use hyper::{HeaderMap, Request, Response, Uri};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use tidegate_base::clock::Clock;
+use tidegate_base::config;
+use tidegate_base::net::outgoing_connections::OutgoingStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tower_service::Service;
@@ -34,9 +37,6 @@ use super::connector::PushConnector;
 use super::endpoint::PushEndpoint;
 use super::failure::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
 use super::secret_filter::SecretFilter;
-use tidegate_base::clock::Clock;
-use tidegate_base::config;
-use tidegate_base::net::outgoing_connections::OutgoingStream;
 
 const MAX_RESPONSE_HEADER_BYTES: usize = 64 << 10;
 /// Limits on reading a response body that is needed only for an error text, or so that the connection can be reused.

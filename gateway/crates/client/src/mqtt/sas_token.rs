@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::utf8_percent_encode;
 
-use crate::client::http::uri::URL_ESCAPES;
+use crate::http::uri::URL_ESCAPES;
 
 /// How long before its expiry a token is replaced. This covers the messages in flight, and a clock that is behind.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(300);

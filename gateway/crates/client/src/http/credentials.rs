@@ -6,10 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Uri;
 use hyper::header::{AUTHORIZATION, HeaderValue};
+use tidegate_base::json::InvalidInput;
 
 use super::uri::parse_uri;
-use tidegate_base::json::InvalidInput;
-use crate::client::field_checks::MAX_HEADER_BYTES;
+use crate::field_checks::MAX_HEADER_BYTES;
 
 pub const TOKEN_PLACEHOLDER: &str = "{token}";
 

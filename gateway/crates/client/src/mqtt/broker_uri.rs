@@ -7,14 +7,14 @@ use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::json::InvalidInput;
 
 use super::login_options::{LoginFields, LoginOptions, check_mqtt_string};
 pub use super::strings::MAX_STRING_BYTES;
 use super::strings::is_disallowed;
-use tidegate_base::json::InvalidInput;
-use crate::client::connector::PushConnector;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::field_checks::check_bytes;
+use crate::connector::PushConnector;
+use crate::endpoint::PushEndpoint;
+use crate::field_checks::check_bytes;
 
 /// The default interval at which the client pings the broker.
 const KEEP_ALIVE_SECONDS: u16 = 30;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{Response, StatusCode};
 
-use crate::client::failure::{PushFailure, PushFailureKind, Suspicion};
-use crate::client::secret_filter::SecretFilter;
+use crate::failure::{PushFailure, PushFailureKind, Suspicion};
+use crate::secret_filter::SecretFilter;
 
 /// Upper bound on the delay that an endpoint can request with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);

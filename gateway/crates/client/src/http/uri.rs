@@ -3,10 +3,10 @@
 use hyper::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use rustls::pki_types::ServerName;
-
 use tidegate_base::json::InvalidInput;
-use crate::client::endpoint::PushEndpoint;
-use crate::client::field_checks::{MAX_URI_BYTES, check_bytes};
+
+use crate::endpoint::PushEndpoint;
+use crate::field_checks::{MAX_URI_BYTES, check_bytes};
 
 /// All but the unreserved characters of RFC 3986.
 pub const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

@@ -3,6 +3,8 @@
 use std::io;
 
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use tidegate_base::net::outgoing_connections::OutgoingStream;
+use tidegate_base::net::websocket_stream::WebSocketByteStream;
 use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -10,10 +12,8 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::broker_uri::{BrokerLogin, default_websocket_port};
 use super::packets::MAX_OVERHEAD_BYTES;
-use tidegate_base::net::outgoing_connections::OutgoingStream;
-use tidegate_base::net::websocket_stream::WebSocketByteStream;
-use crate::client::connector::PushConnector;
-use crate::client::endpoint::PushEndpoint;
+use crate::connector::PushConnector;
+use crate::endpoint::PushEndpoint;
 
 /// A broker may put several packets into one WebSocket message.
 const MAX_BATCH_BYTES: usize = 1 << 20;
