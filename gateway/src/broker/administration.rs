@@ -12,7 +12,7 @@ use super::stored::statements;
 use super::topics::retained::{KnownPublisher, RetainedMessage};
 use super::topics::subscriptions::SessionId;
 use tidegate_base::message::Tenant;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::TopicFilter;

@@ -12,7 +12,7 @@ use super::session_state::ClientSignals;
 use super::topics::retained::RetainedImport;
 use crate::access::Principal;
 use tidegate_base::message::Tenant;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::mqtt::codec::{Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;

@@ -27,7 +27,7 @@ use super::topics::replays::ReplayDetector;
 use super::topics::subscriptions::{FilterKind, SessionId};
 use super::wakeups::Wakeups;
 use crate::access::SessionLogin;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::mqtt::codec::{
     IncomingPublication, LastWill, PacketAck, ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscribeRequest,
     SubscriptionOptions,

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;
 

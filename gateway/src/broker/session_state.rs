@@ -16,7 +16,7 @@ use super::topics::retained::{RetainedMessage, RetainedMessages};
 use super::topics::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind};
 use crate::access::{ClientConnection, SessionLogin};
 use tidegate_base::message::Tenant;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, SubscriptionOptions};
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions};
 use crate::mqtt::topics::TopicFilter;

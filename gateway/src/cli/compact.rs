@@ -16,7 +16,7 @@ use tidegate_base::clock::Clock;
 use crate::core::history::lock::History;
 use crate::core::history::sealing::compaction::{CompactionProgress, Compactions};
 use crate::core::history::sealing::job::SealingJob;
-use crate::engine::writer::Writer;
+use tidegate_engine::writer::Writer;
 
 /// `tidegate compact`
 #[derive(Args, Debug)]

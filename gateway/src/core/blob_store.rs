@@ -17,7 +17,8 @@ use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::engine::writer::{WriteError, Writer};
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, too_large};
 use tidegate_store::Statement;

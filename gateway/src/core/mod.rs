@@ -29,7 +29,7 @@ use tidegate_base::json::TreeBudget;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use crate::broker::Broker;
-use crate::engine::routing_table::SubscriptionRoute;
+use tidegate_engine::routing_table::SubscriptionRoute;
 use crate::http::shared_state::{HandlerState, SharedState};
 
 pub mod alarms;

@@ -3,9 +3,9 @@
 use tokio::time::Instant;
 
 use tidegate_base::json::InvalidInput;
-use crate::engine::backlog::MissedTopics;
-use crate::engine::pipeline::PipelineRequest;
-use crate::engine::writer::Change;
+use tidegate_engine::backlog::MissedTopics;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::writer::Change;
 
 /// How a request is processed: its mode, how it handles full topics, and whether its sender waits.
 #[derive(Clone, Debug)]

@@ -16,7 +16,7 @@ use super::parsed_object::ParsedObject;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueName;
 use tidegate_base::reading::for_each_value;
-use crate::engine::pipeline::PipelineRequest;
+use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 
 /// Values of one device and time, in the form in which they are stored.

@@ -25,9 +25,10 @@ use crate::access::ClientConnection;
 use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
 use tidegate_base::telemetry::LogThrottle;
 use tidegate_base::telemetry::acknowledgements_ignored;
-use crate::engine::backlog::TopicKey;
-use crate::engine::delivery::{Delivery, ParsedAck};
-use crate::engine::writer::Writer;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::delivery::Delivery;
+use tidegate_engine::delivery::ParsedAck;
+use tidegate_engine::writer::Writer;
 
 /// The in-band command that unsubscribes the consumer. The server then closes the connection without a reply.
 const UNSUBSCRIBE: &str = "unsubscribe_subscriber";

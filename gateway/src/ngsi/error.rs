@@ -152,9 +152,9 @@ macro_rules! impl_from_via_problem {
 impl_from_via_problem!(
     crate::access::AuthError,
     tidegate_base::json::TreeError,
-    crate::engine::subscription_plugin_loader::PluginLoadError,
-    crate::engine::writer::AttachError,
-    crate::engine::writer::WriteError,
+    tidegate_engine::subscription_plugin_loader::PluginLoadError,
+    tidegate_engine::writer::AttachError,
+    tidegate_engine::writer::WriteError,
     tidegate_store::StoreError,
     sqlx::Error
 );

@@ -13,7 +13,8 @@ use super::error::{Error, ErrorKind};
 use super::subscriptions::index::NgsiSubscriptionIndex;
 use crate::access::DEFAULT_TENANT;
 use tidegate_base::message::Tenant;
-use crate::engine::writer::{BackgroundJobError, Writer};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -28,10 +28,14 @@ use crate::core::paging::{PageRequest, render_json_page};
 use crate::core::parameters::reject_unknown_parameters;
 use crate::core::response::read_response;
 use crate::core::subscriptions::subscription::check_name;
-use crate::engine::backlog::{
-    ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
-};
-use crate::engine::routing_table::SubscriptionRoute;
+use tidegate_engine::backlog::ConsumerStatistics;
+use tidegate_engine::backlog::HeldStatistics;
+use tidegate_engine::backlog::OnFull;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicPolicy;
+use tidegate_engine::backlog::TopicSettings;
+use tidegate_engine::backlog::TopicStatistics;
+use tidegate_engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};

@@ -16,7 +16,7 @@ use super::retention::old_history::OldHistory;
 use crate::admin::AdminState;
 use tidegate_base::config::FullStorePolicy;
 use crate::core::retention_period::GUARANTEED_DAYS;
-use crate::engine::writer::BackgroundJobError;
+use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::DatabaseSize;
 use tidegate_store::estimate_table_bytes_without_rowid;
 use tidegate_store::kept_copy_bytes;

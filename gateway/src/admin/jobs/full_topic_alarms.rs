@@ -20,9 +20,12 @@ use crate::core::devices::external_id::{ExternalId, find};
 use crate::core::devices::managed_object::parse;
 use crate::core::devices::storage;
 use crate::core::error::ApiError;
-use crate::engine::backlog::{OnFull, QuotaExceeded, TopicKey, TopicPolicy};
-use crate::engine::pipeline::PipelineRequest;
-use crate::engine::writer::Change;
+use tidegate_engine::backlog::OnFull;
+use tidegate_engine::backlog::QuotaExceeded;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicPolicy;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 

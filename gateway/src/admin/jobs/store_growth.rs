@@ -9,7 +9,7 @@ use std::time::Duration;
 use sqlx::SqlitePool;
 
 use crate::core::App;
-use crate::engine::writer::BackgroundJobError;
+use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::DatabaseSize;
 use tidegate_store::Statement;
 use tidegate_store::Value;

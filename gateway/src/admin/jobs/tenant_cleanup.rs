@@ -16,8 +16,10 @@ use tidegate_base::clock::Clock;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::devices::managed_object as inventory;
 use crate::dsh::streams::StreamRegistry;
-use crate::engine::backlog::{TopicRegistry, TopicSettings};
-use crate::engine::writer::{BackgroundJobError, Writer};
+use tidegate_engine::backlog::TopicRegistry;
+use tidegate_engine::backlog::TopicSettings;
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::Writer;
 use crate::ngsi::subscriptions::is_notification_queue;
 use crate::ngsi::tenants::NgsiTenantData;
 
@@ -132,9 +134,11 @@ mod tests {
 
     use super::*;
     use crate::dsh::log::sqlite::SqliteLogs;
-    use crate::engine::backlog::{BacklogLimits, Ledger, TopicKey};
-    use crate::engine::consumer::GroupLimits;
-    use crate::engine::writer::ConsumerLimits;
+    use tidegate_engine::backlog::BacklogLimits;
+    use tidegate_engine::backlog::Ledger;
+    use tidegate_engine::backlog::TopicKey;
+    use tidegate_engine::consumer::GroupLimits;
+    use tidegate_engine::writer::ConsumerLimits;
     use tidegate_store::Statement;
     use tidegate_store::Store;
 

@@ -9,11 +9,12 @@ use crate::admin::AdminState;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
-use crate::engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicStatistics;
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
-use crate::output::PushConsumer;
-use crate::output::dead_letters::DeadLetterTotals;
-use crate::output::loop_detection::FeedbackLoop;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::dead_letters::DeadLetterTotals;
+use tidegate_engine::output::loop_detection::FeedbackLoop;
 
 /// A snapshot of the delivery state of external destinations.
 pub(crate) struct EndpointHealth {

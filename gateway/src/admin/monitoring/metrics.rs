@@ -23,7 +23,10 @@ use tidegate_base::telemetry::escape_label;
 use crate::broker::TenantStatistics;
 use crate::core::error::ApiError;
 use crate::dsh::kafka::{ConnectionState, KafkaStatus};
-use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
+use tidegate_engine::backlog::ConsumerStatistics;
+use tidegate_engine::backlog::OnFull;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicStatistics;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use tidegate_plugin::PluginFault;
@@ -282,7 +285,8 @@ mod tests {
     use super::*;
     use tidegate_base::telemetry::render_snapshot;
     use crate::dsh::kafka::StreamStatus;
-    use crate::engine::backlog::{HeldStatistics, TopicPolicy};
+    use tidegate_engine::backlog::HeldStatistics;
+    use tidegate_engine::backlog::TopicPolicy;
 
     fn topic(name: &str, bytes: u64, consumers: &[(&str, u64)]) -> TopicStatistics {
         let consumer = |(name, bytes): &(&str, u64)| ConsumerStatistics {

@@ -13,7 +13,7 @@ use tidegate_base::config::Config;
 use tidegate_base::process::data_dir::KEYS_DIR;
 use tidegate_base::time::timestamps;
 use crate::core::retention_period::{DEFAULT_DAYS, GUARANTEED_DAYS, RETENTION_KEY};
-use crate::engine::writer::Writer;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Installation;
 use tidegate_store::StoreError;
 

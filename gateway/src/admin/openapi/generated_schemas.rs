@@ -10,10 +10,11 @@ use tidegate_base::json::JsonLimits;
 use tidegate_base::spec;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
-use crate::{input, output};
+use crate::input;
+use tidegate_engine::output;
 
 const MAX_LINE_CHARS: usize = 120;
 /// The indentation of the entries of `components.schemas`.

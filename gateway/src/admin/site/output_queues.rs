@@ -17,10 +17,11 @@ use crate::admin::api::outputs::queues::limits::queue_settings;
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
-use crate::engine::backlog::{TopicKey, TopicSettings};
-use crate::engine::subscription_extension::PluginRef;
-use crate::output::PushConsumer;
-use crate::output::target_options::PushTarget;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicSettings;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
 
 /// A queue whose plugins may not be stored yet.
 pub(super) struct PlannedQueue {

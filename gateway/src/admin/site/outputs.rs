@@ -20,10 +20,11 @@ use crate::admin::api::outputs::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSC
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::check_name;
-use crate::engine::backlog::{ConsumerStatistics, TopicKey};
+use tidegate_engine::backlog::ConsumerStatistics;
+use tidegate_engine::backlog::TopicKey;
 use crate::http::request::json_limits;
-use crate::output::PushConsumer;
-use crate::output::target_options::PushTarget;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
 
 const KIND: ItemKind = ItemKind::Output;
 

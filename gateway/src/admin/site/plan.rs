@@ -14,8 +14,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::allowed_destinations::Destination;
 use crate::core::error::ApiError;
-use crate::engine::backlog::TopicKey;
-use crate::engine::pipeline::OrphanedState;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::pipeline::OrphanedState;
 use crate::http::caller::Caller;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]

@@ -18,9 +18,13 @@ use tidegate_base::json::find_numbers;
 use tidegate_base::json::parse_tree;
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
-use crate::engine::plugin_registry::{PluginVersion, RegistryError};
-use crate::engine::subscription_extension::{PluginRef, PluginSettings};
-use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use tidegate_engine::plugin_registry::PluginVersion;
+use tidegate_engine::plugin_registry::RegistryError;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginSettings;
+use tidegate_engine::subscription_plugin_loader::LoadMode;
+use tidegate_engine::subscription_plugin_loader::PluginLoadError;
+use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
 use tidegate_plugin::Plugin;
 use tidegate_plugin::World;
 

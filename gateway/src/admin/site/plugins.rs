@@ -14,7 +14,11 @@ use crate::access::Role;
 use crate::admin::AdminState;
 use crate::admin::api::plugins::handlers::{delete_versions, parse_world};
 use crate::core::error::ApiError;
-use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, plugin_source};
+use tidegate_engine::plugin_registry::PluginLanguage;
+use tidegate_engine::plugin_registry::PluginUpload;
+use tidegate_engine::plugin_registry::PluginVersion;
+use tidegate_engine::plugin_registry::RegistryError;
+use tidegate_engine::plugin_registry::plugin_source;
 use crate::http::caller::Caller;
 use tidegate_plugin::PluginSource;
 

@@ -2,7 +2,10 @@
 
 use crate::admin::AdminState;
 use tidegate_base::message::Tenant;
-use crate::engine::backlog::{OnFull, TopicKey, TopicPolicy, TopicSettings};
+use tidegate_engine::backlog::OnFull;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicPolicy;
+use tidegate_engine::backlog::TopicSettings;
 
 /// The default quota of a topic with an output, which has to outlast an outage of the network.
 const OUTPUT_QUOTA_BYTES: u64 = 256 << 20;

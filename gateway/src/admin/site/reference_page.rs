@@ -11,7 +11,8 @@ use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
-use crate::{input, output};
+use crate::input;
+use tidegate_engine::output;
 
 const PAGE: &str = "docs/reference/fields.md";
 

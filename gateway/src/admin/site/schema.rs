@@ -15,7 +15,8 @@ use crate::broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
-use crate::{input, output};
+use crate::input;
+use tidegate_engine::output;
 
 /// Returns the schema. It keeps to draft 7, which editors support best.
 pub fn schema() -> Value {

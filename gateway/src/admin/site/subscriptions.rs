@@ -16,10 +16,14 @@ use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::{Subscription, check_name};
 use crate::core::subscriptions::subscription_changes;
 use crate::core::subscriptions::subscription_plugins::build_route;
-use crate::engine::pipeline::RouteChangeError;
-use crate::engine::routing_table::SubscriptionRoute;
-use crate::engine::subscription_extension::{PluginPosition, PluginRef, SubscriptionExtension};
-use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use tidegate_engine::pipeline::RouteChangeError;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::PluginPosition;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
+use tidegate_engine::subscription_plugin_loader::LoadMode;
+use tidegate_engine::subscription_plugin_loader::PluginLoadError;
+use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
 use tidegate_plugin::BuiltInPlugin;
 use tidegate_plugin::World;
 

@@ -12,7 +12,8 @@ use crate::admin::api::topics::{apply_settings, render_policy, store_settings};
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use crate::core::subscriptions::subscription::check_name;
-use crate::engine::backlog::{TopicKey, TopicSettings};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicSettings;
 use crate::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::Topic;

@@ -20,7 +20,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use crate::broker::service::Broker;
 use tidegate_client::mqtt::random_client_id;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::http::shared_state::SharedState;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;

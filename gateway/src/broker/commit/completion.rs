@@ -11,7 +11,8 @@ use super::{Commit, CommitOutcome, PlannedWrite};
 use crate::broker::queue::RowOutcome;
 use crate::broker::state::BrokerState;
 use crate::broker::topics::subscriptions::SessionId;
-use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
+use tidegate_engine::writer::DEFERRED_LEAD_TIME;
+use tidegate_engine::writer::WriteError;
 
 /// When the dirty state is written again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -28,7 +28,8 @@ use super::stored::statements;
 use super::topics::retained::RetainedMessage;
 use super::topics::subscriptions::SessionId;
 use tidegate_base::message::Tenant;
-use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
+use tidegate_engine::writer::DEFERRED_LEAD_TIME;
+use tidegate_engine::writer::WriteError;
 use tidegate_store::Statement;
 
 /// Limits on the queued writes in one commit. The size limit applies again to retained messages that nobody waits for.

@@ -18,7 +18,10 @@ use crate::broker::limits::reserved_space::ReservedSpace;
 use crate::broker::queue::PENDING_ENTRY_BYTES;
 use crate::broker::session_state::{ClientSignals, SessionState};
 use crate::broker::topics::subscriptions::{Receiver, SessionId};
-use crate::engine::writer::{CommitReply, DEFERRED_LEAD_TIME, WriteError, Writer};
+use tidegate_engine::writer::CommitReply;
+use tidegate_engine::writer::DEFERRED_LEAD_TIME;
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use crate::mqtt::message::ApplicationMessage;
 
 pub(crate) const LOST_FOR_INPUT: &str = "the message could not be stored for an input";

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::broker::session_state::ClientSignals;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 
 /// The bit of [`Receipt::open_parts`] that marks a failure.
 const FAILED: usize = 1 << (usize::BITS - 1);

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Commit;
 use crate::broker::state::BrokerState;
 use crate::broker::stored::reading::read_receivers;
-use crate::engine::backlog::TopicRegistry;
-use crate::engine::writer::Writer;
+use tidegate_engine::backlog::TopicRegistry;
+use tidegate_engine::writer::Writer;
 use tidegate_store::DatabaseSize;
 
 /// The time between two sweeps, in which their ranges grow together.

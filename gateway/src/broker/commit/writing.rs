@@ -12,7 +12,10 @@ use super::{Commit, CommitOutcome, PlannedWrite};
 use tidegate_base::process::fault_points;
 use crate::broker::durable_subscribers::{DurableSubscriber, Handover};
 use crate::broker::stored::statements;
-use crate::engine::writer::{Change, CommitReply, WriteError, Writer};
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::CommitReply;
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 use tidegate_store::WriteEffect;
 

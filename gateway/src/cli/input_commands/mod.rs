@@ -26,7 +26,7 @@ use super::terminal::{eprint, print, print_result, text};
 use crate::admin::api::inputs::INPUTS_PATH;
 use crate::admin::api::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
 use crate::admin::api::inputs::input_json::InputJson;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use crate::http::request::encode_path_segment;
 use crate::input::sources;
 

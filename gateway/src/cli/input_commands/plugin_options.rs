@@ -17,8 +17,9 @@ use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::detect_language;
 use crate::cli::plugin::upload;
 use crate::cli::terminal::{cell, eprint, text};
-use crate::engine::plugin_registry::PluginLanguage;
-use crate::engine::subscription_extension::{PluginRef, PluginSettings};
+use tidegate_engine::plugin_registry::PluginLanguage;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginSettings;
 use crate::input::{InputSpec, sources};
 use tidegate_plugin::World;
 

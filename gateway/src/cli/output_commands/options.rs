@@ -14,7 +14,7 @@ use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
 use crate::cli::terminal::text;
-use crate::output::formats;
+use tidegate_engine::output::formats;
 
 const LOGIN_HEADING: &str = "Login and connection";
 const HTTP_HEADING: &str = "HTTP";

@@ -4,7 +4,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
-use crate::engine::subscription_extension::{PluginRef, PluginSettings};
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginSettings;
 
 const HEADING: &str = "What to send";
 

@@ -13,7 +13,7 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::terminal::{cell, eprint};
-use crate::engine::plugin_registry::PluginLanguage;
+use tidegate_engine::plugin_registry::PluginLanguage;
 use crate::http::request::encode_path_segment;
 
 /// How long a script may take to load before a notice is printed.

@@ -274,7 +274,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::engine::plugin_registry::PluginLanguage;
+    use tidegate_engine::plugin_registry::PluginLanguage;
 
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {

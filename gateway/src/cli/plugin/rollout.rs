@@ -16,7 +16,8 @@ use serde_json::value::{RawValue, to_raw_value};
 use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version};
 use crate::cli::terminal::{parse_subscription_id, plugin_name};
-use crate::engine::subscription_extension::{PluginRef, PluginSettings};
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginSettings;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {

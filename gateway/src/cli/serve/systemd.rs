@@ -5,7 +5,7 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio::task::JoinHandle;
 
-use crate::engine::writer::Writer;
+use tidegate_engine::writer::Writer;
 
 /// Each notification extends the startup timeout to this long from now.
 const STARTUP_EXTENSION_MICROS: u32 = 60_000_000;

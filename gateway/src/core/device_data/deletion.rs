@@ -11,7 +11,7 @@ use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::fields::deletion_body;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::pipeline::PipelineRequest;
+use tidegate_engine::pipeline::PipelineRequest;
 use crate::http::request::acquire_list_connection;
 use tidegate_store::WriteEffect;
 

@@ -12,7 +12,7 @@ use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::reported::{ReportedValues, ValueReport};
 use crate::core::{App, ownership};
-use crate::engine::pipeline::PipelineRequest;
+use tidegate_engine::pipeline::PipelineRequest;
 use crate::http::caller::Caller;
 use tidegate_store::ObjectRow;
 

@@ -4,7 +4,7 @@ use super::object::NewObject;
 use super::object_kind::DeviceObject;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use tidegate_store::ObjectRow;
 
 /// An object type that is stored as it arrives and changes no other object.

@@ -14,8 +14,8 @@ use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::{react, store_reaction};
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::backlog::MissedTopics;
-use crate::engine::writer::WriteError;
+use tidegate_engine::backlog::MissedTopics;
+use tidegate_engine::writer::WriteError;
 use crate::http::caller::Caller;
 
 /// Atomically stores and forwards new objects, according to the processing mode.

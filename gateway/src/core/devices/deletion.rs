@@ -17,7 +17,7 @@ use crate::core::fields::deletion_body;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::subscriptions::subscription_changes::deactivate_for_sources;
 use crate::core::{App, ownership};
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 

@@ -6,7 +6,7 @@ use tidegate_base::message::Action;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 

@@ -17,7 +17,7 @@ use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
 use crate::core::device_data::table_mapping::{StoredObject, body_column, id_column, text_column};
 use crate::core::device_data::update_rules::{UpdateRules, merge};
 use crate::core::fields::check_name;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use tidegate_store::ObjectRow;
 

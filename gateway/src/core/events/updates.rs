@@ -8,7 +8,7 @@ use crate::core::App;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use tidegate_store::Statement;
 use tidegate_store::Value;

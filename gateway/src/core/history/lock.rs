@@ -9,7 +9,9 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
 
 use super::removal::{self, Removal, RemovalScope};
-use crate::engine::writer::{Change, WriteError, Writer};
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use tidegate_store::LongReads;
 use tidegate_store::StoreError;
 

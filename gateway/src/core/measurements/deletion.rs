@@ -18,7 +18,7 @@ use crate::core::history::removal::RemovalScope;
 use crate::core::history::selection::Selection;
 use crate::core::history::{lookup, rows};
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use tidegate_store::chunk::Chunk;
 use tidegate_store::Snapshot;
 use tidegate_store::StoreError;

@@ -15,7 +15,7 @@ use crate::core::history::lookup;
 use crate::core::history::rows::{for_each_row, position_at};
 use crate::core::history::selection::Selection;
 use crate::core::{App, ownership};
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use tidegate_store::chunk::Position;
 use tidegate_store::Snapshot;

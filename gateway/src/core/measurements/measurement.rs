@@ -21,7 +21,7 @@ use crate::core::device_data::object;
 use crate::core::device_data::object::{ApiNames, NewObject};
 use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
 use crate::core::fields::check_name;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use tidegate_store::ObjectRow;
 use tidegate_store::chunk::Position;

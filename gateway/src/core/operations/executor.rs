@@ -8,7 +8,7 @@ use super::operation::Operation;
 use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::error::ApiError;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use tidegate_store::Statement;
 
 /// The fragment with which a new operation asks to set a value.

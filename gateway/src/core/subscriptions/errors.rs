@@ -5,7 +5,7 @@ use hyper::{StatusCode, Uri};
 use super::subscription_changes::SubscriptionError;
 use crate::access::AuthError;
 use crate::core::error::ApiError;
-use crate::engine::pipeline::OrphanedState;
+use tidegate_engine::pipeline::OrphanedState;
 use crate::http::request::{parameter, query};
 
 /// The part of an error that a command replaces with its own option.

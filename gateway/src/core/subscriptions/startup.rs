@@ -14,9 +14,11 @@ use super::subscription_index::SubscriptionIndex;
 use super::subscription_plugins::build_route;
 use tidegate_base::message::Tenant;
 use crate::core::App;
-use crate::engine::plugin_registry::PluginRegistry;
-use crate::engine::routing_table::RoutingTable;
-use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use tidegate_engine::plugin_registry::PluginRegistry;
+use tidegate_engine::routing_table::RoutingTable;
+use tidegate_engine::subscription_plugin_loader::LoadMode;
+use tidegate_engine::subscription_plugin_loader::PluginLoadError;
+use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
 
 /// Plugins of this many subscriptions per tenant load concurrently, so precompiled ones do not wait for those that need
 /// compiling.

@@ -12,8 +12,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Action;
 use crate::core::api::Api;
 use crate::core::fields::parse_id;
-use crate::engine::backlog::owning_output;
-use crate::engine::subscription_extension::SubscriptionExtension;
+use tidegate_engine::backlog::owning_output;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
 
 /// The role that is needed to read and change subscriptions.
 pub const ROLE: Role = Role::Notification2Admin;
@@ -417,9 +417,12 @@ fn take_bool(object: &mut Map<String, Value>, name: &str, field: &str) -> Result
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::engine::subscription_extension::{
-        CanarySpec, MAX_PLUGINS_PER_LIST, OnFault, PluginPosition, PluginRef, PluginSettings,
-    };
+    use tidegate_engine::subscription_extension::CanarySpec;
+    use tidegate_engine::subscription_extension::MAX_PLUGINS_PER_LIST;
+    use tidegate_engine::subscription_extension::OnFault;
+    use tidegate_engine::subscription_extension::PluginPosition;
+    use tidegate_engine::subscription_extension::PluginRef;
+    use tidegate_engine::subscription_extension::PluginSettings;
     use tidegate_plugin::World;
 
     fn parse_error(body: &str) -> String {

@@ -26,8 +26,8 @@ use tidegate_base::message::Tenant;
 use crate::core::api::Api;
 use crate::core::devices::hierarchy::{InventoryIndex, TraversalLimitExceeded};
 use crate::core::fields::parse_id;
-use crate::engine::pipeline::SubscriptionSelector;
-use crate::engine::writer::WriteError;
+use tidegate_engine::pipeline::SubscriptionSelector;
+use tidegate_engine::writer::WriteError;
 
 /// All subscriptions of all tenants.
 #[derive(Default)]

@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use super::subscription::Subscription;
 use tidegate_base::json::InvalidInput;
-use crate::engine::backlog::TopicKey;
-use crate::engine::routing_table::SubscriptionRoute;
-use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtension};
-use crate::engine::subscription_plugin_loader::{
-    LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
-};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::PluginSettings;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
+use tidegate_engine::subscription_plugin_loader::LoadMode;
+use tidegate_engine::subscription_plugin_loader::PluginLoadError;
+use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
+use tidegate_engine::subscription_plugin_loader::reject_processors;
 use tidegate_plugin::BuiltInPlugin;
 use tidegate_plugin::PluginInstance;
 use tidegate_plugin::World;

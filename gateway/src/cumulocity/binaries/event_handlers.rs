@@ -28,7 +28,7 @@ use crate::core::response::WriteResponse;
 use crate::core::{App, AppState};
 use crate::cumulocity::device_data::object_api::ApiObject as _;
 use crate::cumulocity::request::PathId;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 

@@ -33,7 +33,7 @@ use crate::cumulocity::inventory::handlers;
 use crate::cumulocity::inventory::handlers::render_page;
 use crate::cumulocity::inventory::search::{list as stored, parse_ids};
 use crate::cumulocity::request::PathId;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{acquire_list_connection, json_limits, query};

@@ -13,7 +13,7 @@ use crate::core::events::updates::submit_update;
 use crate::core::response::WriteResponse;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
 use crate::cumulocity::request::PathId;
-use crate::engine::writer::Change;
+use tidegate_engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 

@@ -25,7 +25,8 @@ use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::response::WriteResponse;
 use crate::core::{App, AppState};
 use crate::cumulocity::request::{check_single_object_size, parse_elements, parse_processing_options};
-use crate::engine::writer::{Change, WriteError};
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
 

@@ -24,8 +24,9 @@ use crate::broker::is_reserved;
 use crate::core::App;
 use crate::core::subscriptions::subscription::check_name;
 use crate::cumulocity::notifications::consumer_login::attach_request;
-use crate::engine::backlog::{AttachRequest, TopicKey};
-use crate::engine::consumer::ConsumerKind;
+use tidegate_engine::backlog::AttachRequest;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::consumer::ConsumerKind;
 use crate::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
 };

@@ -12,8 +12,9 @@ use tokio::runtime::Handle;
 
 use tidegate_base::random::random;
 use crate::core::App;
-use crate::engine::backlog::TopicKey;
-use crate::engine::writer::{WriteError, Writer};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 
 const TEMPORARY_MARKER: char = '~';
 /// How much of the client id goes into a consumer name.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
 use crate::core::App;
-use crate::engine::backlog::AttachRequest;
-use crate::engine::delivery::Delivery;
-use crate::engine::writer::AttachError;
+use tidegate_engine::backlog::AttachRequest;
+use tidegate_engine::delivery::Delivery;
+use tidegate_engine::writer::AttachError;
 use crate::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions};
 use crate::mqtt::session::{DeliveryTag, OutgoingPublication};
 use tidegate_store::StoreError;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use crate::access::ConsumerClaims;
 use crate::core::App;
-use crate::engine::backlog::{AttachRequest, TopicKey};
-use crate::engine::consumer::ConsumerKind;
+use tidegate_engine::backlog::AttachRequest;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::consumer::ConsumerKind;
 
 /// Builds the request to attach a client to the token's consumer under `member_name`, or returns why the client may not
 /// connect.

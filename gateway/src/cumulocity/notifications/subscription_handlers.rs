@@ -21,7 +21,7 @@ use crate::core::subscriptions::subscription::{ROLE, Subscription, SubscriptionC
 use crate::core::subscriptions::subscription_changes;
 use crate::core::{App, AppState};
 use crate::cumulocity::request::PathId;
-use crate::engine::subscription_extension::SubscriptionExtension;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
 

@@ -14,7 +14,7 @@ use tidegate_base::random::random;
 use tidegate_base::telemetry::ConnectionGuard;
 use crate::core::AppState;
 use crate::core::error::ApiError;
-use crate::engine::delivery::Delivery;
+use tidegate_engine::delivery::Delivery;
 use crate::http::caller::client_connection;
 use crate::http::consumer_websocket::WebSocketOptions;
 use crate::http::problem::Problem;

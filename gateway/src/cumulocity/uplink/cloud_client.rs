@@ -22,7 +22,7 @@ use tidegate_client::http::EndpointClient;
 use tidegate_client::http::SplittableRequest;
 use crate::core::devices::external_id::ExternalId;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 
 pub(super) const MANAGED_OBJECTS: &str = "/inventory/managedObjects";
 const JSON: &str = "application/json";

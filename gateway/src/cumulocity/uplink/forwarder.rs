@@ -17,7 +17,8 @@ use super::operations::OperationRelay;
 use tidegate_base::process::fault_points;
 use tidegate_client::failure::PushFailure;
 use crate::core::api::Api;
-use crate::output::transport::{BatchTransport, OutgoingMessage};
+use tidegate_engine::output::transport::BatchTransport;
+use tidegate_engine::output::transport::OutgoingMessage;
 
 /// The transport of one uplink.
 pub(super) struct Forwarder {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 
 use super::cloud_client::{CloudId, UplinkResult};
-use crate::engine::writer::Writer;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -37,10 +37,11 @@ use tidegate_base::clock::Clock;
 use tidegate_base::locks::KeyedLocks;
 use crate::core::App;
 use crate::core::devices::hierarchy::InventoryIndex;
-use crate::engine::writer::Writer;
+use tidegate_engine::writer::Writer;
 use crate::http::caller::Caller;
-use crate::output::formats::cumulocity::{UplinkFactory, UplinkSpec};
-use crate::output::transport::BatchTransport;
+use tidegate_engine::output::formats::cumulocity::UplinkFactory;
+use tidegate_engine::output::formats::cumulocity::UplinkSpec;
+use tidegate_engine::output::transport::BatchTransport;
 
 /// Creates the transports of push consumers with `"format":"cumulocity"`.
 pub struct CumulocityUplinks {

@@ -18,7 +18,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::random::random;
-use crate::engine::writer::{WriteError, Writer};
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

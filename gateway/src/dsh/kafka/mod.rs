@@ -49,7 +49,7 @@ use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::config::KafkaAcknowledgement;
 use tidegate_base::process::supervisor::supervised;
-use crate::output::kinds::kafka::transport::KafkaPushError;
+use tidegate_engine::output::kinds::kafka::transport::KafkaPushError;
 
 /// The prefix of all topics that belong to streams.
 pub(super) const TOPIC_PREFIX: &str = "stream.";

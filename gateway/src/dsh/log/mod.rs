@@ -23,7 +23,8 @@ pub(crate) use self::record::LogRecord;
 pub(crate) use self::record::Qos;
 pub(crate) use self::record::RecordLocation;
 pub(crate) use self::record::StreamPublication;
-use crate::engine::writer::{self, BackgroundJobError};
+use tidegate_engine::writer;
+use tidegate_engine::writer::BackgroundJobError;
 use crate::http::problem::{Problem, ProblemKind};
 use tidegate_store::StoreError;
 

@@ -6,8 +6,9 @@ use futures_util::future::{BoxFuture, ready};
 use super::{NewPublication, StreamPublisher, StreamRegistry};
 use crate::dsh::live::check_key;
 use crate::dsh::log::{EXTERNAL_ORIGIN, Qos, RecordAppendError};
-use crate::output::kinds::stream::transport as stream;
-use crate::output::kinds::stream::transport::{StreamMessage, StreamPublishError};
+use tidegate_engine::output::kinds::stream::transport as stream;
+use tidegate_engine::output::kinds::stream::transport::StreamMessage;
+use tidegate_engine::output::kinds::stream::transport::StreamPublishError;
 
 impl stream::StreamSink for StreamRegistry {
     fn has_stream(&self, name: &str) -> bool {

@@ -11,7 +11,9 @@ use tidegate_base::message::Tenant;
 use crate::dsh::kafka::client::OutgoingRecord;
 use crate::dsh::kafka::{Kafka, TOPIC_PREFIX, parse_topic};
 use crate::dsh::log::{EXTERNAL_ORIGIN, Envelopes, Qos};
-use crate::output::kinds::kafka::transport::{KafkaMessage, KafkaPushError, KafkaSink};
+use tidegate_engine::output::kinds::kafka::transport::KafkaMessage;
+use tidegate_engine::output::kinds::kafka::transport::KafkaPushError;
+use tidegate_engine::output::kinds::kafka::transport::KafkaSink;
 
 impl KafkaSink for StreamRegistry {
     fn check(&self, tenant: &Tenant, topic: &str) -> Result<(), String> {

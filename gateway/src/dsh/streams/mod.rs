@@ -28,7 +28,9 @@ use super::log::{
 use crate::access::DEFAULT_TENANT;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
-use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use crate::http::problem::{Problem, ProblemKind};
 use tidegate_store::Statement;
 use tidegate_store::StoreError;

@@ -20,8 +20,8 @@ use crate::core::error::ApiError;
 use crate::core::operations::operation::Operation;
 use crate::core::operations::storage;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::pipeline::PipelineRequest;
-use crate::engine::writer::WriteError;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::writer::WriteError;
 use crate::http::caller::Caller;
 use tidegate_store::WriteEffect;
 

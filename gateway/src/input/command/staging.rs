@@ -18,7 +18,7 @@ use crate::core::error::ApiError;
 use crate::core::operations::operation::Operation;
 use crate::core::operations::storage;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::engine::pipeline::PipelineRequest;
+use tidegate_engine::pipeline::PipelineRequest;
 use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::input::CommandRoute;

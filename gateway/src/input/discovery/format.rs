@@ -7,7 +7,8 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use crate::broker::{Broker, LastMessage};
 use crate::core::App;
-use crate::engine::subscription_extension::{PluginRef, PluginSettings};
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginSettings;
 
 /// The type of the external id that a device has announced.
 pub(super) const IDENTITY_TYPE: &str = "tidegate_Discovery";

@@ -12,7 +12,7 @@ use super::{AppendError, InputQueue};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::raw_message::RawProperty;
 use crate::broker::{DurableSubscriber, Handover, Publisher};
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;

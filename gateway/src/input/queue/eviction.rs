@@ -16,7 +16,7 @@ use super::budget::InputBudget;
 use super::fair_share::{Amount, choose_victims};
 use super::rows::{DELETE_HELD, DELETE_WAITING};
 use super::state::{QueueState, Storage};
-use crate::engine::writer::Writer;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);

@@ -15,7 +15,8 @@ use super::handovers::reply_to_all;
 use super::ownership::RawWrite;
 use super::state::FallbackTimer;
 use tidegate_base::process::fault_points;
-use crate::engine::writer::{Change, Writer};
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::Writer;
 
 /// Serves the queue each time it arrives on `activations`. Ends when the queue is dropped.
 pub(crate) async fn run(mut activations: mpsc::Receiver<Arc<InputQueue>>, writer: Writer) {

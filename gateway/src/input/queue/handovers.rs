@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use super::fair_share::Amount;
 use crate::broker::Handover;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 
 /// How long a sender waits for the decoder. It exceeds one flush of an SD card, which a new device needs.
 const MAX_DECODING_WAIT_MS: i64 = 50;

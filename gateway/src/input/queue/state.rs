@@ -8,7 +8,7 @@ use super::fair_share::{Amount, MessageSummary, Origin, ShareTable};
 use super::handovers::{Handovers, Urgency};
 use super::held::{HeldEntry, HeldIndex};
 use tidegate_base::raw_message::RawMessage;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::input::status::samples::Samples;
 use crate::input::status::statistics::InputStatistics;
 

@@ -34,7 +34,7 @@ use tidegate_base::spec;
 use tidegate_client::endpoint::PushEndpoint;
 use crate::core::App;
 use crate::core::error::ApiError;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use crate::input::command::remote_outbox::RemoteOutbox;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;

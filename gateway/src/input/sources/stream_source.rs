@@ -6,7 +6,7 @@ use crate::access::Principal;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use crate::core::error::ApiError;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::mqtt::topics::TopicTree;
 use tidegate_store::StoreError;
 

@@ -10,7 +10,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::spec;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use crate::input::sources;
 use crate::input::sources::{GeneratedSecret, InputAddress, KINDS, SourceRequest, SpecOrigin};
 

@@ -11,7 +11,8 @@ use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Error, Result, Value, json};
 
 use super::InputSpec;
-use crate::engine::subscription_extension::{CanaryRollback, CanarySpec};
+use tidegate_engine::subscription_extension::CanaryRollback;
+use tidegate_engine::subscription_extension::CanarySpec;
 use crate::input::sources;
 
 /// The values stay text, so that the settings of plugins keep their digits.

@@ -1,5 +1,5 @@
 //! Reports what an input has made of messages that the gateway's own outputs have sent, so that loops can be detected;
-//! see [`crate::output::loop_detection`].
+//! see [`tidegate_engine::output::loop_detection`].
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::core::mixed_batch::ParsedObject;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
 use crate::input::spec::ActiveInput;
-use crate::output::loop_detection::InputRef;
+use tidegate_engine::output::loop_detection::InputRef;
 use tidegate_plugin::StatefulOutcome;
 
 /// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their devices.

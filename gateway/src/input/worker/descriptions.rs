@@ -8,7 +8,7 @@ use super::commit::BatchCommitter;
 use tidegate_base::raw_message::RawMessage;
 use crate::core::devices::descriptions::{ValueDescription, describe_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use tidegate_plugin::AnnouncedValue;
 use tidegate_plugin::StatefulOutcome;
 use tidegate_store::Statement;

@@ -44,8 +44,8 @@ use super::queue::rows::DELETE_HELD;
 use super::spec::ActiveInput;
 use super::status::loop_detection;
 use crate::core::error::ApiError;
-use crate::engine::plugin_state::StateTable;
-use crate::engine::writer::WriteError;
+use tidegate_engine::plugin_state::StateTable;
+use tidegate_engine::writer::WriteError;
 use crate::http::caller::Caller;
 use tidegate_store::StoreError;
 

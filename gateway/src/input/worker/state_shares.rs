@@ -6,7 +6,7 @@
 use tidegate_base::config::Config;
 use tidegate_base::fast_hash::FastHashMap;
 use crate::core::devices::object_shares::reserve_of;
-use crate::engine::plugin_state::StateUsage;
+use tidegate_engine::plugin_state::StateUsage;
 use crate::input::queue::fair_share::Origin;
 
 /// A sender's share is this fraction of the free reserve. It is small because a restart resets the totals, and then

@@ -17,8 +17,12 @@ use super::results::DecodedResults;
 use super::state_shares::StateShares;
 use tidegate_base::process::supervisor::supervised;
 use crate::core::error::ApiError;
-use crate::engine::plugin_state::{PreparedStates, StateChanges, StateTable};
-use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
+use tidegate_engine::plugin_state::PreparedStates;
+use tidegate_engine::plugin_state::StateChanges;
+use tidegate_engine::plugin_state::StateTable;
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::DEFERRED_LEAD_TIME;
+use tidegate_engine::writer::WriteError;
 use crate::input::queue::handovers::Urgency;
 use crate::input::queue::rows::MAX_BATCH_BYTES;
 

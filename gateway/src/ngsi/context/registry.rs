@@ -17,12 +17,13 @@ use super::document::{ContextPart, define_terms, split_parts};
 use super::{JsonLdContext, core, hash_id};
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
-use crate::engine::writer::{WriteError, Writer};
+use tidegate_engine::writer::WriteError;
+use tidegate_engine::writer::Writer;
 use crate::http::request::encode_path_segment;
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::header_tenant_name;
-use crate::output::PushManager;
+use tidegate_engine::output::PushManager;
 use tidegate_store::Statement;
 use tidegate_store::Value as Column;
 

@@ -27,8 +27,12 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_client::endpoint::PushEndpoint;
 use tidegate_client::failure::PushFailure;
 use tidegate_client::failure::PushFailureKind;
-use crate::engine::backlog::TopicKey;
-use crate::output::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, PushTransport, Transport};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::output::transport::DeliveryOptions;
+use tidegate_engine::output::transport::OutgoingMessage;
+use tidegate_engine::output::transport::PushNotifier;
+use tidegate_engine::output::transport::PushTransport;
+use tidegate_engine::output::transport::Transport;
 
 /// This topic receives the messages of all tenants.
 const TOPIC: &str = "ngsi-ld:mirror";

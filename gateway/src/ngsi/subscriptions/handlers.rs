@@ -17,11 +17,12 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tidegate_base::time::timestamps;
-use crate::engine::routing_table::SubscriptionRoute;
-use crate::engine::subscription_extension::SubscriptionExtension;
-use crate::engine::subscription_plugin_loader::{
-    LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
-};
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
+use tidegate_engine::subscription_plugin_loader::LoadMode;
+use tidegate_engine::subscription_plugin_loader::PluginLoadError;
+use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
+use tidegate_engine::subscription_plugin_loader::reject_processors;
 use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;

@@ -26,7 +26,7 @@ use self::throttling_and_intervals::NotificationSchedule;
 use super::context::JsonLdContext;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::LogThrottle;
-use crate::engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicKey;
 use tidegate_store::Statement;
 
 /// The name of the push consumer on each subscription's topic.

@@ -12,7 +12,7 @@ use super::spec::SubscriptionSpec;
 use super::{NgsiSubscription, payload};
 use tidegate_base::message::Action;
 use tidegate_base::message::Message;
-use crate::engine::pipeline::PipelineRequest;
+use tidegate_engine::pipeline::PipelineRequest;
 use crate::ngsi::NgsiApp;
 use crate::ngsi::entities::StoredEntity;
 use crate::ngsi::entities::listing::{EntityPageRequest, find};

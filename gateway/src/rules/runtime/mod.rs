@@ -10,7 +10,7 @@
 //! - A *step* is one commit: its cause, the rules' states and timers, the record of the firings, and their actions.
 //!   Only a device that an action needs is created before. A step that changes no stored state writes nothing.
 //! - The tenant's lock is released when a step is queued, so concurrent steps share flushes. They form a
-//!   [`CommitChain`](crate::engine::writer::CommitChain): if one fails, so do those behind it, and the next step loads
+//!   [`CommitChain`](tidegate_engine::writer::CommitChain): if one fails, so do those behind it, and the next step loads
 //!   the committed states again, as after a restart.
 //! - Values that no rule uses never wait for that lock (`watched.rs`).
 //! - The order of locks is: edits, steps, objects. The subscription lock is taken only outside a step.

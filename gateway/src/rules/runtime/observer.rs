@@ -12,7 +12,7 @@ use tidegate_base::message::Tenant;
 use crate::core::discrete::ONLINE;
 use crate::core::error::ApiError;
 use crate::core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
-use crate::engine::pipeline::PipelineRequest;
+use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 use crate::rules::logic::{Event, alarm_owner};
 

@@ -21,7 +21,10 @@ use sqlx::SqlitePool;
 
 use super::firing_times::TimeBlocks;
 use super::firings::{ActionOutcome, FiringRecord};
-use crate::engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
+use tidegate_engine::plugin_state::SourceState;
+use tidegate_engine::plugin_state::StateChanges;
+use tidegate_engine::plugin_state::StateKey;
+use tidegate_engine::plugin_state::StateTable;
 use crate::rules::logic::StateChange;
 use crate::rules::spec::Name;
 use tidegate_store::Statement;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::duration;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::DeviceValue;
 
 /// Limit on each of `then`, `else` and `actions`.

@@ -7,7 +7,7 @@ use super::fields::{OnUnknown, RuleSpec, parse_duration};
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
 use tidegate_base::json::InvalidInput;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::Expression;
 
 const MAX_NAME_CHARS: usize = 64;

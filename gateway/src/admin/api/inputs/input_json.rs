@@ -9,7 +9,7 @@ use super::{INPUTS_PATH, ROLE};
 use crate::access::Principal;
 use crate::admin::api::support::read_only::visible_json;
 use tidegate_base::time::timestamps::format_ms;
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 use crate::input::sources::{InputAddress, plugin_world};
 use crate::input::{Input, InputFault, InputNotice, InputStatistics};
 

@@ -31,7 +31,7 @@ use tidegate_base::json::InvalidInput;
 use crate::broker::{LastMessage, RecentCursor};
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
-use crate::engine::backlog::TopicWatcher;
+use tidegate_engine::backlog::TopicWatcher;
 use crate::http::caller::{Caller, bearer_token};
 use crate::http::keep_alive::EndlessResponse;
 use crate::http::request::{parameter, query};

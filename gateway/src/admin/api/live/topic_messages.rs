@@ -19,7 +19,7 @@ use tidegate_base::notification_frame::find_blank_line;
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::core::subscriptions::subscription::check_name;
-use crate::engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicKey;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, parameter, query};
 

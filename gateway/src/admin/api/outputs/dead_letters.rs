@@ -19,7 +19,7 @@ use crate::core::response::read_response;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, query};
-use crate::output::dead_letters::DeadLetter;
+use tidegate_engine::output::dead_letters::DeadLetter;
 
 /// GET: lists a page of dead letters, oldest first.
 pub(crate) async fn list(

@@ -32,13 +32,13 @@ use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::response::read_response;
 use crate::core::subscriptions::errors::parse_discard_state;
 use crate::core::subscriptions::subscription::check_name;
-use crate::engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicKey;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, query, read_body};
-use crate::output::PushConsumer;
-use crate::output::target_options::PushTarget;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
 
 const ROLE: Role = Role::Notification2Admin;
 /// An uplink reads the inventory and creates operations, so the user who sets it up must be allowed to do both.

@@ -17,9 +17,9 @@ use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::telemetry::objects_evicted;
 use tidegate_base::telemetry::refusal_summaries;
 use crate::broker::TenantStatistics;
-use crate::engine::backlog::TopicStatistics;
+use tidegate_engine::backlog::TopicStatistics;
 use crate::input::{Input, InputStatistics};
-use crate::output::PushConsumer;
+use tidegate_engine::output::PushConsumer;
 
 const MAX_LISTED_LOSSES: usize = 20;
 /// The only count that survives a restart.

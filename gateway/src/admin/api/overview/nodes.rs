@@ -17,8 +17,10 @@ use crate::admin::AdminState;
 use crate::admin::api::topics::round_to_hundredths;
 use crate::admin::monitoring::endpoint_health::{EndpointHealth, OutputHealth};
 use crate::admin::monitoring::status;
-use crate::engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
-use crate::engine::routing_table::SubscriptionRoute;
+use tidegate_engine::backlog::ConsumerStatistics;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicStatistics;
+use tidegate_engine::routing_table::SubscriptionRoute;
 
 const MAX_LISTED_INPUTS: usize = 20;
 const MAX_LISTED_TOPICS: usize = 20;

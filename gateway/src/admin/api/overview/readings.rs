@@ -12,7 +12,7 @@ use crate::admin::monitoring::status;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::objects_stored;
 use crate::broker::TenantStatistics;
-use crate::engine::backlog::TopicStatistics;
+use tidegate_engine::backlog::TopicStatistics;
 use crate::input::{Input, InputStatistics};
 
 /// The statistics of one tenant or of all.

@@ -5,8 +5,14 @@ use hyper::header::CONTENT_TYPE;
 use serde::Serialize;
 
 use tidegate_base::time::timestamps;
-use crate::engine::canary::{ActiveCanary, CanaryStatistics, VersionStatistics};
-use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginPosition, PluginRef, PluginSettings};
+use tidegate_engine::canary::ActiveCanary;
+use tidegate_engine::canary::CanaryStatistics;
+use tidegate_engine::canary::VersionStatistics;
+use tidegate_engine::subscription_extension::CanaryRollback;
+use tidegate_engine::subscription_extension::CanarySpec;
+use tidegate_engine::subscription_extension::PluginPosition;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginSettings;
 
 /// The state of a rollout.
 pub(super) struct CanaryView<'a> {

@@ -12,7 +12,7 @@ use tidegate_base::message::Message;
 use tidegate_base::message::SourceId;
 use crate::core::error::ApiError;
 use crate::core::parameters::parse_flag;
-use crate::engine::plugin_state::StateTable;
+use tidegate_engine::plugin_state::StateTable;
 use crate::http::request::query;
 use tidegate_plugin::PluginError;
 use tidegate_plugin::PluginFault;

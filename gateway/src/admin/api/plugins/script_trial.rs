@@ -14,7 +14,7 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use crate::core::error::ApiError;
-use crate::engine::plugin_registry::script_world;
+use tidegate_engine::plugin_registry::script_world;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
 use tidegate_plugin::MAX_SCRIPT_BYTES;

@@ -20,7 +20,9 @@ use crate::core::device_data::table_mapping::id_list;
 use crate::core::history::lock::{History, HistoryLock};
 use crate::core::history::removal::RemovalScope;
 use crate::core::retention_period::{RetentionSetting, days_to_ms};
-use crate::engine::writer::{BackgroundJobError, Change, Writer};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 
@@ -338,9 +340,10 @@ mod tests {
     use super::*;
     use tidegate_base::time::timestamps::DAY_MS;
     use crate::core::history::sealing::seal_for_test;
-    use crate::engine::backlog::{BacklogLimits, Ledger};
-    use crate::engine::consumer::GroupLimits;
-    use crate::engine::writer::ConsumerLimits;
+    use tidegate_engine::backlog::BacklogLimits;
+    use tidegate_engine::backlog::Ledger;
+    use tidegate_engine::consumer::GroupLimits;
+    use tidegate_engine::writer::ConsumerLimits;
     use tidegate_store::ObjectRow;
     use tidegate_store::Store;
 

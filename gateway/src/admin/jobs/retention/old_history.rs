@@ -12,7 +12,7 @@ use super::history_size::{history_tenants, measure};
 use tidegate_base::config::StoreConfig;
 use crate::core::App;
 use crate::core::retention_period::{GUARANTEED_DAYS, days_to_ms};
-use crate::engine::writer::BackgroundJobError;
+use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::DatabaseSize;
 use tidegate_store::StoreError;
 

@@ -38,7 +38,10 @@ use tidegate_base::time::timestamps::format_duration;
 use crate::broker::TenantStatistics;
 use crate::core::error::ApiError;
 use crate::dsh::live::LatestUsage;
-use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
+use tidegate_engine::backlog::ConsumerStatistics;
+use tidegate_engine::backlog::OnFull;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicStatistics;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::problem::Problem;
@@ -629,7 +632,8 @@ mod tests {
 
     use super::*;
     use crate::access::Roles;
-    use crate::engine::backlog::{HeldStatistics, TopicPolicy};
+    use tidegate_engine::backlog::HeldStatistics;
+    use tidegate_engine::backlog::TopicPolicy;
     use tidegate_store::DatabaseSize;
 
     const HOUR_MS: u64 = 3_600_000;

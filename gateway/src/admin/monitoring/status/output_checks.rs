@@ -3,8 +3,8 @@
 use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize};
 use crate::admin::monitoring::endpoint_health::OutputHealth;
 use tidegate_base::time::timestamps::format_duration;
-use crate::engine::backlog::TopicStatistics;
-use crate::output::loop_detection::FeedbackLoop;
+use tidegate_engine::backlog::TopicStatistics;
+use tidegate_engine::output::loop_detection::FeedbackLoop;
 
 /// The states of the `endpoints` lines, most severe first.
 pub(super) const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];

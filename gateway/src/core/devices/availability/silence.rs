@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::AvailabilityMonitor;
 use crate::core::App;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -15,7 +15,8 @@ use tidegate_base::clock::Clock;
 use tidegate_base::config::StoreConfig;
 use tidegate_base::time::timestamps::DAY_MS;
 use crate::core::history::lock::History;
-use crate::engine::writer::{BackgroundJobError, WriteError};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::WriteError;
 use tidegate_store::DatabaseSize;
 use tidegate_store::SpaceRequest;
 

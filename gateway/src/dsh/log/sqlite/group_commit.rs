@@ -15,7 +15,9 @@ use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::telemetry::RefusedPublication;
 use tidegate_base::telemetry::counters;
 use crate::dsh::log::record::LogMark;
-use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
+use tidegate_engine::writer::Change;
+use tidegate_engine::writer::DEFERRED_LEAD_TIME;
+use tidegate_engine::writer::WriteError;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

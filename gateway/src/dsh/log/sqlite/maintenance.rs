@@ -7,7 +7,8 @@ use sqlx::Row as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{OFFSET_BITS, SharedLogState, record_id};
-use crate::engine::writer::{BackgroundJobError, WriteError};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::WriteError;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;

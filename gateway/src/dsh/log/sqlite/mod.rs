@@ -66,7 +66,8 @@ use super::{
 use tidegate_base::clock::Clock;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::telemetry::invalid_records;
-use crate::engine::writer::{BackgroundJobError, Writer};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::Writer;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 

@@ -20,7 +20,8 @@ use tidegate_base::clock::Clock;
 use tidegate_base::process::supervisor::supervised;
 use crate::dsh::log::PublicationSink;
 use crate::dsh::log::record::{LogMark, LogRecord, StreamPublication};
-use crate::engine::writer::{BackgroundJobError, Writer};
+use tidegate_engine::writer::BackgroundJobError;
+use tidegate_engine::writer::Writer;
 use tidegate_store::StoreError;
 
 impl SqliteLogs {

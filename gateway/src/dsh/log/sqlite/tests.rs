@@ -13,9 +13,10 @@ use super::*;
 use tidegate_base::config;
 use crate::dsh::log::ReadPosition;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope, KeyHeader, PublisherIdentity};
-use crate::engine::backlog::{BacklogLimits, Ledger};
-use crate::engine::consumer::GroupLimits;
-use crate::engine::writer::ConsumerLimits;
+use tidegate_engine::backlog::BacklogLimits;
+use tidegate_engine::backlog::Ledger;
+use tidegate_engine::consumer::GroupLimits;
+use tidegate_engine::writer::ConsumerLimits;
 use tidegate_store::Statement;
 use tidegate_store::Store;
 use tidegate_store::Value;
@@ -329,7 +330,7 @@ async fn retention_frees_space_in_a_full_store() {
         number += 1;
     }
     assert!(number > 100, "{number}");
-    assert_eq!(write(number).await, Err(crate::engine::writer::WriteError::StoreFull.into()));
+    assert_eq!(write(number).await, Err(tidegate_engine::writer::WriteError::StoreFull.into()));
     fixture.clock.advance(2 * HOUR_MS);
     fixture.logs.0.run_maintenance().await.unwrap();
     assert_eq!(fixture.keys_and_payloads().await, []);

@@ -8,7 +8,7 @@ use super::handovers::{MAX_QUEUEING_WAIT_MS, PendingHandover, Urgency, WorkerLag
 use super::state::{QueueState, Storage, WaitingEntry};
 use tidegate_base::raw_message::RawMessage;
 use crate::broker::Handover;
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use self::sampler::HostSampler;
 use super::periodic::{self, ANY_TOPIC, MAX_SECONDS};
 use super::{InputSource, ReaderContext, SourceKind};
-use crate::engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::PluginRef;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<HostSpec>("host", "host");
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::engine::writer::WriteError;
+use tidegate_engine::writer::WriteError;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::input::sources::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest};

@@ -14,10 +14,11 @@ use crate::admin::api::topics::store_settings;
 use tidegate_base::process::fault_points;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription_changes::{self, SubscriptionError};
-use crate::engine::backlog::{TopicKey, TopicSettings};
-use crate::engine::pipeline::OrphanedState;
-use crate::output::PushConsumer;
-use crate::output::target_options::PushTarget;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicSettings;
+use tidegate_engine::pipeline::OrphanedState;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
 
 /// The desired state of an output. The caller has checked the user's roles.
 pub(crate) struct OutputDefinition {

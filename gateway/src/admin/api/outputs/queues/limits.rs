@@ -6,7 +6,8 @@ use crate::admin::AdminState;
 use crate::admin::site::queue_policy::{defaults_key, site_defaults};
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
-use crate::engine::backlog::{TopicKey, TopicSettings};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::backlog::TopicSettings;
 use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};
 

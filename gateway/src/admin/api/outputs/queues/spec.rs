@@ -16,10 +16,13 @@ use crate::core::App;
 use crate::core::api::Api;
 use crate::core::subscriptions::device_selector::DeviceSelector;
 use crate::core::subscriptions::subscription::{Subscription, SubscriptionContext, check_quotes};
-use crate::engine::backlog::TopicKey;
-use crate::engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
-use crate::output::PushConsumer;
-use crate::output::target_options::PushTarget;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::subscription_extension::MAX_PLUGINS_PER_LIST;
+use tidegate_engine::subscription_extension::OnFault;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
 use tidegate_plugin::BuiltInPlugin;
 
 /// The error for one of these fields in an output that reads a subscription's topic.

@@ -14,7 +14,7 @@ use super::spool::{self, RecordId, SpooledRecord};
 use super::versions::{Version, Versions};
 use tidegate_base::random::random;
 use crate::dsh::log::sqlite::{OFFSET_BITS, SharedLogState};
-use crate::engine::writer::BackgroundJobError;
+use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

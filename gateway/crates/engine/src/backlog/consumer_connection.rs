@@ -1,0 +1,282 @@
+//! One connection of a consumer. It claims messages, reads their bodies and acknowledges them. When it is dropped, its
+//! unacknowledged messages are reassigned to the other connections.
+//!
+//! The token decides whether a consumer is shared or exclusive. While a client is connected, a token for the other mode
+//! is refused. Otherwise it switches the mode and keeps the cursor, so scaling a consumer out loses no messages.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use tidegate_base::telemetry::counters;
+use tidegate_store::StoreError;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::BodyCache;
+use super::consumer_state::{ConnectedGroup, ConsumerState, Consumers, DeliveryStats};
+use super::gap_messages::{Gaps, is_gap, message_id};
+use super::topic::Topic;
+use super::topic_log::{TopicEntry, TopicLog, count_lost, position};
+use super::topic_registry::TopicRegistry;
+use crate::backlog::topic_key::TopicKey;
+use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
+
+/// Identifies the consumer that a client connects to.
+pub struct AttachRequest {
+    /// The topic to read.
+    pub topic: Arc<TopicKey>,
+    /// The name of the consumer.
+    pub consumer: Box<str>,
+    /// Exclusive or shared, according to the client's token.
+    pub kind: ConsumerKind,
+    /// The name of the connection. It must be unique within the consumer.
+    pub member: Box<str>,
+}
+
+/// A connection's membership in a consumer. Dropping it returns its unacknowledged messages to the group.
+pub struct ConsumerConnection {
+    pub(super) topic: Arc<Topic>,
+    pub(super) consumer: Box<str>,
+    pub(super) member: MemberId,
+    pub(super) unsubscribed: CancellationToken,
+    pub(super) topics: TopicRegistry,
+    pub(super) newest_id: watch::Receiver<u64>,
+    pub(super) group_changed: watch::Receiver<()>,
+}
+
+impl ConsumerConnection {
+    /// Joins the consumer's group. Returns `None` if the consumer does not exist.
+    pub(super) fn attach(
+        topic: &Arc<Topic>,
+        request: &AttachRequest,
+        limits: GroupLimits,
+        topics: &TopicRegistry,
+    ) -> Option<Result<Self, JoinError>> {
+        let mut log = topic.log();
+        let TopicLog { entries, consumers, .. } = &mut *log;
+        let ConsumerState { cursor, gaps, connected, .. } = consumers.get_mut(&request.consumer)?;
+        let connected = connected.get_or_insert_with(|| {
+            let holes =
+                cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|index| entries[index].message_ref());
+            ConnectedGroup {
+                group: ConsumerGroup::new(request.kind, limits, cursor.hi, holes),
+                pending_gaps: gaps.newest_first().collect(),
+                unsubscribed: CancellationToken::new(),
+                group_changed: watch::Sender::new(()),
+            }
+        });
+        Some(connected.group.join(request.kind, &request.member).map(|member| {
+            connected.group_changed.send_replace(());
+            Self {
+                topic: topic.clone(),
+                consumer: request.consumer.clone(),
+                member,
+                unsubscribed: connected.unsubscribed.clone(),
+                topics: topics.clone(),
+                newest_id: topic.newest_id.subscribe(),
+                group_changed: connected.group_changed.subscribe(),
+            }
+        }))
+    }
+
+    /// The topic that this connection reads.
+    #[must_use]
+    pub fn topic(&self) -> &Arc<Topic> {
+        &self.topic
+    }
+
+    /// The consumer's name.
+    #[must_use]
+    pub fn consumer_name(&self) -> &str {
+        &self.consumer
+    }
+
+    /// A token that is cancelled when the consumer is unsubscribed.
+    #[must_use]
+    pub fn unsubscribed(&self) -> &CancellationToken {
+        &self.unsubscribed
+    }
+
+    /// Claims the next messages for this connection, in ascending order; see [`ConsumerGroup::claim`]. The result
+    /// includes gap messages, whose ids are flagged; see [`super::message_id`].
+    #[must_use]
+    pub(crate) fn claim(&self, max_messages: usize, max_bytes: usize) -> Vec<u64> {
+        let mut log = self.topic.log();
+        let TopicLog { entries, consumers, delivered, .. } = &mut *log;
+        let Some((connected, stats, gaps)) = self.connected_state(consumers) else { return Vec::new() };
+        let messages_from = |next| {
+            let start = entries.partition_point(|entry| entry.id < next);
+            entries.range(start..).map(TopicEntry::message_ref)
+        };
+        let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
+        let redelivered = claimed.iter().filter(|id| stats.returned.remove(id)).count() as u64;
+        stats.delivered += claimed.len() as u64;
+        stats.redelivered += redelivered;
+        delivered.add(claimed.len() as u64, Instant::now());
+        counters().messages_delivered.increment(claimed.len() as u64);
+        counters().messages_redelivered.increment(redelivered);
+        gaps.flag_gaps(&mut claimed);
+        claimed
+    }
+
+    /// The number and total size of the consumer's unacknowledged messages, counting at most `max_messages`.
+    #[must_use]
+    pub(crate) fn unacknowledged(&self, max_messages: usize) -> (usize, usize) {
+        let mut log = self.topic.log();
+        let TopicLog { entries, consumers, .. } = &mut *log;
+        let Some((connected, ..)) = self.connected_state(consumers) else { return (0, 0) };
+        let start = entries.partition_point(|entry| entry.id < connected.group.next_id());
+        let messages = connected.group.open_messages().chain(entries.range(start..).map(TopicEntry::message_ref));
+        let sizes = messages.map(|message| message.len as usize).chain(connected.pending_gaps.iter().map(|_| 0));
+        sizes.take(max_messages).fold((0, 0), |(count, bytes), size| (count + 1, bytes + size))
+    }
+
+    /// Returns the bodies of claimed messages, in order. Messages that have been deleted since are omitted and leave
+    /// the window.
+    pub(crate) async fn read(&self, ids: &[u64], bodies: &BodyCache) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        if ids.iter().any(|id| is_gap(*id)) {
+            return self.read_with_gaps(ids, bodies).await;
+        }
+        let found =
+            if self.topic.key.non_persistent { self.read_non_persistent(ids) } else { bodies.read(ids).await? };
+        if found.len() < ids.len() {
+            let deleted = ids.iter().filter(|id| found.binary_search_by_key(*id, |(id, _)| *id).is_err());
+            let lost = self.remove_in_flight(deleted.copied().collect(), |_, _| ()).len() as u64;
+            // For a persistent topic, the commit that deleted the messages has counted the loss.
+            if self.topic.key.non_persistent {
+                count_lost(lost);
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn read_with_gaps(
+        &self,
+        ids: &[u64],
+        bodies: &BodyCache,
+    ) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        let messages: Vec<u64> = ids.iter().copied().filter(|id| !is_gap(*id)).collect();
+        let mut found = Box::pin(self.read(&messages, bodies)).await?;
+        let mut log = self.topic.log();
+        if let Some((_, _, gaps)) = self.connected_state(&mut log.consumers) {
+            found.extend(gaps.encode_all(ids, &self.topic.key.tenant, &self.consumer));
+        }
+        found.sort_unstable_by_key(|(id, _)| message_id(*id));
+        Ok(found)
+    }
+
+    pub(super) fn read_non_persistent(&self, ids: &[u64]) -> Vec<(u64, Bytes)> {
+        let log = self.topic.log();
+        ids.iter().filter_map(|id| Some((*id, log.non_persistent_bodies.get(log.position(*id)?)?.clone()))).collect()
+    }
+
+    /// Whether message `id` is in flight on this connection. False once the topic has dropped the message.
+    #[must_use]
+    pub(crate) fn is_in_flight(&self, id: u64) -> bool {
+        let mut log = self.topic.log();
+        self.connected_state(&mut log.consumers).is_some_and(|(connected, _, gaps)| {
+            gaps.contains(message_id(id)) == is_gap(id) && connected.group.is_in_flight(self.member, message_id(id))
+        })
+    }
+
+    /// Acknowledges message `id` in memory. Returns false if it was not in flight on this connection.
+    #[cfg(test)]
+    pub(crate) fn acknowledge(&self, id: u64) -> bool {
+        !self.acknowledge_all(vec![id]).is_empty()
+    }
+
+    /// Acknowledges messages in memory. Returns those that were in flight on this connection.
+    pub(crate) fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
+        self.remove_in_flight(ids, |stats, acknowledged| {
+            stats.acknowledged.add(acknowledged, Instant::now());
+            counters().messages_acknowledged.increment(acknowledged);
+            stats.last_ack_ms = Some(self.topics.wall_ms());
+            stats.oversized_bytes = None;
+        })
+    }
+
+    /// Records that the client closed the connection because a message was too large. `bytes` is the size of the
+    /// largest one.
+    pub fn report_oversized(&self, bytes: u64) {
+        if let Some((_, stats, _)) = self.connected_state(&mut self.topic.log().consumers) {
+            stats.oversized_bytes = Some(bytes);
+        }
+    }
+
+    pub(super) fn remove_in_flight(
+        &self,
+        mut ids: Vec<u64>,
+        update_stats: impl FnOnce(&mut DeliveryStats, u64),
+    ) -> Vec<u64> {
+        let mut log = self.topic.log();
+        let Some((connected, stats, gaps)) = self.connected_state(&mut log.consumers) else { return Vec::new() };
+        let mut group_changed = false;
+        ids.retain(|id| {
+            if gaps.contains(message_id(*id)) != is_gap(*id) {
+                return false;
+            }
+            match connected.group.acknowledge(self.member, message_id(*id)) {
+                AckOutcome::Unknown => false,
+                AckOutcome::Done { wake_others } => {
+                    group_changed |= wake_others;
+                    true
+                }
+            }
+        });
+        if group_changed {
+            connected.group_changed.send_replace(());
+        }
+        if !ids.is_empty() {
+            update_stats(stats, ids.len() as u64);
+        }
+        ids
+    }
+
+    /// Waits until there may be new messages to claim. Returns false if there will never be any.
+    pub async fn changed(&mut self) -> bool {
+        tokio::select! {
+            changed = self.newest_id.changed() => changed.is_ok(),
+            changed = self.group_changed.changed() => changed.is_ok(),
+        }
+    }
+
+    /// Returns `None` once the consumer is unsubscribed, even if a new consumer has taken its name.
+    pub(super) fn connected_state<'a>(
+        &self,
+        consumers: &'a mut Consumers,
+    ) -> Option<(&'a mut ConnectedGroup, &'a mut DeliveryStats, &'a Gaps)> {
+        let ConsumerState { connected, stats, gaps, .. } = consumers.get_mut(&self.consumer)?;
+        connected.as_mut().filter(|_| !self.unsubscribed.is_cancelled()).map(|connected| (connected, stats, &*gaps))
+    }
+}
+
+impl Drop for ConsumerConnection {
+    fn drop(&mut self) {
+        // Lock the topic map, so that no client connects to a non-persistent topic while its last consumer removes it.
+        let mut topics = self.topics.0.topics.write();
+        let mut log = self.topic.log();
+        if self.unsubscribed.is_cancelled() {
+            return;
+        }
+        let Some(consumer) = log.consumers.get_mut(&self.consumer) else { return };
+        let Some(connected) = &mut consumer.connected else { return };
+        consumer.stats.returned.extend(connected.group.leave(self.member));
+        consumer.stats.returned.retain(|id| consumer.cursor.needs(*id));
+        if !connected.group.is_empty() {
+            connected.group_changed.send_replace(());
+            return;
+        }
+        let first_unacknowledged =
+            connected.group.open_messages().map(|message| message.id).next().unwrap_or(connected.group.next_id());
+        consumer.connected = None;
+        if self.topic.key.non_persistent {
+            log.leave(&self.consumer, first_unacknowledged);
+            let is_last = log.consumers.is_empty();
+            drop(log);
+            if is_last && let Some(topic) = topics.remove(&self.topic.key) {
+                self.topics.make_idle(topic);
+            }
+        }
+    }
+}

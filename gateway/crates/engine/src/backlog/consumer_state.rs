@@ -1,0 +1,151 @@
+//! The in-memory state of a consumer: its cursor, gaps, counters and connections.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use tidegate_base::fast_hash::FastHashMap;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::gap_messages::{self, Gaps};
+use crate::backlog::rate_meter::RateMeter;
+use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
+
+/// Consumers by name.
+pub(super) type Consumers = FastHashMap<Box<str>, ConsumerState>;
+
+pub(super) struct ConsumerState {
+    /// Row id, or 0 on a non-persistent topic.
+    pub(super) id: i64,
+    pub(super) cursor: Cursor,
+    pub(super) gaps: Gaps,
+    /// The part of `TopicLog::appended_bytes` that this consumer no longer needs.
+    pub(super) done_bytes: u64,
+    /// The consumer lagged and was parked. No messages are kept for it until it connects again.
+    pub(super) parked: bool,
+    pub(super) stats: DeliveryStats,
+    /// `Some` while at least one client is connected.
+    pub(super) connected: Option<ConnectedGroup>,
+}
+
+/// Delivery statistics of a consumer.
+pub(super) struct DeliveryStats {
+    pub(super) delivered: u64,
+    pub(super) redelivered: u64,
+    pub(super) acknowledged: RateMeter,
+    /// Time of the last acknowledgement, in ms since the epoch.
+    pub(super) last_ack_ms: Option<i64>,
+    /// If a client closed its connection because a message was too large, the size of the largest message sent on that
+    /// connection. The next acknowledgement clears it.
+    pub(super) oversized_bytes: Option<u64>,
+    /// Messages that were still unacknowledged when their connection ended. Used to count redeliveries.
+    pub(super) returned: BTreeSet<u64>,
+}
+
+pub(super) struct ConnectedGroup {
+    pub(super) group: ConsumerGroup,
+    pub(super) unsubscribed: CancellationToken,
+    /// Wakes the members when a change by one of them may let another claim messages.
+    pub(super) group_changed: watch::Sender<()>,
+    /// Gap messages that have not been offered to the group yet. Each waits until the group reaches its id, so that it
+    /// is not sent ahead of older messages.
+    pub(super) pending_gaps: BTreeSet<u64>,
+}
+
+impl ConnectedGroup {
+    /// Calls [`ConsumerGroup::claim`] with the pending gaps merged into the topic's messages.
+    pub(super) fn claim<I>(
+        &mut self,
+        member: MemberId,
+        max_messages: usize,
+        max_bytes: usize,
+        messages_from: impl FnOnce(u64) -> I,
+    ) -> Vec<u64>
+    where
+        I: Iterator<Item = MessageRef>,
+    {
+        let Self { group, pending_gaps, .. } = self;
+        // These gaps are older than the cursor, or the group has skipped past them because later messages expired.
+        while let Some(&id) = pending_gaps.first().filter(|id| **id < group.next_id()) {
+            pending_gaps.remove(&id);
+            group.offer(gap_messages::message_ref(id));
+        }
+        let mut gaps = pending_gaps.iter().copied().peekable();
+        let mut messages = messages_from(group.next_id()).peekable();
+        let merged = std::iter::from_fn(move || {
+            let gap = gaps.next_if(|gap| messages.peek().is_none_or(|message| *gap < message.id));
+            gap.map(gap_messages::message_ref).or_else(|| messages.next())
+        });
+        let claimed = group.claim(member, max_messages, max_bytes, |_| merged);
+        pending_gaps.retain(|id| *id >= group.next_id());
+        claimed
+    }
+
+    /// Withdraws a gap, unless it has been delivered to a connection. Returns true on success.
+    fn withdraw_gap(&mut self, id: u64) -> bool {
+        self.pending_gaps.remove(&id) || self.group.discard(id)
+    }
+}
+
+impl ConsumerState {
+    /// `done_bytes` is the part of `TopicLog::appended_bytes` that the consumer does not need.
+    pub(super) fn new(id: i64, cursor: Cursor, done_bytes: u64) -> Self {
+        let stats = DeliveryStats {
+            delivered: 0,
+            redelivered: 0,
+            acknowledged: RateMeter::new(Instant::now()),
+            last_ack_ms: None,
+            oversized_bytes: None,
+            returned: BTreeSet::new(),
+        };
+        let gaps = Gaps::default();
+        Self { id, cursor, gaps, done_bytes, parked: false, stats, connected: None }
+    }
+
+    /// Whether message `id` is in this consumer's backlog.
+    pub(super) fn needs(&self, id: u64) -> bool {
+        !self.parked && self.cursor.needs(id)
+    }
+
+    pub(super) fn group(&self) -> Option<&ConsumerGroup> {
+        self.connected.as_ref().map(|connected| &connected.group)
+    }
+
+    /// Makes the connections drop all messages below `below`, including those in flight. Gaps are kept.
+    pub(super) fn skip_below(&mut self, below: u64) {
+        let Some(connected) = &mut self.connected else { return };
+        connected.group.discard_below(below, |id| self.gaps.contains(id));
+        connected.group_changed.send_replace(());
+    }
+
+    /// Withdraws the newest gap message that has not been delivered, and returns its id. This need not be the newest
+    /// gap overall: a gap that reports lost held messages can have a lower id than the gaps in flight.
+    pub(super) fn withdraw_gap(&mut self) -> Option<u64> {
+        let Self { gaps, connected, .. } = self;
+        gaps.newest_first().find(|gap| connected.as_mut().is_none_or(|connected| connected.withdraw_gap(*gap)))
+    }
+
+    /// Replaces the gaps, and offers the new and the withdrawn ones to the connections.
+    pub(super) fn set_gaps(&mut self, gaps: Gaps, withdrawn: Option<u64>) {
+        if let Some(connected) = &mut self.connected {
+            let is_new = |id| !self.gaps.contains(id) || withdrawn == Some(id);
+            connected.pending_gaps.retain(|id| gaps.contains(*id));
+            for id in gaps.newest_first().filter(|id| is_new(*id)) {
+                if id < connected.group.next_id() {
+                    connected.group.offer(gap_messages::message_ref(id));
+                } else {
+                    connected.pending_gaps.insert(id);
+                }
+                connected.group_changed.send_replace(());
+            }
+        }
+        self.gaps = gaps;
+    }
+
+    /// Closes the consumer's connections, if it has any.
+    pub(super) fn disconnect(&self) {
+        if let Some(connected) = &self.connected {
+            connected.unsubscribed.cancel();
+        }
+    }
+}

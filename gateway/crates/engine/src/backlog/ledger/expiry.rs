@@ -1,0 +1,47 @@
+//! Deletes the messages that are older than their topic's time to live.
+
+use tidegate_base::process::fault_points;
+
+use super::Ledger;
+use crate::backlog::staged_batch::StagedBatch;
+use crate::backlog::topic_log::NON_PERSISTENT_ID_BITS;
+
+/// Limit on expired messages deleted per transaction.
+const MAX_EXPIRED_PER_COMMIT: usize = 1000;
+/// Interval between checks for expired messages.
+const SWEEP_INTERVAL_MS: i64 = 1_000;
+
+impl Ledger {
+    /// Stages the deletion of expired messages, oldest first and at most `MAX_EXPIRED_PER_COMMIT`.
+    pub(super) fn expire(&mut self, staged: &mut StagedBatch) {
+        let now_ms = staged.transaction.now_ms;
+        let mut budget = MAX_EXPIRED_PER_COMMIT;
+        let mut oldest = u64::MAX;
+        self.may_expire = false;
+        for topic in self.topics.all().into_iter().chain(self.topics.idle_topics(now_ms)) {
+            let log = topic.log();
+            let Some(first) = log.oldest_id() else { continue };
+            self.may_expire = true;
+            let end_ms = now_ms.saturating_sub_unsigned(log.policy.ttl_ms());
+            if topic.key().non_persistent {
+                drop(log);
+                topic.expire_non_persistent(end_ms.max(0).cast_unsigned() << NON_PERSISTENT_ID_BITS);
+                continue;
+            }
+            oldest = oldest.min(first);
+            let end = self.topics.times().first_id_after(end_ms);
+            let expired = log.stored_messages().map(|(id, _)| id).take_while(|id| *id < end).take(budget);
+            if let Some((count, last_id)) = (1..).zip(expired).last() {
+                budget -= count;
+                fault_points::point("sweep");
+                let update = staged.topic_update(&topic);
+                (update.expired_below, update.drops_messages) = (last_id + 1, true);
+            }
+        }
+        // If the budget ran out, the next commit continues the sweep.
+        if budget > 0 {
+            self.next_sweep_ms = now_ms + SWEEP_INTERVAL_MS;
+        }
+        self.topics.times().forget_below(oldest);
+    }
+}

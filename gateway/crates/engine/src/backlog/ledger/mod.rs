@@ -1,0 +1,358 @@
+//! The writer's side of the backlog. It stages a batch, and updates memory only after the batch is committed.
+
+mod consumer_lifecycle;
+mod expiry;
+mod startup;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tidegate_store::{MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
+
+use super::backlog_clock::BacklogTimeCheckpoint;
+use super::held_messages::HeldEntry;
+use super::missed_messages::MissReason;
+use super::quota_enforcement::{ReclaimError, StageError};
+use super::shared_quota::SharedQuota;
+use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
+use super::topic::Topic;
+use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, body_len};
+use super::topic_registry::TopicRegistry;
+use super::topic_settings::{SettingsScope, TopicSettings};
+use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
+use crate::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
+use crate::consumer::Slot;
+
+/// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
+const MAX_GARBAGE_PER_COMMIT: usize = 1000;
+
+/// Manages topics, cursors and the sequence of message ids. The writer owns the only instance.
+pub struct Ledger {
+    topics: TopicRegistry,
+    bodies: BodyCache,
+    next_id: u64,
+    /// The next message id for non-persistent topics. These ids start with a timestamp, because no counter is stored
+    /// from which they could resume.
+    next_non_persistent_id: u64,
+    /// Messages that lost their last reference outside a batch. Their rows are still to be deleted.
+    garbage: Vec<u64>,
+    /// Backlog time of the next check for expired messages.
+    next_sweep_ms: i64,
+    /// Whether there may be messages that will expire.
+    may_expire: bool,
+    shared_quota: SharedQuota,
+}
+
+/// Size and age limits of backlogs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BacklogLimits {
+    /// Default quota of a persistent topic.
+    pub quota_bytes: u64,
+    /// Default time to live of a message.
+    pub ttl_seconds: u64,
+    /// Size of the body cache, which all topics share.
+    pub cache_bytes: usize,
+    /// Default quota of a non-persistent topic.
+    pub non_persistent_quota_bytes: u64,
+    /// Whether the largest backlogs shrink when history needs their space (`delete-oldest`).
+    pub yields_to_history: bool,
+}
+
+impl Ledger {
+    /// Returns a handle to the topics, for readers.
+    #[must_use]
+    pub fn topics(&self) -> TopicRegistry {
+        self.topics.clone()
+    }
+
+    /// Returns a handle to the body cache, for delivery.
+    #[must_use]
+    pub fn bodies(&self) -> BodyCache {
+        self.bodies.clone()
+    }
+
+    /// Divides the store's space among the topics again, if that is due. Call this between batches.
+    pub(crate) fn update_shared_quota(&mut self, write_connection: &WriteConnection) {
+        // Garbage would count as other data, and take space from the remaining topics. If the store cannot be measured,
+        // the commit reports the error.
+        if self.garbage.is_empty()
+            && self.shared_quota.is_due()
+            && let Ok(store) = write_connection.measure_fill()
+        {
+            self.shared_quota.update(&self.topics, store);
+        }
+    }
+
+    /// Starts a batch. It deletes some of the garbage and is otherwise empty.
+    pub(crate) fn stage(&mut self) -> StagedBatch {
+        let now_ms = self.topics.now_ms();
+        self.next_non_persistent_id = self.next_non_persistent_id.max(now_ms.cast_unsigned() << NON_PERSISTENT_ID_BITS);
+        let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(MAX_GARBAGE_PER_COMMIT));
+        let transaction =
+            Transaction { effect: WriteEffect::Bookkeeping, now_ms, freed: garbage.clone(), ..Transaction::default() };
+        StagedBatch { transaction, garbage, ..StagedBatch::default() }
+    }
+
+    /// How long an idle writer may wait before it commits to delete garbage or expired messages. `None` if there is
+    /// nothing to delete.
+    #[must_use]
+    pub(crate) fn next_cleanup_in(&self) -> Option<Duration> {
+        let until_sweep = self.next_sweep_ms.saturating_sub(self.topics.now_ms()).max(0).cast_unsigned();
+        match (self.garbage.is_empty(), self.may_expire) {
+            (false, _) => Some(Duration::ZERO),
+            (true, true) => Some(Duration::from_millis(until_sweep)),
+            (true, false) => None,
+        }
+    }
+
+    /// Stages all of a request's messages, or none of them if one topic is full. With `skip_full` or
+    /// [`TopicMessage::missed`], only the full topics miss them. Any eviction or parking is staged in the same batch.
+    ///
+    /// Messages are not stored for topics that have no consumer, or only parked ones. Non-persistent topics are never
+    /// full.
+    pub(crate) fn append(
+        &self,
+        staged: &mut StagedBatch,
+        messages: &[TopicMessage],
+        skip_full: bool,
+    ) -> Result<(), StageError> {
+        // Fast path without allocations: the messages of most requests go to one topic, and fit.
+        if let [first, rest @ ..] = messages
+            && !first.topic.non_persistent
+            && rest.iter().all(|message| message.topic == first.topic)
+            && let Some(topic) = self.topics.get(&first.topic)
+            && let bytes = messages.iter().map(|message| message.body.len() as u64).sum()
+            && quota_enforcement::fits_quota(&topic.log(), staged.topic_updates.get(&topic.id), bytes)
+        {
+            for TopicMessage { slot, body, held, .. } in messages {
+                self.stage_message(staged, topic.clone(), *slot, body.clone(), held.as_ref());
+            }
+            return Ok(());
+        }
+        let targets =
+            messages.iter().filter_map(|message| Some((self.topics.get_including_idle(&message.topic)?, message)));
+        let (non_persistent, targets): (Vec<_>, Vec<_>) = targets.partition(|(topic, _)| topic.key().non_persistent);
+        let mut needed_bytes: BTreeMap<i64, (Arc<Topic>, u64)> = BTreeMap::new();
+        for (topic, message) in targets.iter().filter(|(topic, _)| staged.has_active_consumers(topic)) {
+            needed_bytes.entry(topic.id).or_insert_with(|| (topic.clone(), 0)).1 += message.body.len() as u64;
+        }
+        let mut plans = Vec::new();
+        let mut full_topics = Vec::new();
+        let mut reports = Vec::new();
+        let missed = messages.first().and_then(|message| message.missed.as_ref());
+        for (topic, needed) in needed_bytes.into_values() {
+            // Release the log's lock before the match, because `QuotaExceeded::new` takes it again.
+            let plan = quota_enforcement::plan_reclaim(&topic.log(), staged.topic_updates.get(&topic.id), needed);
+            match plan {
+                Ok(plan) if plan == ReclaimPlan::default() => {}
+                Ok(plan) => plans.push((topic, plan)),
+                Err(ReclaimError::NeedsNewBatch) => return Err(StageError::NeedsNewBatch),
+                Err(ReclaimError::Full { .. }) if skip_full || topic.key().is_subscription_owned() => {
+                    full_topics.push(topic.id);
+                }
+                Err(ReclaimError::Full { used, quota }) => {
+                    let rejection = QuotaExceeded::new(&self.topics, topic.key(), used, quota, needed);
+                    let Some(missed) = missed else { return Err(StageError::Rejected(rejection)) };
+                    reports.push((missed.clone(), rejection));
+                    full_topics.push(topic.id);
+                }
+            }
+        }
+        for (topic, plan) in plans {
+            staged.reclaim(&topic, plan, self.next_id + staged.appended.len() as u64);
+        }
+        staged.non_persistent.extend(non_persistent.into_iter().map(|(topic, message)| (topic, message.clone())));
+        if !self.topics.watchers().is_empty() {
+            let has_no_topic = |message: &&TopicMessage| self.topics.get_including_idle(&message.topic).is_none();
+            let unconsumed = messages.iter().filter(|message| message.held.is_none()).filter(has_no_topic);
+            staged.unconsumed.extend(unconsumed.map(|message| (message.topic.clone(), message.body.clone())));
+        }
+        staged.reports.append(&mut reports);
+        for (topic, TopicMessage { slot, body, held, .. }) in targets {
+            if full_topics.contains(&topic.id) {
+                staged.skipped.entry(topic.id).or_insert((topic, 0)).1 += 1;
+            } else {
+                self.stage_message(staged, topic, *slot, body.clone(), held.as_ref());
+            }
+        }
+        Ok(())
+    }
+
+    /// Stages one message without checking the quota.
+    fn stage_message(
+        &self,
+        staged: &mut StagedBatch,
+        topic: Arc<Topic>,
+        slot: Slot,
+        body: Bytes,
+        held: Option<&HeldMetadata>,
+    ) {
+        let has_consumers = staged.has_active_consumers(&topic);
+        let update = staged.topic_update(&topic);
+        // Parked consumers miss a held message only when it is released.
+        update.messages += u64::from(held.is_none() || !has_consumers);
+        if has_consumers {
+            update.bytes += body.len() as u64;
+            let id = self.next_id + staged.appended.len() as u64;
+            let held_json = held.map(|held| serde_json::to_string(held).expect("invariant: strings always serialize"));
+            staged.transaction.messages.push(MessageRow {
+                id,
+                topic: topic.id,
+                slot,
+                body: body.clone(),
+                held: held_json,
+            });
+            let held = held.map(|held| held.subscription);
+            staged.appended.push(AppendedMessage { topic, id, slot, body, held });
+        } else if held.is_none() && self.topics.watchers().is_watched(topic.key()) {
+            staged.unconsumed.push((topic.key().clone(), body));
+        }
+    }
+
+    /// Returns a sealed batch that releases held messages of a topic, ignoring the quota. Messages that were deleted in
+    /// the meantime are skipped. The batch does nothing else, so it cannot also expire or evict these messages.
+    pub(crate) fn release(&mut self, topic: &Arc<Topic>, releases: Vec<HeldRelease>) -> StagedBatch {
+        let mut staged = self.stage();
+        let mut released = Vec::with_capacity(releases.len());
+        for HeldRelease { id, body } in releases {
+            let Some(slot) = topic.log().held.get(id).map(|entry| entry.slot) else { continue };
+            if released.last() != Some(&id) {
+                released.push(id);
+            }
+            if let Some(body) = body {
+                self.stage_message(&mut staged, topic.clone(), slot, body, None);
+            }
+        }
+        if !released.is_empty() {
+            staged.transaction.effect = WriteEffect::Frees;
+            let ids = serde_json::to_string(&released).expect("invariant: numbers always serialize");
+            staged.transaction.statements.push(Statement {
+                sql: "DELETE FROM msg WHERE id IN (SELECT value FROM json_each(?))",
+                values: vec![Value::Text(ids)],
+            });
+            staged.transaction.statements.push(id_watermark_statement(self.next_id + staged.appended.len() as u64));
+        }
+        staged.released = Some((topic.clone(), released));
+        self.finish_batch(&mut staged);
+        staged
+    }
+
+    /// Completes a batch: stages expiry if it is due, and adds the rows for cursors, gaps and the clock.
+    pub(crate) fn seal(&mut self, staged: &mut StagedBatch) {
+        if staged.transaction.now_ms >= self.next_sweep_ms {
+            self.expire(staged);
+        }
+        self.finish_batch(staged);
+    }
+
+    fn finish_batch(&self, staged: &mut StagedBatch) {
+        let now_ms = staged.transaction.now_ms;
+        staged.seal(&self.topics, self.next_id + staged.appended.len() as u64);
+        staged.transaction.statements.extend(staged.gap_id.map(|id| id_watermark_statement(id + 1)));
+        // Any commit may store something that expires by this clock, such as an MQTT session.
+        let is_idle = staged.transaction.is_empty() && !self.may_expire;
+        let checkpoint = self.topics.backlog_clock().1.checkpoint_due(now_ms, is_idle);
+        staged.transaction.statements.extend(checkpoint.map(BacklogTimeCheckpoint::to_statement));
+        staged.clock_checkpoint = checkpoint;
+    }
+
+    /// Applies a committed batch to memory and wakes the consumers.
+    pub(crate) fn apply(&mut self, staged: StagedBatch) {
+        self.notify_watchers(&staged);
+        self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
+        for (missed, rejection) in staged.reports {
+            missed.push(rejection);
+        }
+        let deliverable = staged.appended.iter().filter(|appended| appended.held.is_none());
+        self.bodies.push(deliverable.map(|appended| (appended.id, appended.body.clone())));
+        self.may_expire |= !staged.appended.is_empty() || !staged.non_persistent.is_empty();
+        if let Some(newest) = staged.appended.last() {
+            self.topics.times().push(newest.id, staged.transaction.now_ms);
+        }
+        if let Some(checkpoint) = staged.clock_checkpoint {
+            self.topics.backlog_clock().1.record_checkpoint(checkpoint);
+        }
+        for consumer_update in staged.consumer_updates.into_values() {
+            let topic = consumer_update.topic.clone();
+            for missed in &consumer_update.missed {
+                topic.log().drops.record(missed.reason, missed.messages);
+            }
+            let below = staged.topic_updates.get(&topic.id).map_or(0, TopicUpdate::deleted_below);
+            self.garbage.extend(consumer_update.apply(&mut topic.log(), below));
+        }
+        for update in staged.topic_updates.into_values() {
+            self.shared_quota.record_append(update.bytes);
+            update.topic.delete_below(update.deleted_below());
+            let consumers = update.topic.consumer_count() as u64;
+            let mut log = update.topic.log();
+            let parked = log.parked_count as u64;
+            log.drops.record(MissReason::Parked, update.messages * parked);
+            log.drops.record(MissReason::Full, update.skipped * consumers);
+        }
+        if let Some((topic, released)) = staged.released {
+            topic.log().remove_held(released);
+        }
+        let now = Instant::now();
+        let mut to_notify: Vec<(Arc<Topic>, u64)> = Vec::new();
+        for AppendedMessage { topic, id, slot, body, held } in staged.appended {
+            let mut log = topic.log();
+            let len = body_len(&body);
+            if let Some(subscription) = held {
+                log.push_held(HeldEntry { id, subscription, len, slot });
+                continue;
+            }
+            let refs = u16::try_from(log.consumers.len() - log.parked_count).unwrap_or(u16::MAX);
+            log.push(TopicEntry { id, len, refs, slot });
+            log.appended.add(1, now);
+            drop(log);
+            match to_notify.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &topic)) {
+                Some((_, newest)) => *newest = id,
+                None => to_notify.push((topic, id)),
+            }
+        }
+        for (topic, newest) in to_notify {
+            topic.notify_consumers(newest);
+        }
+        for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
+            topic.push_non_persistent(self.next_non_persistent_id, slot, body);
+            self.next_non_persistent_id += 1;
+        }
+        self.bodies.remove(&staged.transaction.freed);
+    }
+
+    fn notify_watchers(&self, staged: &StagedBatch) {
+        let deliverable = staged.appended.iter().filter(|appended| appended.held.is_none());
+        let stored = deliverable.map(|appended| (&**appended.topic.key(), Some(appended.id), &appended.body));
+        let non_persistent = (self.next_non_persistent_id..).zip(&staged.non_persistent);
+        let non_persistent = non_persistent.map(|(id, (_, message))| (&*message.topic, Some(id), &message.body));
+        let unconsumed = staged.unconsumed.iter().map(|(topic, body)| (&**topic, None, body));
+        self.topics.watchers().offer(&stored.chain(non_persistent).chain(unconsumed));
+    }
+
+    /// Discards a batch whose commit failed. Its garbage and withdrawn gaps are put back.
+    pub(crate) fn roll_back(&mut self, staged: StagedBatch) {
+        self.garbage.extend(staged.garbage);
+        staged.consumer_updates.into_values().for_each(ConsumerUpdate::roll_back);
+    }
+
+    /// Stores and activates settings. Lowering a quota does not delete messages.
+    pub(crate) async fn store_settings(
+        &self,
+        write_connection: &mut WriteConnection,
+        scope: SettingsScope,
+        settings: TopicSettings,
+    ) -> Result<(), StoreError> {
+        let statements = vec![topic_settings::save_statement(&scope, settings)];
+        let effect = if settings == TopicSettings::default() { WriteEffect::Frees } else { WriteEffect::Grows };
+        write_connection.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
+        self.topics.apply_settings(scope, settings);
+        Ok(())
+    }
+}
+
+/// Records that all ids below `next_id` are used, because the rows that had those ids may all be deleted.
+fn id_watermark_statement(next_id: u64) -> Statement {
+    Statement { sql: "UPDATE meta SET v = ? WHERE k = 'message_id'", values: vec![Value::Int(next_id.cast_signed())] }
+}

@@ -1,0 +1,181 @@
+//! Loads the topics, the consumers and the ids of stored messages at startup.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use sqlx::Row as _;
+use tidegate_base::clock::Clock;
+use tidegate_store::{StoreError, WriteConnection};
+
+use super::{BacklogLimits, Ledger};
+use crate::backlog::backlog_clock::BacklogTimeCheckpoint;
+use crate::backlog::held_messages::HeldEntry;
+use crate::backlog::shared_quota::SharedQuota;
+use crate::backlog::topic::Topic;
+use crate::backlog::topic_key::TopicKey;
+use crate::backlog::topic_log::TopicEntry;
+use crate::backlog::topic_registry::TopicRegistry;
+use crate::backlog::topic_settings::{OnFull, SettingsRegistry, TopicPolicy};
+use crate::backlog::{BodyCache, gap_messages};
+use crate::consumer::{Cursor, Slot};
+
+/// Messages per query in the startup scan.
+const SCAN_PAGE_SIZE: i64 = 20_000;
+
+impl Ledger {
+    /// Loads the topics, the consumers and the ids of all stored messages.
+    pub async fn load(
+        write_connection: &mut WriteConnection,
+        readers: sqlx::SqlitePool,
+        limits: BacklogLimits,
+        clock: Clock,
+    ) -> Result<Self, StoreError> {
+        let BacklogLimits { quota_bytes, ttl_seconds, non_persistent_quota_bytes, .. } = limits;
+        let persistent = TopicPolicy { quota_bytes, ttl_seconds, on_full: OnFull::Reject, gap_messages: false };
+        let mut registry =
+            SettingsRegistry::new(persistent, TopicPolicy { quota_bytes: non_persistent_quota_bytes, ..persistent });
+        registry.load(write_connection).await?;
+        let topics = TopicRegistry::new(registry, clock);
+        let topics_by_row_id = load_topics(write_connection, &topics).await?;
+        let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id).await?;
+        let mut garbage = Vec::new();
+        next_id_floor =
+            next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
+        let stored_watermark: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'message_id'")
+            .fetch_one(write_connection.connection())
+            .await?;
+        let next_id = next_id_floor.max(stored_watermark.cast_unsigned());
+        let bodies = BodyCache::new(readers, limits.cache_bytes, next_id);
+        let stored = BacklogTimeCheckpoint::load(write_connection).await?;
+        let reached_ms = stored.reached_ms.max(topics.times().newest_ms());
+        topics.restore_clock(BacklogTimeCheckpoint { reached_ms, ..stored });
+        Ok(Self {
+            bodies,
+            topics,
+            next_id,
+            next_non_persistent_id: 0,
+            garbage,
+            next_sweep_ms: 0,
+            may_expire: true,
+            shared_quota: SharedQuota::new(limits.yields_to_history),
+        })
+    }
+}
+
+async fn load_topics(
+    write_connection: &mut WriteConnection,
+    topics: &TopicRegistry,
+) -> Result<HashMap<i64, Arc<Topic>>, StoreError> {
+    let rows = sqlx::query("SELECT id, tenant, name FROM topic").fetch_all(write_connection.connection()).await?;
+    let mut topics_by_row_id = HashMap::new();
+    for row in rows {
+        let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
+        let key = TopicKey { tenant, name, non_persistent: false };
+        let policy = topics.configured_policy(&key);
+        let topic = Arc::new(Topic::new(row.try_get(0)?, Arc::new(key), policy));
+        topics_by_row_id.insert(topic.id, topic.clone());
+        topics.insert(topic);
+    }
+    Ok(topics_by_row_id)
+}
+
+/// Loads consumers, cursors and gaps. Returns the highest `hi` of all cursors.
+async fn load_consumers(
+    write_connection: &mut WriteConnection,
+    topics: &HashMap<i64, Arc<Topic>>,
+) -> Result<u64, StoreError> {
+    let rows =
+        sqlx::query("SELECT id, topic, name, hi, holes, settled, parked FROM consumer JOIN cursor ON consumer = id")
+            .fetch_all(write_connection.connection())
+            .await?;
+    let mut next_id_floor = 0;
+    for row in rows {
+        let Some(topic) = topics.get(&row.try_get(1)?) else { continue };
+        let holes = serde_json::from_str(row.try_get(4)?).map_err(|error| StoreError::Database(error.into()))?;
+        let cursor = Cursor { hi: row.try_get::<i64, _>(3)?.cast_unsigned(), holes };
+        next_id_floor = next_id_floor.max(cursor.hi);
+        let mut log = topic.log();
+        let consumer = log.add_consumer(row.try_get(2)?, row.try_get(0)?, cursor);
+        consumer.stats.last_ack_ms = row.try_get(5)?;
+        consumer.parked = row.try_get(6)?;
+        log.parked_count += usize::from(consumer.parked);
+    }
+    for (topic, name, id, gap) in gap_messages::load(write_connection).await? {
+        let Some(topic) = topics.get(&topic) else { continue };
+        if let Some(consumer) = topic.log().consumers.get_mut(&*name) {
+            consumer.gaps.insert(id, gap);
+        }
+    }
+    Ok(next_id_floor)
+}
+
+/// Loads the message ids and counts their references. Unreferenced messages become garbage. Returns the highest id plus
+/// one.
+///
+/// Each query concatenates thousands of rows, because fetching a million rows one by one would take seconds.
+async fn load_messages(
+    write_connection: &mut WriteConnection,
+    topics: &TopicRegistry,
+    topics_by_row_id: &HashMap<i64, Arc<Topic>>,
+    garbage: &mut Vec<u64>,
+) -> Result<u64, StoreError> {
+    let held = load_held(write_connection).await?;
+    let mut last_id = 0u64;
+    loop {
+        let columns: (Option<String>, Option<String>, Option<String>, Option<String>) = sqlx::query_as(
+            "SELECT group_concat(id, ' '), group_concat(topic, ' '), group_concat((length(body) << 16) | slot, ' '),
+             group_concat(ts, ' ')
+             FROM (SELECT id, topic, slot, ts, body FROM msg WHERE id > ? ORDER BY id LIMIT ?)",
+        )
+        .bind(last_id.cast_signed())
+        .bind(SCAN_PAGE_SIZE)
+        .fetch_one(write_connection.connection())
+        .await?;
+        let (Some(ids), Some(rows), Some(packed), Some(times)) = columns else { return Ok(last_id + 1) };
+        let ids = parse_numbers(&ids).map(i64::cast_unsigned);
+        for (((id, row), packed), ms) in
+            ids.zip(parse_numbers(&rows)).zip(parse_numbers(&packed)).zip(parse_numbers(&times))
+        {
+            last_id = id;
+            let (len, slot) = (u32::try_from(packed >> 16).unwrap_or(u32::MAX), (packed & 0xffff) as Slot);
+            let Some(topic) = topics_by_row_id.get(&row) else {
+                garbage.push(id);
+                continue;
+            };
+            let mut refs = 0;
+            let mut log = topic.log();
+            if let Some(subscription) = held.get(&id) {
+                log.push_held(HeldEntry { id, subscription: *subscription, len, slot });
+                topics.times().push(id, ms);
+                continue;
+            }
+            if !log.consumers.values().any(|consumer| consumer.needs(id)) {
+                garbage.push(id);
+                continue;
+            }
+            for consumer in log.consumers.values_mut() {
+                if consumer.needs(id) {
+                    refs += 1;
+                } else {
+                    consumer.done_bytes += u64::from(len);
+                }
+            }
+            log.push(TopicEntry { id, len, refs, slot });
+            topics.times().push(id, ms);
+        }
+    }
+}
+
+/// Maps the id of each held message to its subscription, which is 0 if the metadata is corrupt. No subscription has that
+/// id, so the message is dropped instead of blocking the start or its queue.
+async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
+    let sql =
+        "SELECT id, CASE WHEN json_valid(held) THEN CAST(ifnull(held ->> '$.subscription', 0) AS INTEGER) ELSE 0 END
+               FROM msg WHERE held IS NOT NULL";
+    let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
+    Ok(rows.into_iter().map(|(id, subscription)| (id.cast_unsigned(), subscription.cast_unsigned())).collect())
+}
+
+fn parse_numbers(text: &str) -> impl Iterator<Item = i64> + '_ {
+    text.split(' ').filter_map(|number| number.parse().ok())
+}

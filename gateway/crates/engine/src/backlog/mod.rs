@@ -1,0 +1,104 @@
+//! The backlog: topics, their consumers, and the messages that those consumers have not acknowledged.
+//!
+//! The [`crate::writer`] makes all durable changes, through the [`Ledger`]. Consumers read through a
+//! [`ConsumerConnection`].
+//!
+//! # Invariants
+//!
+//! - A message is stored once per topic, and only while a consumer needs it or it is held. Expiry and eviction delete
+//!   the oldest messages of a topic for all of its consumers at once.
+//! - All persistent topics share one increasing sequence of message ids. A committed id is never reused.
+//! - Memory is updated only after a commit, so consumers never see a message that could be rolled back.
+//! - A cursor moves in the same transaction that deletes the messages it was the last to need. Rows orphaned by
+//!   unsubscribing or parking are deleted by later commits; the startup scan finds any that a crash left behind.
+//! - Held messages count towards the quota but are invisible to consumers. A release appends them under new ids.
+//! - Non-persistent topics keep no messages or consumers on disk. They exist while a client is connected, and only
+//!   their newest message outlives that. Their ids are `backlog time in ms << 20`, counted up from there.
+//!
+//! # Stored format
+//!
+//! - `topic(id, tenant, name)` and `consumer(id, topic, name, created)`: a topic is deleted with its last consumer.
+//! - `msg(id, topic, ts, slot, body, held)`: `ts` is backlog time in ms, `slot` the hash of the source, and `body` the
+//!   description line, action line, blank line and JSON. `held` is NULL, or [`HeldMetadata`] as JSON.
+//! - `cursor(consumer, hi, holes, settled, parked)`: every id below `hi` is acknowledged, except those in the JSON
+//!   array `holes`. `settled` is the time of the last acknowledgement.
+//! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
+//! - `topic_setting` and `tenant_setting`: overrides of the configuration, where NULL inherits.
+//! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.
+//!
+//! `msg` has no index on `topic`. One scan at startup rebuilds each topic's ids and reference counts in memory, at 16
+//! bytes per message. Of the bodies, only the newest are cached.
+
+mod backlog_clock;
+mod body_cache;
+mod consumer_connection;
+mod consumer_state;
+mod gap_messages;
+mod held_messages;
+mod idle_topics;
+mod ledger;
+mod message_times;
+mod missed_messages;
+mod peek;
+mod quota_enforcement;
+mod quota_errors;
+mod rate_meter;
+mod shared_quota;
+mod staged_batch;
+mod statistics;
+mod topic;
+mod topic_key;
+mod topic_log;
+mod topic_registry;
+mod topic_settings;
+mod watchers;
+
+use std::sync::Arc;
+
+pub use body_cache::BodyCache;
+use bytes::Bytes;
+pub use consumer_connection::AttachRequest;
+pub(crate) use consumer_connection::ConsumerConnection;
+pub use gap_messages::message_id;
+pub(crate) use held_messages::HeldMetadata;
+pub use held_messages::HeldStatistics;
+pub use ledger::{BacklogLimits, Ledger};
+pub(crate) use quota_enforcement::StageError;
+pub(crate) use quota_errors::FullTopics;
+pub use quota_errors::{MissedTopics, QuotaExceeded};
+pub(crate) use staged_batch::StagedBatch;
+pub use statistics::{ConsumerStatistics, TopicStatistics};
+pub(crate) use topic::Topic;
+pub use topic_key::{TopicKey, owning_output};
+pub use topic_registry::TopicRegistry;
+pub(crate) use topic_settings::SettingsScope;
+pub use topic_settings::{OnFull, TopicPolicy, TopicSettings};
+pub use watchers::TopicWatcher;
+
+use super::consumer::Slot;
+
+/// A message to append to one topic.
+#[derive(Clone, Debug)]
+pub struct TopicMessage {
+    /// The destination.
+    pub(crate) topic: Arc<TopicKey>,
+    /// The slot of the message's source.
+    pub(crate) slot: Slot,
+    /// Description line, action line, blank line and JSON: a frame without the headers that delivery adds. For a held
+    /// message, this is the untransformed original.
+    pub(crate) body: Bytes,
+    /// Set if the message is held for later evaluation.
+    pub(crate) held: Option<HeldMetadata>,
+    /// If set, a full topic does not fail the request. That topic skips the message, and its error is added to this
+    /// list.
+    pub(crate) missed: Option<MissedTopics>,
+}
+
+/// The outcome of evaluating a held message. A processor can produce several in a row for one message.
+#[derive(Clone, Debug)]
+pub(crate) struct HeldRelease {
+    /// The id of the held message.
+    pub(crate) id: u64,
+    /// The transformed message to append, in its stored form. `None` drops the message.
+    pub(crate) body: Option<Bytes>,
+}

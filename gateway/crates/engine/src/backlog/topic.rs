@@ -1,0 +1,218 @@
+//! A topic in memory: its message ids, its consumers' cursors, and their connections.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tidegate_base::fast_hash::FastHashMap;
+use tokio::sync::watch;
+
+use super::held_messages::HeldQueues;
+use super::missed_messages::{DropStatistics, MissReason};
+use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
+use super::topic_settings::TopicPolicy;
+use crate::backlog::rate_meter::RateMeter;
+use crate::backlog::topic_key::TopicKey;
+use crate::consumer::Slot;
+
+/// A stream of messages with its consumers.
+pub struct Topic {
+    /// Row id, or 0 for a non-persistent topic.
+    pub(crate) id: i64,
+    pub(super) key: Arc<TopicKey>,
+    pub(super) log: Mutex<TopicLog>,
+    pub(super) newest_id: watch::Sender<u64>,
+}
+
+impl Topic {
+    pub(super) fn new(id: i64, key: Arc<TopicKey>, policy: TopicPolicy) -> Self {
+        let now = Instant::now();
+        let log = TopicLog {
+            policy,
+            shared_quota_bytes: u64::MAX,
+            entries: VecDeque::new(),
+            held: HeldQueues::default(),
+            non_persistent_bodies: VecDeque::new(),
+            messages: 0,
+            bytes: 0,
+            appended_bytes: 0,
+            appended: RateMeter::new(now),
+            delivered: RateMeter::new(now),
+            consumers: FastHashMap::default(),
+            drops: DropStatistics::default(),
+            parked_count: 0,
+            departed: BTreeMap::new(),
+        };
+        Self { id, key, log: Mutex::new(log), newest_id: watch::Sender::new(0) }
+    }
+
+    /// Size of the largest message in the backlog, or 0 if it is empty.
+    #[must_use]
+    pub fn max_message_bytes(&self) -> usize {
+        let log = self.log();
+        let lengths = log.entries.iter().map(|entry| entry.len).chain(log.held.iter().map(|entry| entry.len));
+        lengths.max().unwrap_or_default() as usize
+    }
+
+    /// The key that identifies the topic.
+    #[must_use]
+    pub fn key(&self) -> &Arc<TopicKey> {
+        &self.key
+    }
+
+    pub(super) fn log(&self) -> MutexGuard<'_, TopicLog> {
+        self.log.lock()
+    }
+
+    pub(super) fn notify_consumers(&self, newest_id: u64) {
+        self.newest_id.send_replace(newest_id);
+    }
+
+    /// Appends a message to a non-persistent topic, and drops the oldest messages that exceed the quota.
+    pub(super) fn push_non_persistent(&self, id: u64, slot: Slot, body: Bytes) {
+        let mut log = self.log();
+        log.push(TopicEntry { id, len: body_len(&body), refs: 0, slot });
+        log.appended.add(1, Instant::now());
+        log.non_persistent_bodies.push_back(body);
+        let lost = log.shrink_non_persistent();
+        drop(log);
+        count_lost(lost);
+        self.notify_consumers(id);
+    }
+
+    /// Drops the messages below `below` from a non-persistent topic.
+    pub(super) fn expire_non_persistent(&self, below: u64) {
+        let mut log = self.log();
+        let mut expired = 0;
+        while log.entries.front().is_some_and(|entry| entry.id < below) {
+            expired += log.pop_non_persistent();
+        }
+        log.drops.record(MissReason::Expired, expired);
+    }
+
+    /// Removes all messages below `below` from memory, including held ones and those in flight.
+    pub(super) fn delete_below(&self, below: u64) {
+        if below == 0 {
+            return;
+        }
+        let mut log = self.log();
+        while log.entries.front().is_some_and(|entry| entry.id < below)
+            && let Some(entry) = log.entries.pop_front()
+        {
+            log.messages -= u64::from(entry.refs > 0);
+            log.bytes -= u64::from(entry.len);
+        }
+        log.trim();
+        let expired = log.held.ids_below(below);
+        log.remove_held(expired);
+        log.consumers.values_mut().for_each(|consumer| consumer.skip_below(below));
+    }
+
+    /// Whether new messages of `slot` must queue behind held ones.
+    #[must_use]
+    pub fn has_held_messages(&self, slot: Slot) -> bool {
+        self.log().held.has_queue(slot)
+    }
+
+    /// The queues of held messages whose oldest message belongs to `subscription`.
+    #[must_use]
+    pub(crate) fn queues_led_by(&self, subscription: u64) -> Vec<Slot> {
+        self.log().held.queues_led_by(subscription).collect()
+    }
+
+    /// The oldest messages of these queues, in ascending order, each with its slot. The first message may exceed
+    /// `max_bytes`. Empty queues are removed from `queues`.
+    pub(crate) fn oldest_held_in_queues<T>(
+        &self,
+        queues: &mut HashMap<Slot, T>,
+        max_messages: usize,
+        max_bytes: usize,
+    ) -> Vec<(u64, Slot)> {
+        let log = self.log();
+        queues.retain(|slot, _| log.held.has_queue(*slot));
+        log.held.oldest_in_queues(queues.keys().copied(), max_messages, max_bytes)
+    }
+
+    /// The oldest held messages of `subscription`, in ascending order. The last one may exceed `max_bytes`.
+    #[must_use]
+    pub fn oldest_held_by_subscription(&self, subscription: u64, max_messages: usize, max_bytes: usize) -> Vec<u64> {
+        let log = self.log();
+        let mut ids = Vec::new();
+        let mut bytes = 0;
+        for id in log.held.ids_by_subscription(subscription).take(max_messages) {
+            ids.push(id);
+            bytes += log.held.get(id).map_or(0, |entry| entry.len as usize);
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        ids
+    }
+
+    /// Records why a retry of a held message failed.
+    pub(crate) fn set_held_error(&self, id: u64, error: &str) {
+        self.log().held.set_error(id, error);
+    }
+
+    pub fn held_error(&self, id: u64) -> Option<String> {
+        self.log().held.error(id).map(str::to_owned)
+    }
+
+    /// Number of consumers that are not parked.
+    #[must_use]
+    pub(crate) fn active_consumer_count(&self) -> usize {
+        let log = self.log();
+        log.consumers.len() - log.parked_count
+    }
+
+    /// Whether a client or an output is attached to one of the consumers.
+    #[must_use]
+    pub(crate) fn has_connected_consumers(&self) -> bool {
+        self.log().consumers.values().any(|consumer| consumer.connected.is_some())
+    }
+
+    /// Total size of the messages in the backlog.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.log().bytes
+    }
+
+    /// How long the topic keeps a message.
+    #[must_use]
+    pub(crate) fn time_to_live(&self) -> std::time::Duration {
+        std::time::Duration::from_secs(self.log().policy.ttl_seconds)
+    }
+
+    /// Bytes of new messages that still fit into the quota.
+    #[must_use]
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let log = self.log();
+        log.quota_bytes().saturating_sub(log.bytes)
+    }
+
+    /// Total size of those of the messages that the topic still has.
+    #[must_use]
+    pub(crate) fn bytes_of(&self, ids: &[u64]) -> usize {
+        let log = self.log();
+        ids.iter().filter_map(|id| log.position(*id)).map(|index| log.entries[index].len as usize).sum()
+    }
+
+    /// The size at which the topic is full: its own quota, or its share of the store if that is less.
+    #[must_use]
+    pub fn quota_bytes(&self) -> u64 {
+        self.log().quota_bytes()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn row_id(&self) -> i64 {
+        self.id
+    }
+
+    /// Number of consumers, connected or not.
+    #[must_use]
+    pub fn consumer_count(&self) -> usize {
+        self.log().consumers.len()
+    }
+}

@@ -1,0 +1,276 @@
+//! The ids of a topic's messages, and how many consumers still need each.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use tidegate_base::telemetry::messages_dropped;
+
+use super::consumer_state::{ConsumerState, Consumers};
+use super::held_messages::{HeldEntry, HeldQueues};
+use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
+use super::topic_settings::TopicPolicy;
+use crate::backlog::rate_meter::RateMeter;
+use crate::consumer::{Cursor, MessageRef, Slot};
+use crate::id_map;
+
+/// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
+/// than a commit has messages.
+pub(super) const NON_PERSISTENT_ID_BITS: u32 = 20;
+
+/// A message that `refs` consumers still need.
+#[derive(Clone, Copy)]
+pub(super) struct TopicEntry {
+    pub(super) id: u64,
+    pub(super) len: u32,
+    pub(super) refs: u16,
+    pub(super) slot: Slot,
+}
+
+/// The mutable state of a topic. The writer updates it after each commit.
+pub(super) struct TopicLog {
+    pub(super) policy: TopicPolicy,
+    /// The topic's share of the limit on all backlogs; see [`super::shared_quota`].
+    pub(super) shared_quota_bytes: u64,
+    /// Sorted by id. Unreferenced entries stay until they reach the front.
+    pub(super) entries: VecDeque<TopicEntry>,
+    /// Messages that await evaluation.
+    pub(super) held: HeldQueues,
+    /// The bodies of `entries`. Only used by non-persistent topics.
+    pub(super) non_persistent_bodies: VecDeque<Bytes>,
+    /// Number of messages in the backlog, including held ones.
+    pub(super) messages: u64,
+    /// Total size of their bodies.
+    pub(super) bytes: u64,
+    /// Total size of all entries pushed since the process started.
+    pub(super) appended_bytes: u64,
+    pub(super) appended: RateMeter,
+    pub(super) delivered: RateMeter,
+    pub(super) drops: DropStatistics,
+    pub(super) consumers: Consumers,
+    /// Number of parked consumers.
+    pub(super) parked_count: usize,
+    /// For a non-persistent topic: the consumers that have disconnected, each with its first unacknowledged message id.
+    pub(super) departed: BTreeMap<Box<str>, u64>,
+}
+
+/// Limit on the disconnected consumers that a non-persistent topic remembers.
+const MAX_DEPARTED_CONSUMERS: usize = 1000;
+
+impl TopicEntry {
+    pub(super) fn message_ref(&self) -> MessageRef {
+        MessageRef { id: self.id, slot: self.slot, len: self.len }
+    }
+}
+
+pub(super) fn body_len(body: &Bytes) -> u32 {
+    u32::try_from(body.len()).unwrap_or(u32::MAX)
+}
+
+pub(super) fn position(entries: &VecDeque<TopicEntry>, id: u64) -> Option<usize> {
+    id_map::search(entries, id, |entry| entry.id).ok()
+}
+
+pub(super) fn count_lost(messages: u64) {
+    if messages > 0 {
+        messages_dropped("lag").increment(messages);
+    }
+}
+
+impl TopicLog {
+    /// The size at which the topic is full.
+    pub(super) fn quota_bytes(&self) -> u64 {
+        self.policy.quota_bytes.min(self.shared_quota_bytes)
+    }
+
+    pub(super) fn position(&self, id: u64) -> Option<usize> {
+        position(&self.entries, id)
+    }
+
+    pub(super) fn ids_between(&self, from: u64, to: u64) -> impl Iterator<Item = u64> + '_ {
+        let start = self.entries.partition_point(|entry| entry.id < from);
+        let end = self.entries.partition_point(|entry| entry.id < to).max(start);
+        self.entries.range(start..end).map(|entry| entry.id)
+    }
+
+    /// Appends a message, which must be newer than all others.
+    pub(super) fn push(&mut self, entry: TopicEntry) {
+        self.messages += 1;
+        self.bytes += u64::from(entry.len);
+        self.appended_bytes += u64::from(entry.len);
+        self.entries.push_back(entry);
+    }
+
+    /// Adds a consumer that needs none of the current messages.
+    pub(super) fn add_consumer(&mut self, name: &str, row_id: i64, cursor: Cursor) -> &mut ConsumerState {
+        let consumer = ConsumerState::new(row_id, cursor, self.appended_bytes);
+        self.consumers.entry(name.into()).insert_entry(consumer).into_mut()
+    }
+
+    /// Appends a held message.
+    pub(super) fn push_held(&mut self, entry: HeldEntry) {
+        self.messages += 1;
+        self.bytes += u64::from(entry.len);
+        self.held.push(entry);
+    }
+
+    pub(super) fn remove_held(&mut self, ids: impl IntoIterator<Item = u64>) {
+        let (messages, bytes) = self.held.remove(ids);
+        self.messages -= messages;
+        self.bytes -= bytes;
+    }
+
+    /// Id and length of each message in the backlog, including held ones, oldest first.
+    pub(super) fn stored_messages(&self) -> impl Iterator<Item = (u64, u32)> {
+        let mut deliverable =
+            self.entries.iter().filter(|entry| entry.refs > 0).map(|entry| (entry.id, entry.len)).peekable();
+        let mut held = self.held.iter().map(|entry| (entry.id, entry.len)).peekable();
+        std::iter::from_fn(move || match (deliverable.peek(), held.peek()) {
+            (Some((deliverable_id, _)), Some((held_id, _))) if held_id < deliverable_id => held.next(),
+            (Some(_), _) => deliverable.next(),
+            (None, _) => held.next(),
+        })
+    }
+
+    /// The oldest message in the backlog, held or not.
+    pub(super) fn oldest_id(&self) -> Option<u64> {
+        let (deliverable, held) =
+            (self.entries.front().map(|entry| entry.id), self.held.iter().next().map(|held| held.id));
+        deliverable.into_iter().chain(held).min()
+    }
+
+    /// The messages that a consumer at `cursor` misses if all those below `below` are dropped, or `None` if there are
+    /// none.
+    pub(super) fn missed_below(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
+        let holes = cursor.holes.iter().copied().take_while(|id| *id < below);
+        let positions = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));
+        positions.map(|index| self.entries[index]).fold(
+            None,
+            |missed: Option<MissedMessages>, TopicEntry { id, len, .. }| {
+                let missed =
+                    missed.unwrap_or(MissedMessages { reason, messages: 0, bytes: 0, first_id: id, last_id: id });
+                Some(MissedMessages {
+                    messages: missed.messages + 1,
+                    bytes: missed.bytes + u64::from(len),
+                    last_id: id,
+                    ..missed
+                })
+            },
+        )
+    }
+
+    /// Removes a consumer from a non-persistent topic, and remembers its position.
+    pub(super) fn leave(&mut self, name: &str, first_unacknowledged: u64) {
+        self.consumers.remove(name);
+        if self.departed.len() >= MAX_DEPARTED_CONSUMERS {
+            self.departed.pop_first();
+        }
+        self.departed.insert(name.into(), first_unacknowledged);
+    }
+
+    /// The id at which a consumer of a non-persistent topic starts. `next` is the id of the next message. A consumer
+    /// that reconnects gets the newest message if it has not acknowledged it, and misses the others (Notifications 2.0,
+    /// "Persistent and non-persistent subscriptions").
+    pub(super) fn starting_id(&mut self, name: &str, next_id: u64) -> u64 {
+        let first_unacknowledged = self.departed.remove(name).unwrap_or(next_id);
+        self.entries.back().map(|newest| newest.id).filter(|newest| *newest >= first_unacknowledged).unwrap_or(next_id)
+    }
+
+    /// Drops the oldest messages of a non-persistent topic until it fits its quota. Without consumers, only the newest
+    /// message is kept. Returns the number of lost deliveries.
+    pub(super) fn shrink_non_persistent(&mut self) -> u64 {
+        let mut lost = 0;
+        while self.entries.len() > 1 && (self.bytes > self.policy.quota_bytes || self.consumers.is_empty()) {
+            lost += self.pop_non_persistent();
+        }
+        lost
+    }
+
+    /// Drops the oldest message of a non-persistent topic. Returns how many consumers had not received it.
+    pub(super) fn pop_non_persistent(&mut self) -> u64 {
+        let Some(entry) = self.entries.pop_front() else { return 0 };
+        self.non_persistent_bodies.pop_front();
+        self.messages -= 1;
+        self.bytes -= u64::from(entry.len);
+        let groups = self.consumers.values_mut().filter_map(|consumer| consumer.connected.as_mut());
+        groups.map(|connected| u64::from(connected.group.discard(entry.id))).sum()
+    }
+
+    /// Moves a consumer's cursor after it acknowledged `ids` and missed `missed_bytes` of other messages.
+    pub(super) fn acknowledge(&mut self, consumer: &str, cursor: Cursor, ids: &[u64], missed_bytes: u64) {
+        let bytes = |id: &u64| self.position(*id).map_or(0, |index| u64::from(self.entries[index].len));
+        let done_bytes = ids.iter().map(bytes).sum::<u64>() + missed_bytes;
+        let Some(consumer) = self.consumers.get_mut(consumer) else { return };
+        consumer.cursor = cursor;
+        consumer.done_bytes += done_bytes;
+        for id in ids {
+            self.release(*id);
+        }
+    }
+
+    /// The oldest message in a consumer's backlog.
+    pub(super) fn oldest_needed_by(&self, consumer: &ConsumerState) -> Option<u64> {
+        let Cursor { hi, holes } = &consumer.cursor;
+        let first = || self.ids_between(*hi, u64::MAX).next();
+        if consumer.parked { None } else { holes.first().copied().or_else(first) }
+    }
+
+    /// Drops all of a consumer's references. Returns the messages that became unreferenced.
+    pub(super) fn release_all(&mut self, consumer: &str) -> Vec<u64> {
+        let Some(consumer) = self.consumers.get(consumer) else { return Vec::new() };
+        let needed = self.entries.iter().map(|entry| entry.id).filter(|id| consumer.needs(*id));
+        let needed: Vec<u64> = needed.collect();
+        needed.into_iter().filter(|id| self.release(*id)).collect()
+    }
+
+    /// Drops a lagging consumer's backlog and moves it to `cursor`, past all current messages. Returns the messages
+    /// that became unreferenced.
+    pub(super) fn park(&mut self, name: &str, cursor: Cursor, mode: ParkMode) -> Vec<u64> {
+        let garbage = self.release_all(name);
+        let Some(consumer) = self.consumers.get_mut(name) else { return garbage };
+        consumer.skip_below(cursor.hi);
+        consumer.cursor = cursor;
+        consumer.done_bytes = self.appended_bytes;
+        consumer.parked = mode == ParkMode::UntilReconnect;
+        self.parked_count += usize::from(consumer.parked);
+        garbage
+    }
+
+    /// Unparks a consumer, which gets all messages from `next_id` on.
+    pub(super) fn unpark(&mut self, name: &str, next_id: u64) {
+        let Some(consumer) = self.consumers.get_mut(name).filter(|consumer| consumer.parked) else { return };
+        consumer.cursor = Cursor::starting_at(next_id);
+        consumer.done_bytes = self.appended_bytes;
+        consumer.parked = false;
+        self.parked_count -= 1;
+    }
+
+    /// Drops one reference to a message. Returns true if it was the last.
+    pub(super) fn release(&mut self, id: u64) -> bool {
+        let Some(position) = self.position(id) else { return false };
+        let entry = &mut self.entries[position];
+        entry.refs = entry.refs.saturating_sub(1);
+        if entry.refs > 0 {
+            return false;
+        }
+        self.messages -= 1;
+        self.bytes -= u64::from(std::mem::take(&mut entry.len));
+        self.trim();
+        true
+    }
+
+    /// Removes unreferenced entries from the front.
+    pub(super) fn trim(&mut self) {
+        while self.entries.front().is_some_and(|entry| entry.refs == 0) {
+            self.entries.pop_front();
+        }
+    }
+}
+
+/// How a lagging consumer continues after its backlog is dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ParkMode {
+    /// The consumer is connected, and continues with the next message.
+    SkipAhead,
+    /// The consumer is disconnected, and gets no messages until it reconnects.
+    UntilReconnect,
+}

@@ -1,0 +1,134 @@
+//! Retries held messages with exponential backoff, and deletes those of deleted subscriptions.
+//!
+//! The queues of held messages are scanned once a second.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_base::message::Tenant;
+use tidegate_base::net::backoff::{ExponentialBackoff, equal_jitter};
+use tidegate_base::process::supervisor::supervised;
+use tidegate_base::random::random_fraction;
+use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::backlog::{HeldRelease, Topic, TopicRegistry};
+use super::pipeline::Pipeline;
+use super::routing_table::RoutingTable;
+use super::writer::{WriteError, Writer};
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before the first attempt. It doubles after each attempt that releases nothing.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+/// Messages deleted per transaction, and the delay after each transaction.
+const DELETE_BATCH_SIZE: usize = 1000;
+const DELETE_INTERVAL: Duration = Duration::from_millis(20);
+/// The subscription of held messages whose metadata was unreadable at startup.
+const UNREADABLE_SUBSCRIPTION: u64 = 0;
+
+/// The background job that retries held messages.
+pub struct HeldRetrier {
+    /// The active subscriptions.
+    pub routes: Arc<RoutingTable>,
+    /// The topics to scan.
+    pub topics: TopicRegistry,
+    /// Releases held messages.
+    pub pipeline: Pipeline,
+    /// Deletes held messages.
+    pub writer: Writer,
+    /// Upper bound on the delay between attempts.
+    pub max_backoff: Duration,
+}
+
+impl HeldRetrier {
+    /// Runs until `stop` is cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        let mut retry_tasks = HashMap::new();
+        while stop.run_until_cancelled(tokio::time::sleep(SCAN_INTERVAL)).await.is_some() {
+            self.scan(&mut retry_tasks).await;
+        }
+    }
+
+    /// `retry_tasks` has a task for each subscription whose message is at the head of a queue, by subscription id.
+    async fn scan(&self, retry_tasks: &mut HashMap<u64, AbortOnDropHandle<()>>) {
+        let mut queue_leaders = BTreeMap::new();
+        for (topic, subscriptions) in self.topics.with_held_messages() {
+            let tenant = &topic.key().tenant;
+            let (existing, deleted): (Vec<_>, Vec<_>) =
+                subscriptions.into_iter().partition(|holder| self.routes.get(tenant, holder.subscription).is_some());
+            queue_leaders.extend(
+                existing
+                    .iter()
+                    .filter(|holder| holder.leads_a_queue)
+                    .map(|holder| (holder.subscription, tenant.clone())),
+            );
+            let (corrupt, deleted): (Vec<_>, Vec<_>) =
+                deleted.iter().map(|holder| holder.subscription).partition(|id| *id == UNREADABLE_SUBSCRIPTION);
+            if !corrupt.is_empty() {
+                tracing::error!(%tenant, topic = %topic.key().name, "dropping corrupt held messages; check the disk");
+                self.drop_orphaned(&topic, corrupt, CORRUPT_REASON).await;
+            }
+            self.drop_orphaned(&topic, deleted, "subscription_deleted").await;
+        }
+        // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
+        retry_tasks.retain(|subscription, _| queue_leaders.contains_key(subscription));
+        for (subscription, tenant) in queue_leaders {
+            retry_tasks.entry(subscription).or_insert_with(|| {
+                let task = retry(self.pipeline.clone(), tenant, subscription, self.max_backoff);
+                AbortOnDropHandle::new(tokio::spawn(supervised("held messages", task)))
+            });
+        }
+    }
+
+    /// Deletes the held messages of subscriptions that do not exist, and counts them under `reason`.
+    async fn drop_orphaned(&self, topic: &Arc<Topic>, deleted: Vec<u64>, reason: &'static str) {
+        // The writer has logged the error. The next scan tries again.
+        let _ = drop_held(&self.writer, topic, &deleted, reason).await;
+    }
+}
+
+/// Deletes all held messages of these subscriptions, counts them under `reason`, and returns their number.
+pub async fn drop_held(
+    writer: &Writer,
+    topic: &Arc<Topic>,
+    subscriptions: &[u64],
+    reason: &'static str,
+) -> Result<u64, WriteError> {
+    let mut total = 0;
+    loop {
+        let releases: Vec<_> = subscriptions
+            .iter()
+            .flat_map(|id| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE, usize::MAX))
+            .take(DELETE_BATCH_SIZE)
+            .map(|id| HeldRelease { id, body: None })
+            .collect();
+        let count = releases.len();
+        if count > 0 {
+            writer.release(topic.clone(), releases).await?;
+            messages_dropped(reason).increment((count * topic.active_consumer_count()) as u64);
+            total += count as u64;
+        }
+        // Waiting for an empty batch might never end while new messages are being held.
+        if count < DELETE_BATCH_SIZE {
+            return Ok(total);
+        }
+        tokio::time::sleep(DELETE_INTERVAL).await;
+    }
+}
+
+async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, max_backoff: Duration) {
+    let mut backoff = ExponentialBackoff::new(INITIAL_BACKOFF, max_backoff);
+    loop {
+        // Add jitter, so that the subscriptions of one plugin do not all retry at once.
+        tokio::time::sleep(equal_jitter(backoff.delay(), random_fraction())).await;
+        let released = pipeline.release(&tenant, [subscription]).await;
+        tracing::debug!(%tenant, subscription, ?released, "retried held messages");
+        if released.passed + released.dropped == 0 {
+            backoff.grow();
+        } else {
+            backoff.reset();
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The engine: the path that every message takes, whichever protocol family it belongs to.
+//!
+//! ```text
+//! pipeline (select, filter, transform) ─▶ writer (one commit with the objects) ─▶ backlog ─▶ WebSocket or output
+//! ```
+
+pub mod backlog;
+pub mod canary;
+pub mod consumer;
+pub mod delivery;
+pub mod held_retries;
+mod id_map;
+pub mod object_ids;
+pub mod output;
+pub mod pipeline;
+pub mod plugin_registry;
+pub mod plugin_state;
+pub mod quarantine_storage;
+pub mod routing_table;
+pub mod stateful_calls;
+pub mod subscription_extension;
+pub mod subscription_plugin_loader;
+pub mod writer;

@@ -1,0 +1,173 @@
+//! One push consumer: its settings, which can be replaced while it runs, and its state.
+//!
+//! An edit replaces the `DeliveryOptions` and not the task, so the consumer stays attached and keeps its position. A
+//! request in flight gets some time to complete, because aborting it can cause a duplicate.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_plugin::SourceDirectory;
+use tidegate_store::Statement;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::dead_letters::DeadLetters;
+use super::formats::influx::points::InfluxPoints;
+use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
+use super::rendering::{MessageRenderer, test_frame};
+use super::status::PushStatus;
+use super::target_options::PushTarget;
+use super::transport::{DeliveryOptions, OutgoingMessage, PushNotifier, Transport};
+use crate::backlog::{TopicKey, message_id};
+
+/// What a user can change about a push consumer.
+pub struct PushSettings {
+    /// Where the messages are sent.
+    pub target: PushTarget,
+    /// A paused consumer keeps its position and sends nothing.
+    pub paused: bool,
+}
+
+/// A consumer whose messages the gateway pushes to a target.
+pub struct PushConsumer {
+    /// The id, from the sequence of object ids.
+    pub id: u64,
+    /// The topic that it consumes.
+    pub topic: Arc<TopicKey>,
+    /// The consumer's name.
+    pub consumer: Box<str>,
+    /// Creation time in ms since the epoch.
+    pub created_ms: i64,
+    /// The failures since the last successful delivery.
+    pub status: PushStatus,
+    pub dead_letters: Arc<DeadLetters>,
+    /// Cancelled when the consumer is unsubscribed.
+    pub(super) unsubscribed: CancellationToken,
+    pub(super) sources: Arc<dyn SourceDirectory>,
+    pub(super) active: Mutex<ActiveSettings>,
+    pub(super) changed: Notify,
+    pub(super) skipped: SkipCounter,
+    pub(super) influx_points: InfluxPoints,
+    /// Replaced together with the target.
+    pub(super) loop_guard: Mutex<Arc<OutputLoopGuard>>,
+}
+
+pub(super) struct ActiveSettings {
+    pub(crate) settings: Arc<PushSettings>,
+    /// `None` while the consumer's task is not running, so that the connections of the transport close.
+    pub(crate) options: Option<DeliveryOptions>,
+}
+
+/// Counts the messages that the target's format cannot express.
+#[derive(Default)]
+pub(super) struct SkipCounter {
+    count: AtomicU64,
+    /// A message is rendered again at each retry of an earlier one, but must count only once.
+    newest_id: AtomicU64,
+}
+
+impl PushConsumer {
+    /// The current settings.
+    #[must_use]
+    pub fn settings(&self) -> Arc<PushSettings> {
+        self.active.lock().settings.clone()
+    }
+
+    /// How many messages the target's format could not express since the gateway started.
+    #[must_use]
+    pub fn skipped(&self) -> u64 {
+        self.skipped.count.load(Ordering::Relaxed)
+    }
+
+    /// Why an uplink cannot exchange operations with the cloud, if it cannot.
+    #[must_use]
+    pub fn operations_error(&self) -> Option<String> {
+        match &self.active.lock().options.as_ref()?.transport {
+            Transport::Batched(transport, _) => transport.background_error(),
+            Transport::Single(_) => None,
+        }
+    }
+
+    /// The loop through inputs in which the consumer has recently skipped messages.
+    pub fn feedback_loop(&self) -> Option<FeedbackLoop> {
+        self.loop_guard.lock().detected_loop()
+    }
+
+    /// False once the consumer is unsubscribed, even if its task is still running.
+    pub(super) fn is_subscribed(&self) -> bool {
+        !self.unsubscribed.is_cancelled()
+    }
+
+    /// Replaces the settings, and wakes the delivery loop.
+    pub(super) fn activate(&self, new: ActiveSettings) {
+        let mut active = self.active.lock();
+        // Cancel first, so that a message rendered with the new settings is never sent with the old transport.
+        if let Some(options) = &active.options {
+            options.replaced.cancel();
+        }
+        *active = new;
+        self.changed.notify_one();
+    }
+
+    /// Sends a test message, even if the consumer is paused.
+    pub async fn send_test(&self, now_ms: i64) -> Result<(), PushFailure> {
+        self.send_now(0, &test_frame(&self.topic, now_ms)).await
+    }
+
+    /// Sends one stored message outside the order of the topic, even if the consumer is paused.
+    pub async fn send_now(&self, message_id: u64, stored: &Bytes) -> Result<(), PushFailure> {
+        let (settings, options) = {
+            let active = self.active.lock();
+            (active.settings.clone(), active.options.clone())
+        };
+        let options =
+            options.ok_or_else(|| PushFailure::new(PushFailureKind::Unavailable, "the consumer has stopped"))?;
+        let message = self.render_for(&settings, message_id, stored)?;
+        let message = message.filter(|message| message.is_test() || options.transport.accepts(message));
+        let message = message.ok_or_else(|| PushFailure::message_refused("the format cannot express this message"))?;
+        options.wait_for_pacer().await;
+        options.transport.send_alone(message).await
+    }
+
+    fn render_for(
+        &self,
+        settings: &PushSettings,
+        id: u64,
+        stored: &Bytes,
+    ) -> Result<Option<OutgoingMessage>, PushFailure> {
+        let Self { topic, consumer, sources, influx_points, .. } = self;
+        let (target, loop_guard) = (&settings.target, &self.loop_guard.lock().clone());
+        MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard }.render(id, stored)
+    }
+}
+
+impl PushNotifier for PushConsumer {
+    fn options(&self) -> Option<DeliveryOptions> {
+        let active = self.active.lock();
+        active.options.clone().filter(|_| !active.settings.paused)
+    }
+
+    fn changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.changed.notified())
+    }
+
+    fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
+        Box::pin(ready(self.render_for(&self.settings(), message_id(id), stored)))
+    }
+
+    fn record_skip(&self, id: u64) {
+        let id = message_id(id);
+        if self.skipped.newest_id.fetch_max(id, Ordering::Relaxed) < id {
+            self.skipped.count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn status_statement(&self) -> Option<Statement> {
+        self.influx_points.save_statement()
+    }
+}

@@ -1,0 +1,247 @@
+//! The messages that a push consumer's endpoint has refused for good, in the table `dead_letter`.
+//!
+//! A dead letter is committed before its message is acknowledged. After a crash between the two, the message is sent
+//! again, and a second refusal replaces the row.
+//!
+//! A full list drops its oldest entry only if the endpoint has accepted a later message. An endpoint that refuses
+//! everything is misconfigured, and the messages are then safer in the backlog.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sqlx::SqlitePool;
+use tidegate_base::clock::Clock;
+use tidegate_store::{Statement, StoreError, Value, estimate_table_bytes};
+
+use crate::writer::{WriteError, Writer};
+
+/// The size of a typical error text and of the index entry.
+const BYTES_BESIDES_FRAME: u64 = 256;
+
+/// What the lists of all consumers have in common.
+#[derive(Clone)]
+pub(super) struct DeadLetterStore {
+    pub(crate) readers: SqlitePool,
+    pub(crate) writer: Writer,
+    pub(crate) clock: Clock,
+    /// `push.dead_letters`.
+    pub(crate) max_count: usize,
+    /// `push.dead_letter_bytes`.
+    pub(crate) max_bytes: u64,
+}
+
+/// A message that the endpoint has refused.
+pub struct DeadLetter {
+    pub message_id: u64,
+    /// The time of the latest refusal, in ms since the epoch.
+    pub time_ms: i64,
+    pub error: String,
+    /// The message as it was stored in its topic.
+    pub frame: Bytes,
+}
+
+/// The size of one consumer's list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeadLetterTotals {
+    pub count: u64,
+    pub bytes: u64,
+    /// How many entries the full list has dropped since it was last cleared.
+    pub dropped: u64,
+}
+
+/// Why a message could not be set aside.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SetAsideError {
+    #[error(
+        "the dead letters are full (push.dead_letters, push.dead_letter_bytes), and the endpoint has accepted no \
+         message since the oldest one; fix the cause, or retry or discard them"
+    )]
+    Full,
+    #[error("the message cannot be stored as a dead letter: {0}")]
+    Write(#[from] WriteError),
+}
+
+/// The dead letters of one push consumer.
+pub struct DeadLetters {
+    store: DeadLetterStore,
+    push_id: u64,
+    index: Mutex<DeadLetterIndex>,
+    /// Held from reading `index` until the commit has updated it.
+    change_lock: tokio::sync::Mutex<()>,
+    /// Held during a retry, so that concurrent requests do not send an entry twice.
+    pub retry_lock: tokio::sync::Mutex<()>,
+    /// The id of the newest message that the endpoint has accepted.
+    last_delivered: AtomicU64,
+}
+
+#[derive(Default)]
+struct DeadLetterIndex {
+    /// The size of each entry, by message id.
+    sizes: BTreeMap<u64, u64>,
+    dropped: u64,
+}
+
+impl DeadLetterStore {
+    /// Creates the empty list of a new consumer.
+    pub(super) fn create(&self, push_id: u64) -> DeadLetters {
+        DeadLetters {
+            store: self.clone(),
+            push_id,
+            index: Mutex::default(),
+            change_lock: tokio::sync::Mutex::default(),
+            retry_lock: tokio::sync::Mutex::default(),
+            last_delivered: AtomicU64::new(0),
+        }
+    }
+
+    /// Loads the list of a stored consumer. The last two arguments are from its row.
+    pub(super) async fn load(
+        &self,
+        push_id: u64,
+        last_delivered: u64,
+        dropped: u64,
+    ) -> Result<DeadLetters, StoreError> {
+        let query = sqlx::query_as("SELECT message, length(frame) FROM dead_letter WHERE push = ?");
+        let sizes: Vec<(u64, u64)> = query.bind(push_id.cast_signed()).fetch_all(&self.readers).await?;
+        let index = Mutex::new(DeadLetterIndex { sizes: sizes.into_iter().collect(), dropped });
+        Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(push_id) })
+    }
+}
+
+impl DeadLetters {
+    pub fn totals(&self) -> DeadLetterTotals {
+        let DeadLetterIndex { sizes, dropped } = &*self.index.lock();
+        DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
+    }
+
+    pub(super) fn disk_bytes(&self) -> u64 {
+        let DeadLetterTotals { count, bytes, .. } = self.totals();
+        estimate_table_bytes(count, bytes + count * BYTES_BESIDES_FRAME)
+    }
+
+    /// Records that the endpoint has accepted a message.
+    pub(super) fn record_delivery(&self, message_id: u64) {
+        self.last_delivered.fetch_max(message_id, Ordering::Relaxed);
+    }
+
+    /// Stores a refused message.
+    pub(super) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
+        let _guard = self.change_lock.lock().await;
+        let last_delivered = self.last_delivered.load(Ordering::Relaxed);
+        let evicted = self.oldest_to_evict(message_id, frame.len() as u64);
+        if evicted.last().is_some_and(|newest| *newest >= last_delivered) {
+            return Err(SetAsideError::Full);
+        }
+        let mut statements: Vec<_> = evicted.iter().map(|id| self.delete_statement(*id)).collect();
+        statements.push(Statement {
+            sql: "INSERT OR REPLACE INTO dead_letter(push, message, time, error, frame) VALUES (?, ?, ?, ?, ?)",
+            values: vec![
+                int(self.push_id),
+                int(message_id),
+                self.now(),
+                Value::Text(error.into()),
+                Value::Blob(frame.clone()),
+            ],
+        });
+        statements.push(Statement {
+            sql: "UPDATE push SET last_delivered = ?, dropped_dead_letters = dropped_dead_letters + ? WHERE id = ?",
+            values: vec![int(last_delivered), int(evicted.len() as u64), int(self.push_id)],
+        });
+        self.store.writer.commit_rows(statements).await?;
+        let mut index = self.index.lock();
+        index.dropped += evicted.len() as u64;
+        for id in evicted {
+            index.sizes.remove(&id);
+        }
+        index.sizes.insert(message_id, frame.len() as u64);
+        Ok(())
+    }
+
+    /// The entries that must go to make room for a message, oldest first. An empty list takes a message of any size.
+    fn oldest_to_evict(&self, message_id: u64, new_bytes: u64) -> Vec<u64> {
+        let index = self.index.lock();
+        let others = index.sizes.iter().filter(|(id, _)| **id != message_id);
+        let mut count = others.clone().count() + 1;
+        let mut bytes = others.clone().map(|(_, size)| size).sum::<u64>() + new_bytes;
+        let mut evicted = Vec::new();
+        for (id, size) in others {
+            if count <= self.store.max_count && bytes <= self.store.max_bytes {
+                break;
+            }
+            (count, bytes) = (count - 1, bytes - size);
+            evicted.push(*id);
+        }
+        evicted
+    }
+
+    /// Returns up to `limit` entries, oldest first.
+    pub async fn list(&self, offset: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
+        let first = self.index.lock().sizes.keys().nth(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
+        match first {
+            Some(first) => self.read_from(first, limit).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    pub async fn get(&self, message_id: u64) -> Result<Option<DeadLetter>, StoreError> {
+        Ok(self.read_from(message_id, 1).await?.pop().filter(|entry| entry.message_id == message_id))
+    }
+
+    async fn read_from(&self, message_id: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
+        let query = sqlx::query_as(
+            "SELECT message, time, error, frame FROM dead_letter WHERE push = ? AND message >= ? ORDER BY message LIMIT ?",
+        );
+        let query = query.bind(self.push_id.cast_signed()).bind(message_id.cast_signed()).bind(limit);
+        let rows: Vec<(u64, i64, String, Vec<u8>)> = query.fetch_all(&self.store.readers).await?;
+        let entries = rows.into_iter().map(|(message_id, time_ms, error, frame)| DeadLetter {
+            message_id,
+            time_ms,
+            error,
+            frame: frame.into(),
+        });
+        Ok(entries.collect())
+    }
+
+    /// Records that the endpoint has refused an entry again.
+    pub async fn update_error(&self, message_id: u64, error: &str) -> Result<(), WriteError> {
+        let statement = Statement {
+            sql: "UPDATE dead_letter SET time = ?, error = ? WHERE push = ? AND message = ?",
+            values: vec![self.now(), Value::Text(error.into()), int(self.push_id), int(message_id)],
+        };
+        self.store.writer.commit_bookkeeping(vec![statement]).await
+    }
+
+    /// Deletes an entry. Returns false if it does not exist.
+    pub async fn delete(&self, message_id: u64) -> Result<bool, WriteError> {
+        let _guard = self.change_lock.lock().await;
+        self.store.writer.delete_rows(vec![self.delete_statement(message_id)]).await?;
+        Ok(self.index.lock().sizes.remove(&message_id).is_some())
+    }
+
+    /// Deletes all entries and resets the count of dropped ones. Returns the number of deleted entries.
+    pub async fn clear(&self) -> Result<usize, WriteError> {
+        let _guard = self.change_lock.lock().await;
+        let statements =
+            ["DELETE FROM dead_letter WHERE push = ?", "UPDATE push SET dropped_dead_letters = 0 WHERE id = ?"];
+        let statements = statements.map(|sql| Statement { sql, values: vec![int(self.push_id)] });
+        self.store.writer.delete_rows(statements.into()).await?;
+        Ok(std::mem::take(&mut *self.index.lock()).sizes.len())
+    }
+
+    fn delete_statement(&self, message_id: u64) -> Statement {
+        Statement {
+            sql: "DELETE FROM dead_letter WHERE push = ? AND message = ?",
+            values: vec![int(self.push_id), int(message_id)],
+        }
+    }
+
+    fn now(&self) -> Value {
+        Value::Int(self.store.clock.now_ms())
+    }
+}
+
+fn int(number: u64) -> Value {
+    Value::Int(number.cast_signed())
+}

@@ -1,0 +1,190 @@
+//! The formats of outputs, which decide what is sent for a message. The field `format` selects one.
+//!
+//! To add a format, create a file with a struct that implements [`FormatConfig`], and add the struct to [`FORMATS`].
+//! Its fields stand next to `format` in the target. Its doc comment becomes part of the description of `format`.
+
+pub mod cumulocity;
+mod default;
+pub(super) mod influx;
+mod raw;
+mod template;
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use hyper::Uri;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::message::Tenant;
+use tidegate_base::text::join_with_or;
+use tidegate_base::{json, spec};
+use tidegate_client::http::EndpointClient;
+use tidegate_client::http::uri::parse_uri;
+
+use self::cumulocity::UplinkFactory;
+use self::influx::points::InfluxPoints;
+use super::kinds::http::batch::BatchEncoding;
+use super::placeholders::DeviceLookup;
+use super::transport::{BatchTransport, OutgoingMessage};
+
+static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
+    vec![
+        RegisteredFormat::new::<default::DefaultFormat>(),
+        RegisteredFormat::new::<raw::RawFormat>(),
+        RegisteredFormat::new::<influx::InfluxConfig>(),
+        RegisteredFormat::new::<cumulocity::CumulocityConfig>(),
+        RegisteredFormat::new::<template::TemplateConfig>(),
+    ]
+});
+
+/// The fields that only one format has.
+trait FormatConfig: DeserializeOwned + JsonSchema + 'static {
+    /// The value of `format`, or `None` for a target without that field.
+    const NAME: Option<&'static str>;
+    const NEEDS_HTTP: bool = false;
+
+    /// Checks the rules that the schema cannot express, including the format's demands on the rest of the `target`.
+    fn build(self, target: &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput>;
+}
+
+/// The format of one output.
+pub(super) trait Format: Send + Sync {
+    /// Converts a message. Returns `None` if the format cannot express it.
+    fn render(&self, message: OutgoingMessage, _context: &RenderContext<'_>) -> Option<OutgoingMessage> {
+        Some(message)
+    }
+
+    /// Whether the receiver always gets a message's metadata.
+    fn has_metadata(&self) -> bool {
+        false
+    }
+
+    /// The media type to declare, instead of that of the message or the batch.
+    fn content_type(&self) -> Option<&str> {
+        None
+    }
+
+    /// Whether the output also takes operations from its endpoint, which needs further roles.
+    fn is_uplink(&self) -> bool {
+        false
+    }
+
+    /// Whether the endpoint may set the values of devices.
+    fn sets_values(&self) -> bool {
+        false
+    }
+
+    /// Over HTTP: how messages are joined, if the format always sends batches.
+    fn batch_encoding(&self) -> Option<BatchEncoding> {
+        None
+    }
+
+    /// Over HTTP: the default of `batch.maxDelayMs`.
+    fn default_batch_delay(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
+    /// Over HTTP: the default of `gzip`.
+    fn default_gzip(&self) -> bool {
+        false
+    }
+
+    /// Over HTTP: the URI to send requests to.
+    fn request_uri(&self, uri: &Uri) -> Uri {
+        uri.clone()
+    }
+
+    /// Over HTTP: the format's own transport, if a batch is not simply posted.
+    fn batch_transport(&self, _context: &HttpContext<'_>) -> Option<Arc<dyn BatchTransport>> {
+        None
+    }
+}
+
+/// What a format can know about a message besides its content.
+pub(super) struct RenderContext<'a> {
+    pub(crate) message_id: u64,
+    pub(crate) devices: &'a dyn DeviceLookup,
+    pub(crate) influx_points: &'a InfluxPoints,
+}
+
+/// What a format needs to make its own HTTP requests.
+pub(super) struct HttpContext<'a> {
+    pub(crate) push_id: u64,
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) client: &'a EndpointClient,
+    pub(crate) uplinks: Option<&'a Arc<dyn UplinkFactory>>,
+}
+
+type FormatParser = fn(&str, &JsonFields<'_>) -> Result<Arc<dyn Format>, InvalidInput>;
+
+struct RegisteredFormat {
+    name: Option<&'static str>,
+    needs_http: bool,
+    schema: Value,
+    parse: FormatParser,
+}
+
+impl RegisteredFormat {
+    fn new<C: FormatConfig>() -> Self {
+        Self {
+            name: C::NAME,
+            needs_http: C::NEEDS_HTTP,
+            schema: spec::schema::<C>(),
+            parse: |object, fields| spec::parse::<C>(object)?.build(fields),
+        }
+    }
+
+    fn has_field(&self, name: &str) -> bool {
+        self.schema["properties"].get(name).is_some()
+    }
+}
+
+/// The values of the field `format`.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    FORMATS.iter().filter_map(|format| format.name)
+}
+
+/// Whether any format has this field.
+pub(super) fn has_field(name: &str) -> bool {
+    FORMATS.iter().any(|format| format.has_field(name))
+}
+
+/// Parses the format of a target. `fields` are those of the JSON text `object`.
+pub(super) fn parse(object: &str, fields: &JsonFields<'_>, is_http: bool) -> Result<Arc<dyn Format>, InvalidInput> {
+    let name = fields.get("format").map(|raw| json::string(raw, "format")).transpose()?;
+    let Some(format) = FORMATS.iter().find(|format| format.name == name.as_deref()) else {
+        return Err(InvalidInput::new("format", format!("must be {}, or be left out", join_with_or(names()))));
+    };
+    if format.needs_http && !is_http {
+        let reason = format!("{} needs a URI that begins with https:// or http://", name.unwrap_or_default());
+        return Err(InvalidInput::new("format", reason));
+    }
+    // Stored targets can have null in the field of another format.
+    let mut given = fields.iter().filter(|field| !json::is_null(field.raw)).map(|field| &*field.name);
+    if let Some(field) = given.find(|field| has_field(field) && !format.has_field(field)) {
+        let owners = FORMATS.iter().filter(|other| other.has_field(field)).filter_map(|other| other.name);
+        return Err(InvalidInput::new(field, format!("is for the format {} only", join_with_or(owners))));
+    }
+    (format.parse)(object, fields)
+}
+
+/// Adds `format`, and the fields of the formats that a kind can send, to the `properties` of the kind's schema.
+pub(super) fn add_fields(properties: &mut Value, is_http: bool) {
+    let mut names = Vec::new();
+    let mut sentences = vec!["What is sent for each message."];
+    for format in FORMATS.iter().filter(|format| is_http || !format.needs_http) {
+        names.extend(format.name);
+        sentences.extend(format.schema["description"].as_str());
+        for field in spec::field_names(&format.schema) {
+            properties[field] = format.schema["properties"][field].clone();
+        }
+    }
+    properties["format"] = json!({"type": "string", "enum": names, "description": sentences.join(" ")});
+}
+
+/// The URI of a target whose format needs HTTP.
+fn http_uri(target: &JsonFields<'_>) -> Result<Uri, InvalidInput> {
+    parse_uri(&json::string(target.get("uri").unwrap_or_default(), "uri")?)
+}

@@ -1,0 +1,100 @@
+//! Outputs to a Kafka topic.
+
+pub mod transport;
+
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_client::endpoint::PushEndpoint;
+
+use self::transport::{KafkaAddress, KafkaTransport, SCHEME};
+use super::{Destination, KindConfig};
+use crate::output::formats::Format;
+use crate::output::services::{OutputServices, TransportContext};
+use crate::output::shared_fields::{InFlightLimit, SharedFields};
+use crate::output::transport::{OutgoingMessage, Transport};
+
+/// Writes each message to the Kafka cluster in the gateway's setting `kafka.bootstrap_servers`. A message is delivered
+/// when all in-sync replicas have it. Every reader of the Kafka topic can see `headers`. The user who sets up the
+/// output also needs `ROLE_TIDEGATE_STREAM_DATA`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(title = "Kafka")]
+pub(super) struct KafkaConfig {
+    /// `kafka:TOPIC`, without a host. The topic has up to 249 ASCII letters, digits and `. _ -`. It cannot be `.` or
+    /// `..`, or begin with `__`. `kafka:stream.NAME.TENANT` is the Kafka topic of a stream.
+    #[schemars(extend("pattern" = "^kafka:[A-Za-z0-9._-]{1,249}$"))]
+    uri: String,
+    /// Whether each message becomes the latest value of its MQTT topic in the stream. Only for
+    /// `kafka:stream.NAME.TENANT`. Default: `false`.
+    retained: Option<bool>,
+    #[serde(flatten)]
+    in_flight: InFlightLimit,
+    #[serde(flatten)]
+    shared: SharedFields,
+}
+
+impl KindConfig for KafkaConfig {
+    const SCHEMES: &'static [&'static str] = &[SCHEME];
+
+    fn build(self, _format: &Arc<dyn Format>) -> Result<Arc<dyn Destination>, InvalidInput> {
+        let address = KafkaAddress::parse(&self.uri, self.retained.unwrap_or(false))?;
+        if self.retained.is_some() && address.retained.is_none() {
+            let reason = "only applies to targets with an MQTT or stream: URI, or with kafka:stream.NAME.TENANT";
+            return Err(InvalidInput::new("retained", reason));
+        }
+        Ok(Arc::new(KafkaDestination { config: self, address }))
+    }
+}
+
+struct KafkaDestination {
+    config: KafkaConfig,
+    address: KafkaAddress,
+}
+
+impl Destination for KafkaDestination {
+    fn shared(&self) -> &SharedFields {
+        &self.config.shared
+    }
+
+    fn endpoint(&self) -> PushEndpoint {
+        PushEndpoint { scheme: "kafka", host: self.address.topic.to_string(), port: 0 }
+    }
+
+    fn check(&self, services: &OutputServices, tenant: &Tenant) -> Result<(), InvalidInput> {
+        services.kafka.check(tenant, &self.address.topic).map_err(|reason| InvalidInput::new("uri", reason))
+    }
+
+    fn transport(&self, context: &TransportContext<'_>) -> Transport {
+        Transport::Single(Arc::new(KafkaTransport {
+            kafka: context.services.kafka.clone(),
+            address: self.address.clone(),
+            headers: context.headers.to_vec(),
+            tenant: context.tenant.clone(),
+            consumer: context.consumer.into(),
+        }))
+    }
+
+    fn topic_at_input<'a>(&'a self, message: &'a OutgoingMessage) -> Option<&'a str> {
+        let belongs_to_stream = self.address.retained.is_some();
+        belongs_to_stream.then(|| message.notification_path().source)
+    }
+
+    fn normalize(&self, stored: &mut Value) {
+        if let Some(retained) = self.address.retained {
+            stored["retained"] = retained.into();
+        }
+    }
+
+    fn max_in_flight(&self) -> Option<usize> {
+        self.config.in_flight.max_in_flight
+    }
+
+    fn needs_stream_role(&self) -> bool {
+        true
+    }
+}

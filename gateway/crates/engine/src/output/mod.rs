@@ -1,0 +1,30 @@
+//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic. The
+//! commands and the site file call them outputs.
+//!
+//! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
+//! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
+//! Quotas, conflicts and unsubscribing are therefore implemented once. An SQL trigger deletes the push settings
+//! together with the consumer, so a crash cannot bring a push consumer back.
+
+mod attempt_size;
+mod blame;
+mod consumer;
+pub mod dead_letters;
+mod delivery_attempts;
+pub mod formats;
+pub mod kinds;
+pub mod loop_detection;
+mod manager;
+mod pacer;
+pub mod placeholders;
+mod rendering;
+mod services;
+pub(crate) mod shared_fields;
+mod status;
+pub mod target_options;
+#[cfg(test)]
+mod target_tests;
+pub mod transport;
+
+pub use self::consumer::PushConsumer;
+pub use self::manager::{CreatePushError, PushManager};

@@ -1,0 +1,35 @@
+//! Limits the rate of a push consumer's requests and publications.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+/// Timers fire up to a millisecond late. Without this allowance, each delay would lower the rate.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
+
+/// Spaces events evenly. It allows no burst after an idle period, because some endpoints discard a burst.
+pub struct Pacer {
+    interval: Duration,
+    next: Mutex<Instant>,
+}
+
+impl Pacer {
+    pub(super) fn new(per_second: u32) -> Self {
+        Self { interval: Duration::from_secs(1) / per_second, next: Mutex::new(Instant::now()) }
+    }
+
+    /// Waits until the next event is allowed.
+    pub(super) async fn wait(&self) {
+        let now = Instant::now();
+        let due = {
+            let mut next = self.next.lock();
+            let due = if *next + TIMER_SLACK < now { now } else { *next };
+            *next = due + self.interval;
+            due
+        };
+        if due > now {
+            sleep_until(due).await;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Renders a stored message in the format of a push consumer's target.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_base::message::Action;
+use tidegate_base::notification_frame::ParsedNotification;
+use tidegate_base::time::timestamps;
+use tidegate_client::failure::PushFailure;
+use tidegate_plugin::SourceDirectory;
+
+use super::formats::RenderContext;
+use super::formats::influx::points::InfluxPoints;
+use super::kinds::mqtt::payload::encode_payload;
+use super::loop_detection::OutputLoopGuard;
+use super::placeholders::DeviceLookup;
+use super::target_options::PushTarget;
+use super::transport::{
+    ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, TEST_API, text_headers,
+};
+use crate::backlog::TopicKey;
+
+/// The value of `{device}` and `{name}` in a test message.
+const TEST_DEVICE: &str = "tidegate-test";
+/// Limit on a topic or URL path after its placeholders are replaced. Many servers refuse longer URLs.
+const MAX_DESTINATION_BYTES: usize = 8 << 10;
+
+/// Renders the messages of one push consumer.
+pub(super) struct MessageRenderer<'a> {
+    pub(crate) target: &'a PushTarget,
+    pub(crate) topic: &'a TopicKey,
+    pub(crate) consumer: &'a str,
+    pub(crate) sources: &'a dyn SourceDirectory,
+    pub(crate) influx_points: &'a InfluxPoints,
+    pub(crate) loop_guard: &'a Arc<OutputLoopGuard>,
+}
+
+impl MessageRenderer<'_> {
+    /// Returns `None` if the format cannot express the message, or if it has come round in a loop.
+    pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, PushFailure> {
+        let PushTarget { destination, format, .. } = self.target;
+        let mut message = self.with_headers(message_id, stored);
+        // Without metadata, a gap message would look like data.
+        let has_metadata = format.has_metadata() && !destination.is_batched();
+        if !has_metadata && message.notification_path().api == "gap" {
+            return Ok(None);
+        }
+        message.destination = self.destination(&message)?;
+        if let Some(topic) = destination.topic_at_input(&message) {
+            let source = message.notification_path().source.parse().unwrap_or_default();
+            let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else { return Ok(None) };
+            message.trace = trace;
+        }
+        let context = RenderContext { message_id, devices: self, influx_points: self.influx_points };
+        let Some(mut message) = format.render(message, &context) else { return Ok(None) };
+        // A batch has one content type, and needs the type of each body to join them.
+        if let Some(content_type) = format.content_type().filter(|_| !destination.is_batched()) {
+            message.media_type = content_type.to_owned().into();
+        }
+        self.check_size(&message)?;
+        Ok(Some(message))
+    }
+
+    fn with_headers(&self, message_id: u64, stored: &Bytes) -> OutgoingMessage {
+        let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
+        let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+        let headers = vec![
+            (MESSAGE_ID_HEADER.into(), message_id.to_string()),
+            (NOTIFICATION_HEADER.into(), text(&description)),
+            (ACTION_HEADER.into(), text(&action)),
+            ("Tidegate-Subscription".into(), self.topic.name.to_string()),
+            ("Tidegate-Subscriber".into(), self.consumer.to_owned()),
+        ];
+        OutgoingMessage { headers, media_type: media_type.into(), body, ..OutgoingMessage::default() }
+    }
+
+    fn destination(&self, message: &OutgoingMessage) -> Result<Option<String>, PushFailure> {
+        let Some(template) = &self.target.template else { return Ok(None) };
+        let destination = template.expand(|placeholder| placeholder.value_in(message, self));
+        if destination.len() > MAX_DESTINATION_BYTES {
+            return Err(PushFailure::message_refused(format!(
+                "the topic or URL for this message would have {} bytes, and the limit is {MAX_DESTINATION_BYTES}",
+                destination.len()
+            )));
+        }
+        Ok(Some(destination))
+    }
+
+    fn check_size(&self, message: &OutgoingMessage) -> Result<(), PushFailure> {
+        let Some(max_bytes) = self.target.destination.shared().max_message_bytes else { return Ok(()) };
+        let bytes = if self.target.destination.wraps_body() {
+            encode_payload(message, text_headers(&self.target.headers)).len()
+        } else {
+            message.body.len()
+        };
+        if bytes > max_bytes {
+            return Err(PushFailure::message_refused(format!(
+                "the message has {bytes} bytes, and maxMessageBytes is {max_bytes}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl DeviceLookup for MessageRenderer<'_> {
+    fn external_id(&self, message: &OutgoingMessage) -> String {
+        if message.is_test() {
+            return TEST_DEVICE.into();
+        }
+        let source = message.notification_path().source;
+        self.sources.external_id(&self.topic.tenant, source).unwrap_or_else(|| source.to_owned())
+    }
+
+    fn name(&self, message: &OutgoingMessage) -> String {
+        let name = self.sources.name(&self.topic.tenant, message.notification_path().source);
+        name.filter(|name| !name.is_empty()).unwrap_or_else(|| self.external_id(message))
+    }
+}
+
+/// The stored form of a measurement that tests a consumer.
+pub(super) fn test_frame(topic: &TopicKey, now_ms: i64) -> Bytes {
+    let time = timestamps::format_ms(now_ms);
+    let body = serde_json::json!({"type": "tidegate_Test", "time": time, "tidegate_Test": {"test": {"value": 1}}});
+    format!("/{}/{TEST_API}/0\n{}\n\n{body}", topic.tenant, Action::Create.as_str()).into()
+}

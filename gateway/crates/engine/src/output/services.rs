@@ -1,0 +1,35 @@
+//! What the gateway provides to the kinds and formats of outputs.
+
+use std::sync::{Arc, OnceLock};
+
+use hyper::header::HeaderValue;
+use tidegate_base::message::Tenant;
+use tidegate_client::connector::PushConnector;
+use tidegate_client::http::HttpPushClient;
+use tidegate_client::secret_filter::SecretFilter;
+
+use super::formats::cumulocity::UplinkFactory;
+use super::kinds::kafka::transport::KafkaSink;
+use super::kinds::mqtt::BrokerPool;
+use super::kinds::stream::transport::StreamSink;
+
+/// The clients and connection pools that all outputs share.
+pub(super) struct OutputServices {
+    pub(crate) connector: PushConnector,
+    pub(crate) http: HttpPushClient,
+    pub(crate) brokers: BrokerPool,
+    pub(crate) streams: Arc<dyn StreamSink>,
+    pub(crate) kafka: Arc<dyn KafkaSink>,
+    pub(crate) uplinks: OnceLock<Arc<dyn UplinkFactory>>,
+}
+
+/// The output for which a transport is created.
+pub(super) struct TransportContext<'a> {
+    pub(crate) services: &'a OutputServices,
+    pub(crate) push_id: u64,
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) consumer: &'a str,
+    pub(crate) headers: &'a [(Box<str>, HeaderValue)],
+    /// Removes the output's secrets from the errors of its endpoint.
+    pub(crate) secrets: SecretFilter,
+}

@@ -1,0 +1,250 @@
+//! The target of a push consumer: a kind of output with its fields, and a format.
+//!
+//! The stored form is the user's JSON with a few additions, and not the serialized structs, so that responses and site
+//! exports show the fields that the user has written.
+
+use std::sync::Arc;
+
+use hyper::header::HeaderValue;
+use serde_json::{Value, json};
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::field_checks::parse_headers;
+use tidegate_client::secret_filter::SecretFilter;
+use tidegate_client::target_secrets;
+
+use super::formats::{self, Format};
+use super::kinds::{Destination, OutputKind};
+use super::placeholders::Template;
+
+/// Where a push consumer sends its messages, and in which form.
+#[derive(Clone)]
+pub struct PushTarget {
+    kind: &'static OutputKind,
+    pub(super) destination: Arc<dyn Destination>,
+    pub(super) format: Arc<dyn Format>,
+    /// The topic, or the URL's path and query, if it has placeholders.
+    pub(super) template: Option<Template>,
+    /// False for a target from a release in which braces in an HTTP or MQTT URI were ordinary characters.
+    pub(super) expands_placeholders: bool,
+    /// The values are secrets.
+    pub(super) headers: Vec<(Box<str>, HeaderValue)>,
+    /// The JSON form, with secrets.
+    stored: Value,
+}
+
+impl std::fmt::Debug for PushTarget {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.to_redacted_json())
+    }
+}
+
+impl PushTarget {
+    /// Whether the target is a stream of this gateway or a Kafka topic.
+    #[must_use]
+    pub fn is_stream_or_kafka(&self) -> bool {
+        self.destination.needs_stream_role()
+    }
+
+    /// Whether the target is a Cumulocity uplink.
+    #[must_use]
+    pub fn is_uplink(&self) -> bool {
+        self.format.is_uplink()
+    }
+
+    /// Whether the target may set the values of devices.
+    #[must_use]
+    pub fn sets_values(&self) -> bool {
+        self.format.sets_values()
+    }
+
+    /// The name of the stream, if the target has a `stream:` URI.
+    #[must_use]
+    pub fn stream_name(&self) -> Option<&str> {
+        self.destination.stream_name()
+    }
+
+    /// Parses the JSON object `push` of a push consumer. Only `uri` is required.
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let target = Self::parse_stored(object, true, limits)?;
+        target_secrets::reject_redacted(&target.stored, &target.kind.schema)?;
+        Ok(target)
+    }
+
+    /// Parses a replacement for this target, in which `***` stands for a secret of this target.
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn parse_update(&self, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let kind = OutputKind::select(&JsonFields::from_validated(object, limits)?)?;
+        let mut update = to_value(object)?;
+        // Another path on the same host can belong to another account, as the topics of ntfy do.
+        if update["token"] == target_secrets::REDACTED && update["uri"] != self.stored["uri"] {
+            return Err(InvalidInput::new("token", "cannot be kept when the uri changes; give it again"));
+        }
+        let restored_field = target_secrets::restore(&mut update, &self.stored, &kind.schema)?;
+        let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
+        let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;
+        let has_same_endpoint = target.endpoint() == self.endpoint();
+        target_secrets::check_same_peer(restored_field.as_deref(), has_same_endpoint, &update, &self.stored)?;
+        Ok(target)
+    }
+
+    pub(super) fn parse_stored(
+        object: &str,
+        expands_placeholders: bool,
+        limits: &JsonLimits,
+    ) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(object, limits)?;
+        let kind = OutputKind::select(&fields)?;
+        let format = formats::parse(object, &fields, kind.is_http)?;
+        let destination = (kind.parse)(object, &format)?;
+        let headers = parse_headers(&destination.shared().headers)?;
+        let template = destination.template(expands_placeholders)?;
+        let mut stored = to_value(object)?;
+        stored["headers"] = json!(destination.shared().headers);
+        destination.normalize(&mut stored);
+        Ok(Self { kind, destination, format, template, expands_placeholders, headers, stored })
+    }
+
+    /// Serializes the target, including its secrets, in the form that [`PushTarget::parse`] reads.
+    #[must_use]
+    pub fn to_stored_json(&self) -> String {
+        self.stored.to_string()
+    }
+
+    /// Serializes the target for clients, with `***` in place of each secret.
+    #[must_use]
+    pub fn to_redacted_json(&self) -> Value {
+        let mut target = target_secrets::redact(self.stored.clone(), &self.kind.schema);
+        if let Some(uri) = self.destination.redacted_uri() {
+            target["uri"] = uri.into();
+        }
+        target
+    }
+
+    /// The endpoint that the target connects to.
+    pub fn endpoint(&self) -> PushEndpoint {
+        self.destination.endpoint()
+    }
+
+    /// Whether refused messages are set aside.
+    pub(super) fn has_dead_letters(&self) -> bool {
+        // A consumer without a format or batches may have been written for a release without dead letters.
+        let has_format_or_batches = self.stored["format"].is_string() || self.destination.is_batched();
+        self.destination.shared().dead_letters.unwrap_or(has_format_or_batches)
+    }
+
+    pub(super) fn secret_filter(&self) -> SecretFilter {
+        target_secrets::sent_secrets(&self.stored, &self.kind.schema)
+    }
+}
+
+fn to_value(object: &str) -> Result<Value, InvalidInput> {
+    serde_json::from_str(object).map_err(|error| InvalidInput::new("", error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use tidegate_client::field_checks::{MAX_HEADER_BYTES, MAX_HEADERS, MAX_URI_BYTES};
+
+    use super::*;
+
+    fn parse(object: &str) -> Result<PushTarget, String> {
+        PushTarget::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn target_round_trips_through_its_stored_form() {
+        let target =
+            parse(r#"{"uri":"https://[2001:db8::1]/a?b=c","headers":{"Authorization":"Bearer \"x\"","X-A":""}}"#);
+        let reparsed = parse(&target.unwrap().to_stored_json()).unwrap();
+        assert_eq!(reparsed.endpoint().to_string(), "https://[2001:db8::1]:443");
+        assert_eq!(
+            reparsed.to_stored_json(),
+            r#"{"headers":{"authorization":"Bearer \"x\"","x-a":""},"uri":"https://[2001:db8::1]/a?b=c"}"#
+        );
+        assert!(!format!("{reparsed:?} {}", reparsed.to_redacted_json()).contains("Bearer"), "a secret");
+        let target =
+            parse(r#"{"uri":"mqtt://u:s3cret@h/t","headers":{"X-Site":"a"},"mqttVersion":"mqtt3.1.1","qos":0}"#);
+        let reparsed = parse(&target.unwrap().to_stored_json()).unwrap();
+        assert!(reparsed.to_stored_json().contains("s3cret") && !format!("{reparsed:?}").contains("s3cret"));
+        let shown =
+            json!({"uri": "mqtt://u:***@h/t", "headers": {"X-Site": "***"}, "mqttVersion": "mqtt3.1.1", "qos": 0});
+        assert_eq!(reparsed.to_redacted_json(), shown);
+    }
+
+    #[test]
+    fn kafka_target_round_trips_through_its_stored_form() {
+        for stored in [
+            r#"{"headers":{"X-Site":"a"},"uri":"kafka:readings"}"#,
+            r#"{"headers":{},"retained":true,"uri":"kafka:stream.weather.edge"}"#,
+        ] {
+            assert_eq!(parse(stored).unwrap().to_stored_json(), stored);
+        }
+        assert_eq!(parse(r#"{"uri":"kafka:readings"}"#).unwrap().endpoint().to_string(), "kafka:readings");
+    }
+
+    #[test]
+    fn invalid_targets_name_the_field() {
+        for (object, field) in [
+            (r#"{}"#, "uri"),
+            (r#"{"uri":1}"#, "uri"),
+            (r#"{"uri":""}"#, "uri"),
+            (r#"{"uri":"/a"}"#, "uri"),
+            (r#"{"uri":"ftp://a.example"}"#, "uri"),
+            (r#"{"uri":"https://"}"#, "uri"),
+            (r#"{"uri":"https://u:p@a.example"}"#, "uri"),
+            (r#"{"uri":"https://a.example/#b"}"#, "uri"),
+            (r#"{"uri":"https://a b.example/"}"#, "uri"),
+            (r#"{"uri":"https://a..example/"}"#, "uri"),
+            (r#"{"uri":"https://a.example:0/"}"#, "uri"),
+            (r#"{"uri":"https://a.example","url":""}"#, "url"),
+            (r#"{"uri":"https://a.example","user":"a","password":"***"}"#, "password"),
+            (r#"{"uri":"https://a.example","qos":1}"#, "qos"),
+            (r#"{"uri":"https://a.example","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
+            (r#"{"uri":"kafka:"}"#, "uri"),
+            (r#"{"uri":"kafka:readings","retained":true}"#, "retained"),
+            (r#"{"uri":"kafka:stream.weather.edge","retained":1}"#, "retained"),
+            (r#"{"uri":"kafka:stream.weather.edge","qos":1}"#, "qos"),
+            (r#"{"uri":"kafka:readings","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
+            (r#"{"uri":"mqtt://a.example"}"#, "uri"),
+            (r#"{"uri":"mqtt://a.example/t","qos":3}"#, "qos"),
+            (r#"{"uri":"mqtt://a.example/t","qos":"1"}"#, "qos"),
+            (r#"{"uri":"mqtt://a.example/t","mqttVersion":"5"}"#, "mqttVersion"),
+            (r#"{"uri":"https://a.example","headers":[]}"#, "headers"),
+            (r#"{"uri":"https://a.example","headers":{"a b":""}}"#, "headers.a b"),
+            (r#"{"uri":"https://a.example","headers":{"a":"b\nc: d"}}"#, "headers.a"),
+            (r#"{"uri":"https://a.example","headers":{"a":"ä"}}"#, "headers.a"),
+            (r#"{"uri":"https://a.example","headers":{"a":1}}"#, "headers.a"),
+            (r#"{"uri":"https://a.example","headers":{"a":"","A":""}}"#, "headers.a"),
+            (r#"{"uri":"https://a.example","headers":{"Host":"b"}}"#, "headers.Host"),
+            (r#"{"uri":"https://a.example","headers":{"Content-Length":"0"}}"#, "headers.Content-Length"),
+            (r#"{"uri":"https://a.example","headers":{"transfer-encoding":"chunked"}}"#, "headers.transfer-encoding"),
+            (r#"{"uri":"https://a.example","headers":{"Connection":"close"}}"#, "headers.Connection"),
+            (r#"{"uri":"https://a.example","headers":{"Tidegate-Action":"x"}}"#, "headers.Tidegate-Action"),
+        ] {
+            let error = parse(object).unwrap_err();
+            assert!(error.starts_with(&format!("{field}: ")), "{object}: {error}");
+        }
+        let long = |bytes: usize| format!(r#"{{"uri":"https://a.example/{}"}}"#, "x".repeat(bytes - 18));
+        assert!(parse(&long(MAX_URI_BYTES)).is_ok());
+        assert!(parse(&long(MAX_URI_BYTES + 1)).unwrap_err().contains("at most 2048"));
+        let without_path = format!(r#"{{"uri":"https://a.example?{}"}}"#, "x".repeat(MAX_URI_BYTES - 18));
+        assert!(parse(&without_path).unwrap_err().contains("at most 2048"));
+        let many = |count: usize| {
+            let headers: Vec<_> = (0..count).map(|index| format!(r#""x-{index}":"""#)).collect();
+            parse(&format!(r#"{{"uri":"https://a.example","headers":{{{}}}}}"#, headers.join(",")))
+        };
+        assert!(many(MAX_HEADERS).is_ok());
+        assert!(many(MAX_HEADERS + 1).unwrap_err().starts_with("headers: must be at most"));
+        let large = |bytes: usize| {
+            parse(&format!(r#"{{"uri":"https://a.example","headers":{{"a":"{}"}}}}"#, "x".repeat(bytes - 1)))
+        };
+        assert!(large(MAX_HEADER_BYTES).is_ok() && large(MAX_HEADER_BYTES + 1).is_err());
+    }
+}

@@ -1,0 +1,151 @@
+//! The task that processes a tenant's queue: collects requests into batches, and takes each batch through the stages.
+//!
+//! Batches grow with the load. A batch starts when the previous one is on disk, or earlier if enough requests are
+//! waiting. A full queue applies backpressure: requests wait instead of failing.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use tidegate_base::message::Tenant;
+use tidegate_base::process::fault_points;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+use super::release_held::{PendingReleases, ReleaseRequest};
+use super::route_change::QueuedRouteChange;
+use super::topic_messages::NewlyHeld;
+use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
+use crate::writer::{Change, CommitReply, WriteError};
+
+/// With this many requests queued, a batch starts without waiting for the previous commit.
+const EARLY_BATCH_REQUESTS: usize = 32;
+
+/// Processes a tenant's queue until it is closed, alternating between batches of requests, releases and timers.
+///
+/// A batch starts when the previous one is committed, so that it can grow in the meantime: a commit costs about the
+/// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, they are processed
+/// during that commit.
+pub(super) async fn run_tenant_queue(
+    state: Arc<PipelineState>,
+    tenant: Tenant,
+    mut requests: mpsc::Receiver<QueuedRequest>,
+    mut release_requests: mpsc::Receiver<ReleaseRequest>,
+    mut route_changes: mpsc::Receiver<QueuedRouteChange>,
+) {
+    let permits = Arc::new(Semaphore::new(1));
+    let mut releases = PendingReleases::default();
+    let mut next_tick = Instant::now();
+    loop {
+        let timer = state.next_timer(&tenant).map(|due| due.max(next_tick));
+        let next = tokio::select! {
+            biased;
+            Some(release_request) = release_requests.recv() => {
+                releases.add(release_request);
+                continue;
+            }
+            Some((change, reply)) = route_changes.recv() => {
+                // The caller may have stopped waiting.
+                let _ = reply.send(state.apply_route_change(change).await);
+                continue;
+            }
+            next = requests.recv() => Some(next),
+            () = ready(()), if !releases.is_empty() => None,
+            () = async { sleep_until(timer.unwrap_or(next_tick)).await }, if timer.is_some() => None,
+        };
+        match next {
+            Some(Some(first)) => collect_and_process_batch(&state, first, &mut requests, &permits).await,
+            Some(None) => return,
+            None => {}
+        }
+        if !releases.is_empty() {
+            state.run_release_batch(&mut releases).await;
+        }
+        if timer.is_some_and(|due| due <= Instant::now()) {
+            next_tick = state.run_timers(&tenant).await;
+        }
+    }
+}
+
+async fn collect_and_process_batch(
+    state: &PipelineState,
+    first: QueuedRequest,
+    requests: &mut mpsc::Receiver<QueuedRequest>,
+    permits: &Arc<Semaphore>,
+) {
+    fault_points::point("admitted");
+    let permit = if requests.len() < EARLY_BATCH_REQUESTS { permits.clone().acquire_owned().await.ok() } else { None };
+    let mut messages = first.message_count();
+    let mut bytes = first.bytes();
+    let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES.min(1 + requests.len()));
+    batch.push(first);
+    while messages < MAX_BATCH_MESSAGES
+        && bytes < MAX_BATCH_BYTES
+        && let Ok(queued) = requests.try_recv()
+    {
+        messages += queued.message_count();
+        bytes += queued.bytes();
+        batch.push(queued);
+    }
+    state.process_batch(batch, permit).await;
+}
+
+impl PipelineState {
+    async fn process_batch(&self, batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
+        let mut remaining = batch.into_iter();
+        while remaining.len() > 0 {
+            let (part, mut routed) = self.route(&mut remaining);
+            self.run_filters(&mut routed).await;
+            let for_processors = self.hold_for_processors(&mut routed);
+            self.run_transforms(&mut routed).await;
+            fault_points::point("judged");
+            let permit = if remaining.len() == 0 { permit.take() } else { None };
+            let mut newly_held = NewlyHeld::default();
+            let changes = self.build_changes(part, routed, &mut newly_held);
+            let changes = add_late_rows(changes).await;
+            self.writer.submit(changes, permit).await;
+            if !newly_held.0.is_empty() {
+                // Wait for the commit, so that later messages of these sources see the held ones.
+                self.writer.wait_until_written().await;
+            }
+            self.release_now(for_processors).await;
+        }
+    }
+}
+
+/// Asks the producers for their [`Change::late_rows`], and leaves out the changes that they withdraw.
+async fn add_late_rows(changes: Vec<(Change, CommitReply)>) -> Vec<(Change, CommitReply)> {
+    if changes.iter().all(|(change, _)| change.late_rows.is_none()) {
+        return changes;
+    }
+    let mut completed = Vec::with_capacity(changes.len());
+    for (mut change, reply) in changes {
+        if let Some(producer) = change.late_rows.take() {
+            let (rows_sender, rows) = oneshot::channel();
+            // If the producer is gone, this drops the sender, which fails the request.
+            let _ = producer.send(rows_sender);
+            match rows.await.unwrap_or(Err(WriteError::Stopping)) {
+                Ok(rows) => {
+                    change.statements.extend(rows.statements);
+                    change.effect = change.effect.max(rows.effect);
+                }
+                Err(error) => {
+                    let _ = reply.send(Err(error));
+                    continue;
+                }
+            }
+        }
+        completed.push((change, reply));
+    }
+    completed
+}
+
+impl QueuedRequest {
+    fn message_count(&self) -> usize {
+        self.request.messages.len() + self.request.notifications.len()
+    }
+
+    fn bytes(&self) -> usize {
+        let notifications = self.request.notifications.iter().map(|(_, message)| message);
+        self.request.messages.iter().chain(notifications).map(|message| message.body.len()).sum()
+    }
+}

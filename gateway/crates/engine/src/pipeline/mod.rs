@@ -1,0 +1,341 @@
+//! The inbound half of the engine: from a request to the commit that stores its objects and messages.
+//!
+//! ```text
+//! submit ─▶ queue (one per tenant) ─▶ batch: route ─▶ filter ─▶ transform ─▶ writer ─▶ reply after the commit
+//! ```
+//!
+//! A tenant's requests are processed in queue order. A batch takes the requests that are queued, without waiting on a
+//! timer. Under load, the next batch is filtered while the writer commits the previous one. Each plugin instance gets
+//! its messages of a batch together. A message on which a plugin fails is held, and released later by batches that
+//! alternate with those of new requests. A message for a processor is always held first, and released right after its
+//! commit.
+
+mod batching;
+mod filter_and_transform;
+mod plugin_calls;
+mod processors;
+mod release_held;
+mod route_change;
+mod routing;
+mod timers;
+mod topic_messages;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use batching::run_tenant_queue;
+use parking_lot::Mutex;
+use release_held::ReleaseRequest;
+pub use release_held::{DISCARDED_REASON, ReleaseSummary};
+use route_change::QueuedRouteChange;
+pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::{Message, Tenant};
+use tidegate_base::process::supervisor::supervised;
+use tidegate_base::telemetry::requests_refused;
+use tidegate_plugin::{PluginFault, Plugins};
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::backlog::{BodyCache, MissedTopics, TopicRegistry};
+use super::routing_table::{RoutingTable, SubscriptionRoute};
+use super::writer::{Change, CommitReply, WriteError, Writer};
+use crate::plugin_state::StateLimits;
+
+/// A batch stops collecting at this many messages. Also the limit for one plugin call.
+const MAX_BATCH_MESSAGES: usize = 256;
+/// A batch stops collecting once its bodies reach this size.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// Limits of the pipeline.
+#[derive(Clone, Copy, Debug)]
+pub struct PipelineLimits {
+    /// Capacity of each tenant's request queue. A full queue applies backpressure.
+    pub queue_capacity: usize,
+    /// Limit on the size of a frame. One oversized frame fails the whole request.
+    pub frame_bytes: usize,
+    /// Limit on the messages that one request appends to all topics together.
+    pub fan_out_messages: usize,
+    /// Limit on the total size of those messages, before transforms.
+    pub fan_out_bytes: usize,
+    /// Limit on the messages that processors make of one message.
+    pub results_per_message: usize,
+    /// Limits on the state of one subscription's processors.
+    pub state: StateLimits,
+    /// Limit on the timers that run for one subscription.
+    pub wakeups_per_second: u32,
+}
+
+/// Returns the subscriptions that match a message before plugins run, as (id, type under which it matches). It is
+/// called when the batch is processed, so it sees the effects of earlier requests.
+///
+/// The second argument is a callback `(subscription, count)`. It returns whether the subscription's first filter is
+/// known to drop the message, and if so records the drop for `count` subscriptions.
+pub type SubscriptionSelector =
+    Box<dyn Fn(&Message, &dyn Fn(u64, usize) -> bool) -> Result<Vec<(u64, &'static str)>, WriteError> + Send + Sync>;
+
+/// Messages and rows that a producer submits together.
+#[derive(Default)]
+pub struct PipelineRequest {
+    /// The messages to route, in order.
+    pub messages: Vec<Arc<Message>>,
+    /// Messages addressed to one subscription each, which bypass the selector. Consecutive ones for the same
+    /// subscription are merged into one message, with their bodies separated by commas.
+    pub notifications: Vec<(u64, Arc<Message>)>,
+    /// The rows of the objects. The pipeline adds the topic messages.
+    pub change: Change,
+    /// If set, a full topic does not fail the request. That topic skips its messages, and its error is added to this
+    /// list.
+    pub missed: Option<MissedTopics>,
+}
+
+/// Routes, filters and transforms messages, and passes them to the writer. Cheap to clone.
+#[derive(Clone)]
+pub struct Pipeline(Arc<PipelineState>);
+
+struct PipelineState {
+    selector: SubscriptionSelector,
+    routes: Arc<RoutingTable>,
+    topics: TopicRegistry,
+    bodies: BodyCache,
+    plugins: Plugins,
+    writer: Writer,
+    limits: PipelineLimits,
+    queues: Mutex<FastHashMap<Tenant, Arc<TenantQueue>>>,
+    tasks: TaskTracker,
+    stop_releases: CancellationToken,
+}
+
+/// The pending replies to queued requests.
+pub struct PendingReplies(Vec<oneshot::Receiver<Result<(), WriteError>>>);
+
+impl PendingReplies {
+    /// Waits until every request has been committed or has failed.
+    pub async fn outcomes(self) -> Vec<Result<(), WriteError>> {
+        let mut outcomes = Vec::with_capacity(self.0.len());
+        for outcome in self.0 {
+            outcomes.push(await_reply(outcome).await);
+        }
+        outcomes
+    }
+}
+
+/// Waits for a request's reply, and counts a failure in the metrics.
+async fn await_reply(outcome: oneshot::Receiver<Result<(), WriteError>>) -> Result<(), WriteError> {
+    let outcome = outcome.await.unwrap_or(Err(WriteError::Stopping));
+    outcome.inspect_err(|error| requests_refused(error.reason()).increment(1))
+}
+
+/// A tenant's queued requests, releases and route changes.
+struct TenantQueue {
+    requests: mpsc::Sender<QueuedRequest>,
+    release_requests: mpsc::Sender<ReleaseRequest>,
+    route_changes: mpsc::Sender<QueuedRouteChange>,
+}
+
+impl TenantQueue {
+    /// If the queue is closed, dropping the request also drops its reply channel.
+    async fn push(&self, queued: QueuedRequest) {
+        if let Ok(permit) = self.requests.reserve().await {
+            permit.send(queued);
+        }
+    }
+}
+
+struct QueuedRequest {
+    request: PipelineRequest,
+    reply: CommitReply,
+}
+
+/// A message paired with one route that it matches.
+struct RoutedMessage {
+    /// Index of the request in its batch.
+    request_index: usize,
+    original: Arc<Message>,
+    /// The message after the transforms that have run so far.
+    message: Arc<Message>,
+    route: Arc<SubscriptionRoute>,
+    /// The type in the frame's description line.
+    kind: Cow<'static, str>,
+    /// Number of filters that the message has passed.
+    step: usize,
+    outcome: RouteOutcome,
+    /// The last failure of a plugin on this message. Boxed, because most messages have none.
+    fault: Option<Box<PluginFault>>,
+    /// Whether this is a notification, which may be merged with the previous one for the same subscription.
+    is_notification: bool,
+    /// Whether the topic has only watchers. Such a message is never held, and never fails its request.
+    is_only_watched: bool,
+    /// Set if this stands for the timer of the processor at that step, and not for a message.
+    wake_step: Option<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RouteOutcome {
+    /// The message is forwarded.
+    Passed,
+    /// The message is discarded.
+    Dropped,
+    /// A plugin failed on the message, or on an earlier one of its source.
+    Held,
+}
+
+impl Pipeline {
+    /// Creates a pipeline. A tenant's task starts with its first request.
+    #[must_use]
+    pub fn new(
+        selector: SubscriptionSelector,
+        routes: Arc<RoutingTable>,
+        topics: TopicRegistry,
+        bodies: BodyCache,
+        plugins: Plugins,
+        writer: Writer,
+        limits: PipelineLimits,
+    ) -> Self {
+        let (queues, tasks, stop_releases) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
+        Self(Arc::new(PipelineState {
+            selector,
+            routes,
+            topics,
+            bodies,
+            plugins,
+            writer,
+            limits,
+            queues,
+            tasks,
+            stop_releases,
+        }))
+    }
+
+    /// Processes a request, and returns once it is committed.
+    ///
+    /// Waits while the tenant's queue is full. Dropping the future does not cancel a request that is already queued.
+    pub fn submit(&self, tenant: &Tenant, request: PipelineRequest) -> impl Future<Output = Result<(), WriteError>> {
+        self.submit_in_order(tenant, request, ())
+    }
+
+    /// Like [`Pipeline::submit`], and drops `guard` as soon as the request has its position in the queue.
+    pub async fn submit_in_order(
+        &self,
+        tenant: &Tenant,
+        request: PipelineRequest,
+        guard: impl Send,
+    ) -> Result<(), WriteError> {
+        let (reply, outcome) = oneshot::channel();
+        self.queue(tenant).push(QueuedRequest { request, reply }).await;
+        drop(guard);
+        await_reply(outcome).await
+    }
+
+    /// Queues requests in order, and returns once all are queued. Each succeeds or fails independently.
+    pub async fn queue_all(&self, tenant: &Tenant, requests: Vec<PipelineRequest>) -> PendingReplies {
+        let queue = self.queue(tenant);
+        let mut outcomes = Vec::with_capacity(requests.len());
+        for request in requests {
+            let (reply, outcome) = oneshot::channel();
+            queue.push(QueuedRequest { request, reply }).await;
+            outcomes.push(outcome);
+        }
+        PendingReplies(outcomes)
+    }
+
+    /// Whether a connected consumer, an output or a watcher would get the message, unless a filter drops it. Also true
+    /// if that cannot be determined.
+    #[must_use]
+    pub fn has_waiting_receiver(&self, message: &Message) -> bool {
+        let PipelineState { selector, routes, topics, .. } = &*self.0;
+        let Ok(selected) = selector(message, &|_, _| false) else { return true };
+        let selected = routes.get_many(&message.tenant, selected).into_iter().map(|(route, _)| route);
+        selected.chain(routes.catch_all()).any(|route| topics.has_live_readers(&route.topic))
+    }
+
+    /// Starts the commit of the deferred requests that the tenant has queued so far, without waiting for it.
+    pub async fn expedite(&self, tenant: &Tenant) {
+        let request = PipelineRequest { change: Change::expediting(), ..PipelineRequest::default() };
+        let (reply, _) = oneshot::channel();
+        self.queue(tenant).push(QueuedRequest { request, reply }).await;
+    }
+
+    /// Number of queued requests of each tenant.
+    #[must_use]
+    pub fn queue_lengths(&self) -> Vec<(Tenant, usize)> {
+        let queues = self.0.queues.lock();
+        let queue_len = |TenantQueue { requests, .. }: &TenantQueue| requests.max_capacity() - requests.capacity();
+        queues.iter().map(|(tenant, queue)| (tenant.clone(), queue_len(queue))).collect()
+    }
+
+    /// Closes the queue of a removed tenant. Requests that are already queued are still processed.
+    pub fn remove(&self, tenant: &Tenant) {
+        self.0.queues.lock().remove(tenant);
+    }
+
+    /// Stops accepting requests, and waits until the queued ones have been passed to the writer.
+    pub async fn drain(&self) {
+        self.0.queues.lock().clear();
+        self.0.tasks.close();
+        self.0.tasks.wait().await;
+    }
+
+    fn queue(&self, tenant: &Tenant) -> Arc<TenantQueue> {
+        let mut queues = self.0.queues.lock();
+        if let Some(queue) = queues.get(tenant) {
+            return queue.clone();
+        }
+        let (requests, request_receiver) = mpsc::channel(self.0.limits.queue_capacity);
+        let (release_requests, release_receiver) = mpsc::channel(self.0.limits.queue_capacity);
+        let (route_changes, change_receiver) = mpsc::channel(1);
+        let queue = Arc::new(TenantQueue { requests, release_requests, route_changes });
+        if !self.0.tasks.is_closed() {
+            queues.insert(tenant.clone(), queue.clone());
+            self.0.tasks.spawn(supervised(
+                "pipeline",
+                run_tenant_queue(self.0.clone(), tenant.clone(), request_receiver, release_receiver, change_receiver),
+            ));
+        }
+        queue
+    }
+}
+
+impl RoutedMessage {
+    fn new(
+        request_index: usize,
+        message: Arc<Message>,
+        route: Arc<SubscriptionRoute>,
+        kind: Cow<'static, str>,
+    ) -> Self {
+        Self {
+            request_index,
+            original: message.clone(),
+            message,
+            route,
+            kind,
+            step: 0,
+            outcome: RouteOutcome::Passed,
+            fault: None,
+            is_notification: false,
+            is_only_watched: false,
+            wake_step: None,
+        }
+    }
+
+    /// Whether the transform at this step applies. A timer skips those before its processor.
+    fn reaches(&self, step: usize) -> bool {
+        self.wake_step.is_none_or(|wake_step| wake_step == step)
+    }
+
+    /// A message that a processor has made of this one.
+    fn replaced_by(&self, message: &Arc<Message>) -> Self {
+        let kind =
+            if message.api == self.message.api { self.kind.clone() } else { message.api.as_str().to_owned().into() };
+        Self {
+            message: message.clone(),
+            ..Self::new(self.request_index, self.original.clone(), self.route.clone(), kind)
+        }
+    }
+}
+
+/// The number of transforms of the longest route.
+fn max_transforms(routed: &[RoutedMessage]) -> usize {
+    routed.iter().map(|routed| routed.route.transforms.len()).max().unwrap_or_default()
+}

@@ -1,0 +1,200 @@
+//! Builds the messages that the writer appends to topics. It merges notifications, enforces the frame size limit, and
+//! holds the messages behind a held one.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_base::message::Message;
+use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
+use tidegate_base::telemetry::messages_dropped;
+
+use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
+use crate::backlog::{HeldMetadata, TopicKey, TopicMessage};
+use crate::consumer;
+use crate::consumer::Slot;
+use crate::writer::{Change, CommitReply, WriteError};
+
+impl PipelineState {
+    /// Builds the writer's change for each request. One oversized frame fails its whole request. `newly_held` collects
+    /// the sources that have a held message.
+    pub(super) fn build_changes(
+        &self,
+        batch: Vec<QueuedRequest>,
+        routed: Vec<RoutedMessage>,
+        newly_held: &mut NewlyHeld,
+    ) -> Vec<(Change, CommitReply)> {
+        let mut topic_messages: Vec<Result<Vec<TopicMessage>, WriteError>> =
+            batch.iter().map(|_| Ok(Vec::with_capacity(1))).collect();
+        let (mut last, mut last_notification) = (None, None);
+        for mut routed in routed {
+            if let Ok(request_messages) = &mut topic_messages[routed.request_index] {
+                if routed.is_only_watched {
+                    if routed.outcome == RouteOutcome::Passed {
+                        request_messages.extend(self.build_topic_message(&routed, &mut last).ok().flatten());
+                    }
+                    continue;
+                }
+                newly_held.track(&mut routed);
+                match self.build_topic_message(&routed, &mut last) {
+                    Ok(Some(topic_message)) if routed.is_notification => {
+                        self.add_notification(&routed, topic_message, &mut last_notification, request_messages);
+                    }
+                    Ok(topic_message) => request_messages.extend(topic_message),
+                    // Drop the notification rather than fail the request, because the change that it reports has
+                    // already happened.
+                    Err(WriteError::FrameTooLarge { .. }) if routed.is_notification => {
+                        messages_dropped("too_large").increment(1);
+                    }
+                    Err(error) => topic_messages[routed.request_index] = Err(error),
+                }
+            }
+        }
+        let mut changes = Vec::with_capacity(batch.len());
+        for (queued, topic_messages) in batch.into_iter().zip(topic_messages) {
+            match topic_messages {
+                Ok(mut topic_messages) => {
+                    for topic_message in &mut topic_messages {
+                        topic_message.missed.clone_from(&queued.request.missed);
+                    }
+                    changes.push((Change { messages: topic_messages, ..queued.request.change }, queued.reply));
+                }
+                Err(error) => {
+                    // The producer may have disconnected.
+                    let _ = queued.reply.send(Err(error));
+                }
+            }
+        }
+        changes
+    }
+
+    /// Adds a notification, merging it with the previous one if both are for the same subscription and fit in one
+    /// frame. `last` is the (request, subscription) of the previous one.
+    fn add_notification(
+        &self,
+        routed: &RoutedMessage,
+        topic_message: TopicMessage,
+        last: &mut Option<(usize, u64)>,
+        topic_messages: &mut Vec<TopicMessage>,
+    ) {
+        let key = (routed.request_index, routed.route.id);
+        let previous = topic_messages.last_mut().filter(|previous| *last == Some(key) && previous.held.is_none());
+        *last = Some(key);
+        if let Some(previous) = previous.filter(|_| topic_message.held.is_none()) {
+            let joined: Bytes = [&previous.body[..], b",", &routed.message.body].concat().into();
+            if self.check_frame(&topic_message.topic, &joined).is_ok() {
+                previous.body = joined;
+                return;
+            }
+        }
+        topic_messages.push(topic_message);
+    }
+
+    /// `last` caches the previous stored form, which is reused for the same message and type.
+    pub(super) fn build_topic_message(
+        &self,
+        routed: &RoutedMessage,
+        last: &mut Option<CachedStoredForm>,
+    ) -> Result<Option<TopicMessage>, WriteError> {
+        let kind = &routed.kind;
+        let (message, held) = match routed.outcome {
+            RouteOutcome::Passed => (&routed.message, None),
+            RouteOutcome::Held => (&routed.original, Some(routed.held_metadata())),
+            RouteOutcome::Dropped => return Ok(None),
+        };
+        let body = match last {
+            Some((cached_message, last_kind, stored_form))
+                if Arc::ptr_eq(cached_message, message) && last_kind == kind =>
+            {
+                stored_form.clone()
+            }
+            _ => last.insert((message.clone(), kind.clone(), encode_message(message, kind, &message.body))).2.clone(),
+        };
+        let topic = routed.route.topic.clone();
+        self.check_frame(&topic, &body)?;
+        Ok(Some(TopicMessage { topic, slot: consumer::slot_of(&message.source), body, held, missed: None }))
+    }
+
+    fn check_frame(&self, topic: &TopicKey, body: &Bytes) -> Result<(), WriteError> {
+        let bytes = body.len() + MAX_DELIVERY_HEADER_BYTES;
+        let limit = self.limits.frame_bytes;
+        if bytes > limit {
+            return Err(WriteError::FrameTooLarge { topic: topic.name.to_string(), bytes, limit });
+        }
+        Ok(())
+    }
+}
+
+impl RoutedMessage {
+    fn held_metadata(&self) -> HeldMetadata {
+        let Message { api, kind, time, .. } = &*self.original;
+        let step = u8::try_from(self.step).expect("invariant: a subscription has few filters");
+        let subscription = self.route.id;
+        HeldMetadata { subscription, step, api: api.clone(), kind: kind.clone(), time: time.clone() }
+    }
+}
+
+/// The topics and slots in which this batch holds messages. Later messages of these slots must be held too.
+#[derive(Default)]
+pub(super) struct NewlyHeld(pub(super) HashSet<(Arc<TopicKey>, Slot)>);
+
+impl NewlyHeld {
+    /// Records the slot of a held message, and holds a passed message if its slot is already recorded.
+    pub(super) fn track(&mut self, routed: &mut RoutedMessage) {
+        if routed.outcome == RouteOutcome::Dropped || self.0.is_empty() && routed.outcome == RouteOutcome::Passed {
+            return;
+        }
+        let queue = (routed.route.topic.clone(), consumer::slot_of(&routed.original.source));
+        if routed.outcome == RouteOutcome::Held {
+            self.0.insert(queue);
+        } else if self.0.contains(&queue) {
+            routed.outcome = RouteOutcome::Held;
+        }
+    }
+}
+
+/// A message, the type that it is stored under, and its stored form.
+type CachedStoredForm = (Arc<Message>, Cow<'static, str>, Bytes);
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use tidegate_base::message::{Action, ApiName};
+
+    use super::*;
+    use crate::routing_table::tests::route;
+
+    fn routed(topic: &str, source: &str, outcome: RouteOutcome) -> RoutedMessage {
+        let message = Message {
+            tenant: "t".into(),
+            api: ApiName::new("events", 6),
+            action: Action::Create,
+            source: source.into(),
+            kind: None,
+            time: "".into(),
+            body: Bytes::new(),
+        };
+        RoutedMessage {
+            outcome,
+            ..RoutedMessage::new(0, Arc::new(message), Arc::new(route(1, topic)), "events".into())
+        }
+    }
+
+    #[test]
+    fn messages_behind_a_held_one_are_held() {
+        let mut newly_held = NewlyHeld::default();
+        let mut after = |topic, source, outcome| {
+            let mut routed = routed(topic, source, outcome);
+            newly_held.track(&mut routed);
+            routed.outcome
+        };
+        assert!(after("a", "1", RouteOutcome::Passed) == RouteOutcome::Passed);
+        assert!(after("a", "1", RouteOutcome::Held) == RouteOutcome::Held);
+        assert!(after("a", "1", RouteOutcome::Passed) == RouteOutcome::Held);
+        assert!(after("a", "1", RouteOutcome::Dropped) == RouteOutcome::Dropped, "a dropped message is not held");
+        assert!(after("a", "2", RouteOutcome::Passed) == RouteOutcome::Passed, "another source");
+        assert!(after("b", "1", RouteOutcome::Passed) == RouteOutcome::Passed, "another topic");
+    }
+}

@@ -1,0 +1,463 @@
+//! The durable state and timers of the decoder of one input, the processors of one subscription, or the rules of one
+//! tenant.
+//!
+//! All states are in memory. On disk they are a log, because updating a row per source would write a page per source
+//! in each commit.
+//!
+//! # Stored format
+//!
+//! `plugin_state(owner, segment, records)`: each commit appends segments with the states that it changes. The last
+//! record of a source counts, and one without state and timer deletes the source. Once more than half of the log is
+//! outdated, a commit also deletes the oldest segments and appends their current records again.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::AddAssign;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use prost::Message as _;
+use sqlx::SqlitePool;
+use tidegate_base::config::Config;
+use tidegate_base::message::SourceId;
+use tidegate_plugin::PluginFault;
+use tidegate_store::{Statement, StoreError, Value};
+
+/// A segment is closed once it has this size.
+const SEGMENT_BYTES: usize = 32 << 10;
+/// A log is not compacted for fewer outdated bytes than this.
+const MIN_OUTDATED_BYTES: usize = 4 << 10;
+/// The overhead per source in the limit on bytes, which bounds the number of small states.
+const RECORD_OVERHEAD_BYTES: usize = 32;
+
+/// The index of the plugin among a subscription's transforms, or 0 for a decoder, and the source.
+pub type StateKey = (usize, SourceId);
+
+/// The state and timer of one source.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceState {
+    /// What the plugin returned.
+    pub bytes: Bytes,
+    /// When to wake the plugin, in backlog time.
+    pub wake_ms: Option<i64>,
+}
+
+impl SourceState {
+    fn is_empty(&self) -> bool {
+        self.bytes.is_empty() && self.wake_ms.is_none()
+    }
+
+    fn record_bytes(&self, (_, source): &StateKey) -> usize {
+        RECORD_OVERHEAD_BYTES + source.as_str().len() + self.bytes.len()
+    }
+
+    /// How many sources and bytes this counts as towards the limits.
+    fn usage(&self, key: &StateKey) -> (isize, isize) {
+        if self.is_empty() { (0, 0) } else { (1, self.record_bytes(key).cast_signed()) }
+    }
+}
+
+/// Limits on one [`StateTable`].
+#[derive(Clone, Copy, Debug)]
+pub struct StateLimits {
+    sources: usize,
+    bytes: usize,
+}
+
+impl From<&Config> for StateLimits {
+    fn from(config: &Config) -> Self {
+        Self { sources: config.plugins.state_sources, bytes: config.plugins.state_total_bytes }
+    }
+}
+
+/// What counts towards the [`StateLimits`], or a change in that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateUsage {
+    /// The sources with a state or a timer.
+    pub sources: isize,
+    /// The size of their records.
+    pub bytes: isize,
+}
+
+impl AddAssign for StateUsage {
+    fn add_assign(&mut self, other: Self) {
+        self.sources += other.sources;
+        self.bytes += other.bytes;
+    }
+}
+
+/// Changes that are not committed yet.
+#[derive(Clone, Default)]
+pub struct StateChanges {
+    states: HashMap<StateKey, SourceState>,
+    added_sources: isize,
+    added_bytes: isize,
+}
+
+/// Changes whose statements are being committed.
+pub struct PreparedStates {
+    states: HashMap<StateKey, SourceState>,
+    deleted_segments: usize,
+    new_segments: Vec<Segment>,
+}
+
+struct Segment {
+    number: i64,
+    keys: Vec<StateKey>,
+    bytes: usize,
+}
+
+/// `plugin_state.records`. The tags must never change.
+#[derive(prost::Message)]
+struct RecordList {
+    #[prost(message, repeated, tag = "1")]
+    records: Vec<StateRecord>,
+}
+
+#[derive(prost::Message)]
+struct StateRecord {
+    #[prost(uint32, tag = "1")]
+    step: u32,
+    #[prost(string, tag = "2")]
+    source: String,
+    #[prost(bytes = "vec", tag = "3")]
+    state: Vec<u8>,
+    #[prost(int64, optional, tag = "4")]
+    wake_ms: Option<i64>,
+}
+
+/// The states of one input or subscription. Only one set of changes may be staged, and one be committed, at a time.
+pub struct StateTable {
+    owner: u64,
+    /// Each state with the number of the segment that has its current record.
+    states: HashMap<StateKey, (SourceState, i64)>,
+    timers: BTreeSet<(i64, StateKey)>,
+    segments: VecDeque<Segment>,
+    current_bytes: usize,
+    log_bytes: usize,
+    /// Staging builds on these changes: those that are being committed, and those that wait for the next commit.
+    committing: StateChanges,
+    uncommitted: StateChanges,
+}
+
+impl StateTable {
+    /// Creates an empty table for the input or subscription with this id.
+    #[must_use]
+    pub fn new(owner: u64) -> Self {
+        let (states, timers, segments) = (HashMap::new(), BTreeSet::new(), VecDeque::new());
+        Self {
+            owner,
+            states,
+            timers,
+            segments,
+            current_bytes: 0,
+            log_bytes: 0,
+            committing: StateChanges::default(),
+            uncommitted: StateChanges::default(),
+        }
+    }
+
+    /// Reads the stored states.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn load(store: &SqlitePool, owner: u64) -> Result<Self, StoreError> {
+        let mut table = Self::new(owner);
+        let query = sqlx::query_as("SELECT segment, records FROM plugin_state WHERE owner = ? ORDER BY segment");
+        let mut rows = query.bind(owner.cast_signed()).fetch(store);
+        while let Some((number, records)) = rows.try_next().await? {
+            let records: Vec<u8> = records;
+            table.replay(number, &records);
+        }
+        Ok(table)
+    }
+
+    fn replay(&mut self, number: i64, records: &[u8]) {
+        let RecordList { records } = RecordList::decode(records).unwrap_or_else(|error| {
+            tracing::error!(%error, owner = self.owner, "a part of the stored state of a plugin is damaged, and lost");
+            RecordList::default()
+        });
+        let mut segment = Segment { number, keys: Vec::with_capacity(records.len()), bytes: 0 };
+        for StateRecord { step, source, state, wake_ms } in records {
+            let (key, state) = ((step as usize, source.as_str().into()), SourceState { bytes: state.into(), wake_ms });
+            segment.bytes += state.record_bytes(&key);
+            self.set(&key, state, number);
+            segment.keys.push(key);
+        }
+        self.log_bytes += segment.bytes;
+        self.segments.push_back(segment);
+    }
+
+    /// The committed state of a source, which is empty if it has none.
+    #[must_use]
+    pub fn get(&self, key: &StateKey) -> Bytes {
+        self.states.get(key).map(|(state, _)| state.bytes.clone()).unwrap_or_default()
+    }
+
+    /// Like [`StateTable::get`], as if `changes` were committed.
+    #[must_use]
+    pub fn get_staged(&self, changes: &StateChanges, key: &StateKey) -> Bytes {
+        self.find_staged(changes, key).map(|state| state.bytes.clone()).unwrap_or_default()
+    }
+
+    fn find_staged<'a>(&'a self, changes: &'a StateChanges, key: &StateKey) -> Option<&'a SourceState> {
+        let changed =
+            [changes, &self.uncommitted, &self.committing].into_iter().find_map(|layer| layer.states.get(key));
+        changed.or_else(|| self.states.get(key).map(|(state, _)| state))
+    }
+
+    /// What the table would use if `changes` were committed.
+    #[must_use]
+    pub fn staged_usage(&self, changes: &StateChanges) -> StateUsage {
+        let mut usage =
+            StateUsage { sources: self.states.len().cast_signed(), bytes: self.current_bytes.cast_signed() };
+        for layer in [changes, &self.uncommitted, &self.committing] {
+            usage += StateUsage { sources: layer.added_sources, bytes: layer.added_bytes };
+        }
+        usage
+    }
+
+    /// The number of sources with a state or a timer.
+    #[must_use]
+    pub fn source_count(&self) -> usize {
+        self.states.len()
+    }
+
+    /// The number of sources for which the plugin at `step` has a state or a timer.
+    #[must_use]
+    pub(crate) fn source_count_at(&self, step: usize) -> usize {
+        self.states.keys().filter(|key| key.0 == step).count()
+    }
+
+    /// All committed states, in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = (&StateKey, &Bytes)> {
+        self.states.iter().map(|(key, (state, _))| (key, &state.bytes))
+    }
+
+    /// The timers, earliest first.
+    pub(crate) fn timers(&self) -> impl Iterator<Item = &(i64, StateKey)> {
+        self.timers.iter()
+    }
+
+    /// Moves a timer in memory. After a restart it is due at its stored time again.
+    pub(crate) fn postpone(&mut self, key: &StateKey, until_ms: i64) {
+        if let Some((state, segment)) = self.states.get(key).cloned() {
+            self.set(key, SourceState { wake_ms: Some(until_ms), ..state }, segment);
+        }
+    }
+
+    /// Adds a change to `changes`. With `limits`, a change that grows the table beyond them is refused.
+    ///
+    /// # Errors
+    /// The fault names the setting.
+    pub fn stage(
+        &self,
+        changes: &mut StateChanges,
+        key: StateKey,
+        state: SourceState,
+        limits: Option<StateLimits>,
+    ) -> Result<(), PluginFault> {
+        let before = self.find_staged(changes, &key);
+        if before.map_or(state.is_empty(), |before| *before == state) {
+            return Ok(());
+        }
+        let (before, after) = (before.map_or((0, 0), |before| before.usage(&key)), state.usage(&key));
+        let growth = StateUsage { sources: after.0 - before.0, bytes: after.1 - before.1 };
+        let mut usage = self.staged_usage(changes);
+        usage += growth;
+        if let Some(limits) = limits {
+            let fault = |text: String| Err(PluginFault::Output(text.into()));
+            if growth.sources > 0 && usage.sources.cast_unsigned() > limits.sources {
+                return fault(format!("state for more than {} sources (plugins.state_sources)", limits.sources));
+            }
+            if growth.bytes > 0 && usage.bytes.cast_unsigned() > limits.bytes {
+                return fault(format!(
+                    "more than {} bytes of state in total (plugins.state_total_bytes)",
+                    limits.bytes
+                ));
+            }
+        }
+        changes.added_sources += growth.sources;
+        changes.added_bytes += growth.bytes;
+        changes.states.insert(key, state);
+        Ok(())
+    }
+
+    /// Adds the changes that move the states and timers of each step to `new_step`, or delete them if that is `None`.
+    pub(crate) fn stage_moves(&self, changes: &mut StateChanges, new_step: impl Fn(usize) -> Option<usize>) {
+        let moved = || self.states.iter().filter(|((step, _), _)| new_step(*step) != Some(*step));
+        // Delete first, because a state may move to where another one was.
+        let deletions = moved().map(|(key, _)| (key.clone(), SourceState::default()));
+        let insertions = moved()
+            .filter_map(|((step, source), (state, _))| Some(((new_step(*step)?, source.clone()), state.clone())));
+        for (key, state) in deletions.chain(insertions) {
+            self.stage(changes, key, state, None).expect("invariant: no limits apply");
+        }
+    }
+
+    /// Keeps staged changes for a later commit. Further changes are staged on top of them.
+    pub fn add_uncommitted(&mut self, changes: StateChanges) {
+        self.uncommitted.states.extend(changes.states);
+        self.uncommitted.added_sources += changes.added_sources;
+        self.uncommitted.added_bytes += changes.added_bytes;
+    }
+
+    /// Like [`StateTable::prepare`] for the kept changes. If the commit fails, call
+    /// [`StateTable::discard_uncommitted`].
+    pub fn prepare_uncommitted(&mut self, statements: &mut Vec<Statement>) -> PreparedStates {
+        self.committing = std::mem::take(&mut self.uncommitted);
+        self.prepare(self.committing.clone(), statements)
+    }
+
+    /// Returns to the committed states.
+    pub fn discard_uncommitted(&mut self) {
+        self.committing = StateChanges::default();
+        self.uncommitted = StateChanges::default();
+    }
+
+    /// Adds the statements that store `changes`. Pass the result to [`StateTable::apply`] once they are committed.
+    pub fn prepare(&self, changes: StateChanges, statements: &mut Vec<Statement>) -> PreparedStates {
+        let StateChanges { mut states, added_bytes, .. } = changes;
+        let deleted_segments = self.plan_compaction(&mut states, self.current_bytes.saturating_add_signed(added_bytes));
+        let owner = || Value::Int(self.owner.cast_signed());
+        if let Some(last) = deleted_segments.checked_sub(1) {
+            let values = vec![owner(), Value::Int(self.segments[last].number)];
+            statements.push(Statement { sql: "DELETE FROM plugin_state WHERE owner = ? AND segment <= ?", values });
+        }
+        let (mut remaining, mut new_segments) = (states.iter(), Vec::new());
+        let mut number = self.segments.back().map_or(0, |segment| segment.number);
+        while remaining.len() > 0 {
+            number += 1;
+            let (mut segment, mut list) = (Segment { number, keys: Vec::new(), bytes: 0 }, RecordList::default());
+            while segment.bytes < SEGMENT_BYTES
+                && let Some((key, state)) = remaining.next()
+            {
+                segment.bytes += state.record_bytes(key);
+                segment.keys.push(key.clone());
+                let (step, source, wake_ms) = (key.0 as u32, key.1.to_string(), state.wake_ms);
+                list.records.push(StateRecord { step, source, state: state.bytes.to_vec(), wake_ms });
+            }
+            statements.push(Statement {
+                // The owner may have been deleted while its plugin ran.
+                sql: "INSERT INTO plugin_state(owner, segment, records) SELECT ?1, ?2, ?3
+                      WHERE EXISTS (SELECT 1 FROM subscription WHERE id = ?1)
+                         OR EXISTS (SELECT 1 FROM input WHERE id = ?1)
+                         OR EXISTS (SELECT 1 FROM rule_site WHERE id = ?1)",
+                values: vec![owner(), Value::Int(number), Value::Blob(list.encode_to_vec().into())],
+            });
+            new_segments.push(segment);
+        }
+        PreparedStates { states, deleted_segments, new_segments }
+    }
+
+    /// Returns how many of the oldest segments to delete, and adds their current records to `states`. The work is
+    /// proportional to the size of the changes.
+    fn plan_compaction(&self, states: &mut HashMap<StateKey, SourceState>, current_bytes: usize) -> usize {
+        let changed_bytes: usize = states.iter().map(|(key, state)| state.record_bytes(key)).sum();
+        let (mut log_bytes, mut copied_bytes, mut deleted) = (self.log_bytes + changed_bytes, 0, 0);
+        while log_bytes + copied_bytes > 2 * current_bytes + MIN_OUTDATED_BYTES
+            && copied_bytes < 2 * changed_bytes
+            && let Some(segment) = self.segments.get(deleted)
+        {
+            for key in &segment.keys {
+                if let Some((state, _)) = self.states.get(key).filter(|(_, number)| *number == segment.number)
+                    && !states.contains_key(key)
+                {
+                    copied_bytes += state.record_bytes(key);
+                    states.insert(key.clone(), state.clone());
+                }
+            }
+            log_bytes -= segment.bytes;
+            deleted += 1;
+        }
+        deleted
+    }
+
+    /// Updates the table after the commit.
+    pub fn apply(&mut self, PreparedStates { mut states, deleted_segments, new_segments }: PreparedStates) {
+        self.committing = StateChanges::default();
+        self.log_bytes -= self.segments.drain(..deleted_segments).map(|segment| segment.bytes).sum::<usize>();
+        for segment in new_segments {
+            for key in &segment.keys {
+                self.set(key, states.remove(key).unwrap_or_default(), segment.number);
+            }
+            self.log_bytes += segment.bytes;
+            self.segments.push_back(segment);
+        }
+    }
+
+    fn set(&mut self, key: &StateKey, state: SourceState, segment: i64) {
+        if let Some((before, _)) = self.states.remove(key) {
+            self.current_bytes -= before.record_bytes(key);
+            if let Some(wake_ms) = before.wake_ms {
+                self.timers.remove(&(wake_ms, key.clone()));
+            }
+        }
+        if !state.is_empty() {
+            self.current_bytes += state.record_bytes(key);
+            self.timers.extend(state.wake_ms.map(|wake_ms| (wake_ms, key.clone())));
+            self.states.insert(key.clone(), (state, segment));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A source, the length of its state, and its timer.
+    fn change() -> impl Strategy<Value = (u8, usize, Option<i64>)> {
+        (0..40u8, prop_oneof![Just(0), 0..300usize, 0..20_000usize], proptest::option::of(0..9i64))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn the_log_stays_small_and_replays_to_the_committed_states(
+            commits in prop::collection::vec((prop::collection::vec(change(), 0..8), prop::bool::weighted(0.9)), 0..150),
+        ) {
+            let (mut table, mut rows, mut expected) = (StateTable::new(1), BTreeMap::new(), HashMap::new());
+            let mut peak_bytes = 0;
+            for (round, (batch, succeeds)) in commits.into_iter().enumerate() {
+                let (mut changes, mut statements, mut after) = (StateChanges::default(), Vec::new(), expected.clone());
+                for (source, length, wake_ms) in batch {
+                    let key: StateKey = (usize::from(source % 2), (source / 2).to_string().as_str().into());
+                    let state = SourceState { bytes: vec![round as u8; length].into(), wake_ms };
+                    table.stage(&mut changes, key.clone(), state.clone(), None).unwrap();
+                    after.insert(key, state);
+                }
+                let prepared = table.prepare(changes, &mut statements);
+                if !succeeds {
+                    continue;
+                }
+                for statement in statements {
+                    match &statement.values[1..] {
+                        [Value::Int(last)] => rows.retain(|number, _| number > last),
+                        [Value::Int(number), Value::Blob(records)] => {
+                            prop_assert!(rows.insert(*number, records.clone()).is_none());
+                        }
+                        _ => unreachable!(),
+                    }
+                }
+                table.apply(prepared);
+                expected = after;
+                peak_bytes = table.current_bytes.max(peak_bytes);
+                prop_assert!(rows.values().map(Bytes::len).sum::<usize>() <= 3 * peak_bytes + 4 * SEGMENT_BYTES);
+            }
+            let mut replayed = StateTable::new(1);
+            rows.iter().for_each(|(number, records)| replayed.replay(*number, records));
+            expected.retain(|_, state| !state.is_empty());
+            for table in [table, replayed] {
+                prop_assert_eq!(table.timers().count(), expected.values().filter(|state| state.wake_ms.is_some()).count());
+                let states: HashMap<_, _> = table.states.into_iter().map(|(key, (state, _))| (key, state)).collect();
+                prop_assert_eq!(&states, &expected);
+            }
+        }
+    }
+}

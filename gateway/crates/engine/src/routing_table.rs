@@ -1,0 +1,409 @@
+//! The routing table: the active subscriptions of all protocol families, by tenant and id.
+//!
+//! A `SubscriptionRoute` is replaced atomically, so a message sees either the old or the new version of a plugin.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::message::{SourceId, Tenant};
+use tidegate_plugin::{PluginFault, PluginId, PluginInstance, World};
+use tidegate_store::StoreError;
+
+use super::backlog::TopicKey;
+use super::canary::ActiveCanary;
+use super::consumer::slot_of;
+use super::plugin_state::StateTable;
+use super::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginPosition, SubscriptionExtension};
+
+/// An active subscription: the topic that gets its messages, and the plugins that process them.
+#[derive(Debug)]
+pub struct SubscriptionRoute {
+    /// The subscription's id.
+    pub id: u64,
+    /// The topic that the subscription feeds.
+    pub topic: Arc<TopicKey>,
+    /// The subscription's plugin configuration.
+    pub extension: SubscriptionExtension,
+    /// Run in order to decide whether a message is forwarded.
+    pub filters: Vec<PluginInstance>,
+    /// Number of leading filters that implement the subscription's own properties. The filters of `extension` follow
+    /// them.
+    pub implicit_filters: usize,
+    /// Transforms and processors, which run in order on each forwarded message.
+    pub transforms: Vec<PluginInstance>,
+    /// Produces the metadata that is sent with notifications.
+    pub metadata: Option<PluginInstance>,
+    /// Replaces one of the plugins for a share of the sources.
+    pub canary: Option<ActiveCanary>,
+}
+
+impl SubscriptionRoute {
+    /// The route's plugins of one world, in order.
+    #[must_use]
+    pub fn instances(&self, world: World) -> &[PluginInstance] {
+        match world {
+            World::Filter => &self.filters,
+            World::Transform | World::Processor => &self.transforms,
+            World::Decoder | World::Driver | World::Rule => &[],
+            World::Metadata => self.metadata.as_slice(),
+        }
+    }
+
+    /// Returns the canary if it replaces the plugin at this step and covers this source.
+    #[must_use]
+    pub fn canary_for(&self, world: World, step: usize, source: &SourceId) -> Option<&ActiveCanary> {
+        let canary = self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (world, step))?;
+        canary.covers(slot_of(source)).then_some(canary)
+    }
+
+    /// Whether one of the transforms is a processor.
+    #[must_use]
+    pub fn has_processors(&self) -> bool {
+        (0..self.transforms.len()).any(|step| self.has_processor_at(step))
+    }
+
+    pub(super) fn has_processor_at(&self, step: usize) -> bool {
+        self.transforms.get(step).is_some_and(|instance| instance.plugin().world() == World::Processor)
+    }
+
+    /// The canary, if it replaces the transform or processor at this step.
+    pub(super) fn transform_canary(&self, step: usize) -> Option<&ActiveCanary> {
+        self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (World::Transform, step))
+    }
+
+    /// What to do with a message on which a plugin of this route fails with `fault`.
+    #[must_use]
+    pub fn on_fault(&self, fault: &PluginFault) -> OnFault {
+        let policy = match fault {
+            // The plugin is still loading, which is not its fault.
+            PluginFault::Loading => OnFault::Hold,
+            _ => self.extension.on_fault.unwrap_or_default(),
+        };
+        match policy {
+            // Non-persistent topics cannot hold messages.
+            OnFault::Hold if self.topic.non_persistent => OnFault::Drop,
+            policy => policy,
+        }
+    }
+
+    fn uses_plugin(&self, plugin: &PluginId) -> bool {
+        let canary = self.canary.iter().map(|canary| &canary.instance);
+        self.filters
+            .iter()
+            .chain(&self.transforms)
+            .chain(&self.metadata)
+            .chain(canary)
+            .any(|instance| instance.plugin().id() == plugin)
+    }
+
+    fn requests_gap_messages(&self) -> bool {
+        self.extension.gap_messages == Some(true)
+    }
+
+    /// Returns a copy with this canary, which replaces any previous one.
+    #[must_use]
+    pub fn with_canary(&self, canary: CanarySpec, instance: PluginInstance) -> Self {
+        let PluginPosition { world, at: index } = canary.place;
+        let offset = if world == World::Filter { self.implicit_filters } else { 0 };
+        let active = ActiveCanary::new(world, offset + index, canary.share, instance);
+        let extension = SubscriptionExtension { canary: Some(canary), rolled_back: None, ..self.extension.clone() };
+        Self { extension, canary: Some(active), ..self.without_canary(None) }
+    }
+
+    /// Returns a copy without a canary. `rolled_back` records why the canary was removed, if it failed.
+    #[must_use]
+    pub fn without_canary(&self, rolled_back: Option<CanaryRollback>) -> Self {
+        Self {
+            id: self.id,
+            topic: self.topic.clone(),
+            extension: SubscriptionExtension { canary: None, rolled_back, ..self.extension.clone() },
+            filters: self.filters.clone(),
+            implicit_filters: self.implicit_filters,
+            transforms: self.transforms.clone(),
+            metadata: self.metadata.clone(),
+            canary: None,
+        }
+    }
+
+    /// Makes this route the successor of `old`. Unchanged plugins keep their statistics, and a canary keeps running.
+    ///
+    /// # Errors
+    /// Returns the canary's position if this route has another plugin there.
+    pub fn continuing(mut self, old: &Self) -> Result<Self, PluginPosition> {
+        for (instances, old_instances) in [(&mut self.filters, &old.filters), (&mut self.transforms, &old.transforms)] {
+            let mut unused: Vec<&PluginInstance> = old_instances.iter().collect();
+            for instance in instances {
+                if let Some(index) = unused.iter().position(|old| **old == *instance) {
+                    instance.clone_from(unused.remove(index));
+                }
+            }
+        }
+        if let (Some(spec), Some(canary)) = (&old.extension.canary, &old.canary) {
+            if self.extension.plugin_at(spec.place) != old.extension.plugin_at(spec.place) {
+                return Err(spec.place);
+            }
+            return Ok(self.with_canary(spec.clone(), canary.instance.clone()));
+        }
+        if self.extension.plugins().eq(old.extension.plugins()) {
+            self.extension.rolled_back.clone_from(&old.extension.rolled_back);
+        }
+        Ok(self)
+    }
+
+    /// Returns a copy in which the canary has replaced the current version, or `None` if there is no canary.
+    #[must_use]
+    pub fn with_canary_promoted(&self) -> Option<Self> {
+        let ActiveCanary { world, step, instance, .. } = self.canary.as_ref()?;
+        let mut extension = self.extension.clone();
+        extension.promote();
+        let mut route = Self { extension, ..self.without_canary(None) };
+        let instances = match world {
+            World::Filter => &mut route.filters[..],
+            World::Transform | World::Processor => &mut route.transforms,
+            World::Decoder | World::Driver | World::Rule => &mut [],
+            World::Metadata => route.metadata.as_mut_slice(),
+        };
+        instances.get_mut(*step)?.clone_from(instance);
+        Some(route)
+    }
+}
+
+/// The routes of all tenants.
+#[derive(Default)]
+pub struct RoutingTable {
+    tenants: RwLock<FastHashMap<Tenant, TenantRoutes>>,
+    /// A route that gets every message of every tenant.
+    catch_all: OnceLock<Arc<SubscriptionRoute>>,
+}
+
+#[derive(Default)]
+struct TenantRoutes {
+    by_id: BTreeMap<u64, Arc<SubscriptionRoute>>,
+    /// Number of subscriptions that request gap messages, by topic.
+    gap_requests: FastHashMap<Arc<TopicKey>, usize>,
+    /// The state of processors, by subscription. It outlives changes to the route.
+    states: BTreeMap<u64, Arc<Mutex<StateTable>>>,
+}
+
+impl RoutingTable {
+    /// Activates a subscription.
+    pub fn insert(&self, route: SubscriptionRoute) {
+        self.write().entry(route.topic.tenant.clone()).or_default().insert(Arc::new(route));
+    }
+
+    /// Deactivates a subscription. Returns false if it does not exist.
+    pub fn remove(&self, tenant: &Tenant, id: u64) -> bool {
+        self.write().get_mut(tenant).is_some_and(|routes| {
+            routes.states.remove(&id);
+            routes.remove(id)
+        })
+    }
+
+    /// Loads the stored state of the subscriptions' processors.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn load_states(&self, store: &sqlx::SqlitePool) -> Result<(), StoreError> {
+        let sql = "SELECT tenant, id FROM subscription WHERE EXISTS (SELECT 1 FROM plugin_state WHERE owner = id)";
+        let owners: Vec<(String, i64)> = sqlx::query_as(sql).fetch_all(store).await?;
+        for (tenant, id) in owners {
+            let table = Arc::new(Mutex::new(StateTable::load(store, id.cast_unsigned()).await?));
+            self.write().entry(tenant.as_str().into()).or_default().states.insert(id.cast_unsigned(), table);
+        }
+        Ok(())
+    }
+
+    /// The state of a subscription's processors, or `None` if the subscription has been deleted.
+    pub(super) fn state_table(&self, tenant: &Tenant, id: u64) -> Option<Arc<Mutex<StateTable>>> {
+        let mut tenants = self.write();
+        let routes = tenants.get_mut(tenant).filter(|routes| routes.by_id.contains_key(&id))?;
+        Some(routes.states.entry(id).or_insert_with(|| Arc::new(Mutex::new(StateTable::new(id)))).clone())
+    }
+
+    /// The state of a subscription's processors, or `None` if they have never run.
+    pub(super) fn existing_state_table(&self, tenant: &Tenant, id: u64) -> Option<Arc<Mutex<StateTable>>> {
+        self.read().get(tenant)?.states.get(&id).cloned()
+    }
+
+    /// The tenant's subscriptions that have processor state.
+    pub(super) fn state_tables(&self, tenant: &Tenant) -> Vec<(Arc<SubscriptionRoute>, Arc<Mutex<StateTable>>)> {
+        let tenants = self.read();
+        let Some(TenantRoutes { by_id, states, .. }) = tenants.get(tenant) else { return Vec::new() };
+        states.iter().filter_map(|(id, table)| Some((by_id.get(id)?.clone(), table.clone()))).collect()
+    }
+
+    /// The backlog time of the earliest timer of the tenant's processors.
+    pub(super) fn next_timer_ms(&self, tenant: &Tenant) -> Option<i64> {
+        let tenants = self.read();
+        tenants.get(tenant)?.states.values().filter_map(|table| Some(table.lock().timers().next()?.0)).min()
+    }
+
+    /// Replaces a subscription's route. Returns false if the subscription has been deleted. Messages that were already
+    /// routed finish on the old route.
+    pub fn replace(&self, route: Arc<SubscriptionRoute>) -> bool {
+        let mut tenants = self.write();
+        let Some(routes) = tenants.get_mut(&route.topic.tenant) else { return false };
+        let exists = routes.remove(route.id);
+        if exists {
+            routes.insert(route);
+        }
+        exists
+    }
+
+    /// Looks up one of a tenant's subscriptions.
+    #[must_use]
+    pub fn get(&self, tenant: &Tenant, id: u64) -> Option<Arc<SubscriptionRoute>> {
+        self.read().get(tenant)?.by_id.get(&id).cloned()
+    }
+
+    /// Looks up several subscriptions, keeping the value paired with each id. Unknown ids are skipped.
+    #[must_use]
+    pub(crate) fn get_many<T>(&self, tenant: &Tenant, ids: Vec<(u64, T)>) -> Vec<(Arc<SubscriptionRoute>, T)> {
+        let tenants = self.read();
+        let Some(routes) = tenants.get(tenant).filter(|_| !ids.is_empty()) else { return Vec::new() };
+        ids.into_iter().filter_map(|(id, value)| Some((routes.by_id.get(&id)?.clone(), value))).collect()
+    }
+
+    /// Sets a topic that gets every message of every tenant, in addition to the subscriptions' topics.
+    pub fn set_catch_all_topic(&self, topic: Arc<TopicKey>) {
+        self.catch_all.get_or_init(|| {
+            let (extension, filters, transforms) = (SubscriptionExtension::default(), Vec::new(), Vec::new());
+            Arc::new(SubscriptionRoute {
+                id: 0,
+                topic,
+                extension,
+                filters,
+                implicit_filters: 0,
+                transforms,
+                metadata: None,
+                canary: None,
+            })
+        });
+    }
+
+    /// The route that every message takes, if there is one.
+    pub(super) fn catch_all(&self) -> Option<Arc<SubscriptionRoute>> {
+        self.catch_all.get().cloned()
+    }
+
+    /// The tenant's subscriptions, sorted by id.
+    #[must_use]
+    pub fn list(&self, tenant: &Tenant) -> Vec<Arc<SubscriptionRoute>> {
+        self.read().get(tenant).map_or_else(Vec::new, |routes| routes.by_id.values().cloned().collect())
+    }
+
+    /// The tenant's subscriptions that use this plugin, sorted by id.
+    #[must_use]
+    pub fn routes_using_plugin(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<SubscriptionRoute>> {
+        let tenants = self.read();
+        let routes = tenants.get(tenant).into_iter().flat_map(|routes| routes.by_id.values());
+        routes.filter(|route| route.uses_plugin(plugin)).cloned().collect()
+    }
+
+    /// The subscriptions of all tenants that have a canary.
+    #[must_use]
+    pub fn routes_with_canaries(&self) -> Vec<Arc<SubscriptionRoute>> {
+        let tenants = self.read();
+        let routes = tenants.values().flat_map(|routes| routes.by_id.values());
+        routes.filter(|route| route.canary.is_some()).cloned().collect()
+    }
+
+    /// Whether any subscription of this topic requests gap messages.
+    #[must_use]
+    pub fn requests_gap_messages(&self, topic: &TopicKey) -> bool {
+        self.read().get(&topic.tenant).is_some_and(|routes| routes.gap_requests.contains_key(topic))
+    }
+
+    /// Whether a subscription feeds this topic.
+    #[must_use]
+    pub fn has_route_to(&self, topic: &TopicKey) -> bool {
+        self.read().get(&topic.tenant).is_some_and(|routes| routes.by_id.values().any(|route| *route.topic == *topic))
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, TenantRoutes>> {
+        self.tenants.read()
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, TenantRoutes>> {
+        self.tenants.write()
+    }
+}
+
+impl TenantRoutes {
+    fn insert(&mut self, route: Arc<SubscriptionRoute>) {
+        if route.requests_gap_messages() {
+            *self.gap_requests.entry(route.topic.clone()).or_default() += 1;
+        }
+        self.by_id.insert(route.id, route);
+    }
+
+    fn remove(&mut self, id: u64) -> bool {
+        let Some(route) = self.by_id.remove(&id) else { return false };
+        if route.requests_gap_messages()
+            && let Some(count) = self.gap_requests.get_mut(&route.topic)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.gap_requests.remove(&route.topic);
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    /// A subscription of tenant `t` without plugins.
+    pub(crate) fn route(id: u64, topic: &str) -> SubscriptionRoute {
+        SubscriptionRoute {
+            id,
+            topic: Arc::new(TopicKey { tenant: "t".into(), name: topic.into(), non_persistent: false }),
+            extension: SubscriptionExtension::default(),
+            filters: Vec::new(),
+            implicit_filters: 0,
+            transforms: Vec::new(),
+            metadata: None,
+            canary: None,
+        }
+    }
+
+    fn route_with_gaps(id: u64) -> SubscriptionRoute {
+        let extension = SubscriptionExtension { gap_messages: Some(true), ..SubscriptionExtension::default() };
+        SubscriptionRoute { extension, ..route(id, "s") }
+    }
+
+    #[test]
+    fn replace_only_affects_existing_subscriptions() {
+        let routes = RoutingTable::default();
+        for id in [1, 2] {
+            routes.insert(route(id, "s"));
+        }
+        let (changed, topic) = (Arc::new(route_with_gaps(1)), route(0, "s").topic);
+        assert!(routes.replace(changed.clone()) && routes.requests_gap_messages(&topic));
+        assert!(Arc::ptr_eq(&routes.get(&"t".into(), 1).unwrap(), &changed));
+        let ids = |ids: &[u64]| routes.get_many(&"t".into(), ids.iter().map(|id| (*id, ())).collect()).len();
+        assert_eq!((ids(&[1, 2]), ids(&[1, 3]), ids(&[])), (2, 1, 0));
+        assert!(routes.remove(&"t".into(), 1));
+        assert!(!routes.replace(changed), "the subscription was removed");
+        assert!(!routes.requests_gap_messages(&topic) && routes.list(&"t".into()).len() == 1);
+    }
+
+    #[test]
+    fn any_subscription_can_request_gap_messages() {
+        let routes = RoutingTable::default();
+        let topic = route(0, "s").topic;
+        routes.insert(route(1, "s"));
+        assert!(!routes.requests_gap_messages(&topic));
+        routes.insert(route_with_gaps(2));
+        routes.insert(route_with_gaps(3));
+        assert!(routes.remove(&"t".into(), 2) && routes.requests_gap_messages(&topic));
+        assert!(!routes.requests_gap_messages(&TopicKey { non_persistent: true, ..TopicKey::clone(&topic) }));
+        assert!(routes.remove(&"t".into(), 3) && !routes.requests_gap_messages(&topic));
+    }
+}

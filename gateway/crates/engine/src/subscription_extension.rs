@@ -1,0 +1,372 @@
+//! The `tidegate` field that subscriptions of all protocol families share: their plugins, and what happens when one
+//! fails.
+
+use std::fmt;
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element};
+use tidegate_base::{json, spec};
+use tidegate_plugin::World;
+
+/// Limit on a subscription's filters, and separately on its transforms.
+pub const MAX_PLUGINS_PER_LIST: usize = 8;
+
+/// Tidegate's additions to a subscription, as they are stored: the `tidegate` field and the state of the canary.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SubscriptionExtension {
+    /// Whether consumers of the topic get gap messages (`gapMessages`).
+    pub gap_messages: Option<bool>,
+    /// Whether a tenant-wide subscription also forwards updates and deletions of managed objects (`inventoryUpdates`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inventory_updates: Option<bool>,
+    /// Run in order to decide whether a message is forwarded (`filters`).
+    pub filters: Vec<PluginRef>,
+    /// Run in order on each forwarded message (`transforms`).
+    pub transforms: Vec<PluginRef>,
+    /// Produces the metadata that is sent with notifications (`metadata`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<PluginRef>,
+    /// See [`OnFault`].
+    pub on_fault: Option<OnFault>,
+    /// A candidate to replace one of the plugins.
+    pub canary: Option<CanarySpec>,
+    /// Set if the last canary was rolled back.
+    pub rolled_back: Option<CanaryRollback>,
+}
+
+/// What happens to a message on which a plugin fails.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum OnFault {
+    /// Keep the message on disk for a retry. Later messages of the same device wait behind it.
+    #[default]
+    Hold,
+    /// Discard the message.
+    Drop,
+    /// Forward the message as if the plugin were not there.
+    Pass,
+}
+
+/// A plugin with its version and settings.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct PluginRef {
+    /// The name of a built-in plugin, or of one that you have uploaded.
+    #[schemars(extend("x-missing" = "must name a plugin"))]
+    pub plugin: String,
+    /// The plugin's version. The default, `latest`, selects the version that is newest when you save; a later upload
+    /// does not replace it. Built-in plugins have no versions.
+    #[serde(default, deserialize_with = "deserialize_version", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "RequestedVersion", extend("x-error" = "must be a positive integer or \"latest\""))]
+    pub version: Option<u32>,
+    /// The plugin's own settings, which are passed to it unchanged.
+    #[serde(default)]
+    #[schemars(with = "serde_json::Value")]
+    pub settings: PluginSettings,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged)]
+enum RequestedVersion {
+    Number(NonZeroU32),
+    Keyword(VersionKeyword),
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum VersionKeyword {
+    Latest,
+}
+
+/// `None` stands for the latest version. Loading the plugin fills in its number.
+fn deserialize_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    Ok(match Option::deserialize(deserializer)? {
+        Some(RequestedVersion::Number(number)) => Some(number.get()),
+        Some(RequestedVersion::Keyword(VersionKeyword::Latest)) | None => None,
+    })
+}
+
+/// JSON text that is passed unchanged to a plugin's `configure`, so that numbers keep their digits.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PluginSettings(Box<RawValue>);
+
+/// An empty object.
+impl Default for PluginSettings {
+    fn default() -> Self {
+        Self(RawValue::from_string("{}".to_owned()).expect("invariant: an empty object is valid JSON"))
+    }
+}
+
+impl PluginSettings {
+    pub fn new(text: &str) -> Result<Self, InvalidInput> {
+        let raw = RawValue::from_string(text.to_owned());
+        raw.map(Self).map_err(|error| InvalidInput::new("settings", error.to_string()))
+    }
+
+    /// The JSON text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.0.get()
+    }
+}
+
+impl PartialEq for PluginSettings {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Eq for PluginSettings {}
+
+/// The position of a plugin in a subscription, such as `filters[0]` or `transforms[1]`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PluginPosition {
+    /// Selects the list.
+    pub world: World,
+    /// The index in that list.
+    pub at: usize,
+}
+
+impl PluginPosition {
+    /// The only plugin of an input, written `decoder`.
+    pub(crate) const DECODER: Self = Self { world: World::Decoder, at: 0 };
+}
+
+impl fmt::Display for PluginPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::DECODER {
+            return f.write_str("decoder");
+        }
+        write!(f, "{}s[{}]", self.world.name(), self.at)
+    }
+}
+
+impl From<PluginPosition> for String {
+    fn from(position: PluginPosition) -> Self {
+        position.to_string()
+    }
+}
+
+impl FromStr for PluginPosition {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "decoder" {
+            return Ok(Self::DECODER);
+        }
+        let parse = || {
+            let (list, index) = text.strip_suffix(']')?.split_once('[')?;
+            let world = World::from_name(list.strip_suffix('s')?)
+                .filter(|world| matches!(world, World::Filter | World::Transform))?;
+            Some(Self { world, at: index.parse().ok()? })
+        };
+        parse().ok_or("must be like 'filters[0]' or 'transforms[0]'")
+    }
+}
+
+impl TryFrom<String> for PluginPosition {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+/// A canary, as it is stored with its subscription.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct CanarySpec {
+    /// The position of the plugin that it replaces.
+    pub place: PluginPosition,
+    /// The canary's plugin, version and settings.
+    pub named: PluginRef,
+    /// The fraction of the sources that it handles: more than 0, at most 1.
+    pub share: f64,
+    /// Start time in ms since the epoch.
+    pub since_ms: i64,
+}
+
+/// A canary that was rolled back because it failed too often.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CanaryRollback {
+    /// The plugin's name.
+    pub plugin: String,
+    /// The plugin's version.
+    pub version: Option<u32>,
+    /// Time of the rollback in ms since the epoch.
+    pub at_ms: i64,
+    /// A human-readable reason.
+    pub reason: String,
+}
+
+impl SubscriptionExtension {
+    /// Extracts the extension from a request body whose syntax has been checked. Works on the raw text, so that plugin
+    /// settings stay unchanged.
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn from_request(body: &[u8]) -> Result<Self, InvalidInput> {
+        #[derive(Deserialize)]
+        struct RequestBody<'a> {
+            #[serde(borrow)]
+            tidegate: Option<&'a RawValue>,
+        }
+        let RequestBody { tidegate } =
+            serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
+        tidegate
+            .map_or_else(|| Ok(Self::default()), |raw| Self::parse(raw.get()).map_err(|error| error.within("tidegate")))
+    }
+
+    fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        fields.reject_unknown(&["filters", "transforms", "metadata", "onFault", "gapMessages", "inventoryUpdates"])?;
+        let boolean = |name| fields.get(name).map(|raw| json::boolean(raw, name)).transpose();
+        Ok(Self {
+            gap_messages: boolean("gapMessages")?,
+            inventory_updates: boolean("inventoryUpdates")?,
+            filters: parse_plugin_list(&fields, "filters")?,
+            transforms: parse_plugin_list(&fields, "transforms")?,
+            metadata: fields
+                .get("metadata")
+                .map(|raw| PluginRef::parse(raw).map_err(|error| error.within("metadata")))
+                .transpose()?,
+            on_fault: fields.get("onFault").map(spec::parse).transpose().map_err(|error| error.within("onFault"))?,
+            ..Self::default()
+        })
+    }
+
+    /// All plugins of the subscription, including the canary.
+    pub fn plugins(&self) -> impl Iterator<Item = &PluginRef> {
+        let canary = self.canary.as_ref().map(|canary| &canary.named);
+        self.filters.iter().chain(&self.transforms).chain(&self.metadata).chain(canary)
+    }
+
+    /// The plugin at a position.
+    #[must_use]
+    pub fn plugin_at(&self, position: PluginPosition) -> Option<&PluginRef> {
+        match position.world {
+            World::Filter => &self.filters[..],
+            World::Transform | World::Processor => &self.transforms,
+            World::Decoder | World::Driver | World::Rule => &[],
+            World::Metadata => self.metadata.as_slice(),
+        }
+        .get(position.at)
+    }
+
+    /// Finds the position of a plugin, which must occur exactly once.
+    pub(super) fn position_of(&self, plugin: &str) -> Result<PluginPosition, InvalidInput> {
+        let positions = |world, list: &[PluginRef]| {
+            let plugin_ref = list.iter().enumerate().filter(|(_, plugin_ref)| plugin_ref.plugin == plugin);
+            plugin_ref.map(|(index, _)| PluginPosition { world, at: index }).collect::<Vec<_>>()
+        };
+        match [positions(World::Filter, &self.filters), positions(World::Transform, &self.transforms)].concat()[..] {
+            [position] => Ok(position),
+            [] => {
+                let text = format!(
+                    "the subscription does not use '{plugin}'; set 'place' to the plugin that the canary replaces"
+                );
+                Err(InvalidInput::new("plugin", text))
+            }
+            [..] => {
+                let text = format!("is required, because the subscription uses '{plugin}' more than once");
+                Err(InvalidInput::new("place", text))
+            }
+        }
+    }
+
+    /// Replaces the current version with the canary, if there is one.
+    pub fn promote(&mut self) {
+        let Some(CanarySpec { place: position, named, .. }) = self.canary.take() else { return };
+        let list = match position.world {
+            World::Filter => &mut self.filters[..],
+            World::Transform | World::Processor => &mut self.transforms,
+            World::Decoder | World::Driver | World::Rule => &mut [],
+            World::Metadata => self.metadata.as_mut_slice(),
+        };
+        if let Some(current) = list.get_mut(position.at) {
+            *current = named;
+        }
+    }
+
+    /// The `tidegate` field as clients see it, or `None` if nothing is set.
+    #[must_use]
+    pub fn to_json(&self) -> Option<impl Serialize + use<'_>> {
+        let Self { filters, transforms, metadata, on_fault, gap_messages, inventory_updates, .. } = self;
+        let metadata = metadata.as_ref();
+        let rendered = ExtensionJson {
+            filters,
+            transforms,
+            metadata,
+            on_fault: *on_fault,
+            gap_messages: *gap_messages,
+            inventory_updates: *inventory_updates,
+        };
+        Some(rendered).filter(ExtensionJson::has_content)
+    }
+}
+
+/// The fields of the extension that clients see.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExtensionJson<'a> {
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    filters: &'a [PluginRef],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    transforms: &'a [PluginRef],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<&'a PluginRef>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_fault: Option<OnFault>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gap_messages: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inventory_updates: Option<bool>,
+}
+
+impl ExtensionJson<'_> {
+    fn has_content(&self) -> bool {
+        !self.filters.is_empty()
+            || !self.transforms.is_empty()
+            || self.metadata.is_some()
+            || self.on_fault.is_some()
+            || self.gap_messages.is_some()
+            || self.inventory_updates.is_some()
+    }
+}
+
+impl PluginRef {
+    pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        spec::parse(raw)
+    }
+
+    /// Parses `plugin`, `version` and `settings` from an object that may have other fields.
+    pub(super) fn parse_parts(
+        fields: &JsonFields<'_>,
+    ) -> Result<(String, Option<u32>, Option<PluginSettings>), InvalidInput> {
+        let [plugin, version] = ["plugin", "version"].map(|name| fields.get(name).unwrap_or("null"));
+        let named = Self::parse(&format!(r#"{{"plugin":{plugin},"version":{version}}}"#))?;
+        let settings = fields.get("settings").map(PluginSettings::new).transpose()?;
+        Ok((named.plugin, named.version, settings))
+    }
+}
+
+fn parse_plugin_list(extension: &JsonFields<'_>, name: &str) -> Result<Vec<PluginRef>, InvalidInput> {
+    let Some(list) = extension.get(name) else { return Ok(Vec::new()) };
+    let mut plugins = Vec::new();
+    for_each_element(list, |raw| {
+        if plugins.len() == MAX_PLUGINS_PER_LIST {
+            return Err(InvalidInput::new(name, format!("must have at most {MAX_PLUGINS_PER_LIST} elements")));
+        }
+        let parsed = PluginRef::parse(raw).map_err(|error| error.within(&format!("{name}[{}]", plugins.len())))?;
+        plugins.push(parsed);
+        Ok(())
+    })
+    .map_err(|error| if error.field.is_empty() { error.within(name) } else { error })?;
+    Ok(plugins)
+}

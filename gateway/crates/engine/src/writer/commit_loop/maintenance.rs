@@ -1,0 +1,229 @@
+//! The writer's work between commits: retries, cleanup, indexing, vacuum and checkpoints.
+
+use std::time::Duration;
+
+use tidegate_base::process::{fault_points, memory};
+use tidegate_store::StoreError;
+use tokio::time::{Instant, timeout_at};
+
+use super::{CommitLoop, RETRY_INTERVAL};
+use crate::writer::WriterCommand;
+
+/// How long the writer must be idle before it warms up the WAL or vacuums.
+const MAINTENANCE_IDLE_TIME: Duration = Duration::from_millis(200);
+
+/// How long the writer must be idle before each commit that only deletes messages.
+const CLEANUP_IDLE_TIME: Duration = Duration::from_millis(20);
+
+/// How often a busy writer checks whether the store is nearly full, or has free pages to release.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Pages released per step. A busy writer's step takes about a millisecond; an idle writer takes larger ones.
+const BUSY_VACUUM_PAGES: u64 = 64;
+
+const IDLE_VACUUM_PAGES: u64 = 256;
+
+const MAX_IDLE_VACUUM_STEPS: usize = 64;
+
+/// Time without writes after which memory is returned to the OS. Reloading it from the page cache is cheap, but not
+/// free.
+const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(10);
+
+/// Delay after maintenance has failed.
+const MAINTENANCE_BACKOFF: Duration = Duration::from_secs(10);
+
+/// Pending maintenance of the database files.
+pub(in crate::writer) struct MaintenanceState {
+    /// The WAL has been grown to its working size.
+    wal_warmed_up: bool,
+    /// All free pages worth releasing have been released since the last commit.
+    vacuumed: bool,
+    /// Pages were released, but the file only shrinks after a complete checkpoint.
+    needs_checkpoint: bool,
+    /// Earliest time for the next vacuum or cleanup.
+    next_run_at: Instant,
+    /// Earliest retry of measurement indexing.
+    next_indexing_at: Instant,
+    /// When to return memory to the OS, unless there is a write before then.
+    release_memory_at: Option<Instant>,
+}
+
+impl MaintenanceState {
+    pub(in crate::writer) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            wal_warmed_up: false,
+            vacuumed: false,
+            needs_checkpoint: true,
+            next_run_at: now,
+            next_indexing_at: now,
+            release_memory_at: Some(now + MEMORY_RELEASE_DELAY),
+        }
+    }
+
+    pub(super) fn record_commit(&mut self) {
+        self.vacuumed = false;
+        self.release_memory_at = Some(Instant::now() + MEMORY_RELEASE_DELAY);
+        memory::retain_freed();
+    }
+}
+
+impl CommitLoop {
+    /// Waits for a command, and runs maintenance in the meantime. Returns `None` in the same cases as
+    /// [`CommitLoop::collect`].
+    pub(super) async fn wait_for_command(&mut self) -> Option<WriterCommand> {
+        loop {
+            self.maintain_wal().await;
+            if self.write_connection.disk_failure().is_some() {
+                return None;
+            }
+            self.health.mark_idle();
+            let now = Instant::now();
+            if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
+                // Commit acknowledgements before any maintenance, which could otherwise expire an acknowledged message.
+                let until = self.write_connection.flush_due().map_or(deadline, |due| due.min(deadline));
+                if now < until
+                    && let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await
+                {
+                    return Some(command);
+                }
+                self.commit_delayed_acks().await;
+                self.run_busy_maintenance().await;
+                continue;
+            }
+            let maintenance = (!self.maintenance.wal_warmed_up || !self.maintenance.vacuumed)
+                .then(|| self.maintenance.next_run_at.max(now + MAINTENANCE_IDLE_TIME));
+            let cleanup = self
+                .ledger
+                .next_cleanup_in()
+                .map(|until_cleanup| self.maintenance.next_run_at.max(now + until_cleanup.max(CLEANUP_IDLE_TIME)));
+            let failed_acks = (!self.failed_acks.is_empty()).then_some(self.ack_retry_at);
+            // Poll the lock. A gateway that is not ready may get no requests, so no commit would reveal that the lock
+            // was released.
+            let lock_check = self.health.is_locked().then(|| now + RETRY_INTERVAL);
+            let memory_release = self.maintenance.release_memory_at;
+            let checkpoint = self.write_connection.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
+            let deadlines = [
+                maintenance,
+                cleanup,
+                failed_acks,
+                lock_check,
+                memory_release,
+                checkpoint,
+                self.write_connection.flush_due(),
+            ];
+            let Some(next) = deadlines.into_iter().flatten().min() else {
+                return self.queue.recv().await;
+            };
+            if let Ok(command) = timeout_at(next, self.queue.recv()).await {
+                return command;
+            }
+            let now = Instant::now();
+            self.health.mark_busy(now);
+            let failed_acks = self.take_due_acks();
+            if !failed_acks.is_empty() {
+                self.commit(failed_acks).await;
+            } else if self.write_connection.flush_due().is_some_and(|due| due <= now) {
+                self.flush().await;
+            } else if lock_check.is_some_and(|due| due <= now) {
+                if self.write_connection.can_lock().await {
+                    self.record_success(false);
+                }
+            } else if cleanup.is_some_and(|due| due <= now) {
+                let deleted = self.try_commit(&[]).await;
+                self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
+            } else if memory_release.is_some_and(|due| due <= now) {
+                self.maintenance.release_memory_at = None;
+                memory::release_while_idle();
+            } else if maintenance.is_some_and(|due| due <= now) {
+                self.run_idle_maintenance().await;
+            }
+        }
+    }
+
+    async fn maintain_wal(&mut self) {
+        self.write_connection.maintain_wal().await;
+        if self.health.set_checkpoints_fail(self.write_connection.checkpoints_keep_failing()) {
+            // Producers may have been refused because the WAL was too long.
+            self.record_success(false);
+        }
+    }
+
+    /// Maintenance that runs between commits, in small steps, even if the writer is never idle.
+    pub(super) async fn run_busy_maintenance(&mut self) {
+        self.maintain_wal().await;
+        if self.write_connection.flush_due().is_some_and(|due| due <= Instant::now()) {
+            self.flush().await;
+        }
+        if self.maintenance.next_indexing_at <= Instant::now() {
+            let indexed = self.write_connection.index_measurements().await;
+            if indexed.is_err() {
+                self.maintenance.next_indexing_at = Instant::now() + MAINTENANCE_BACKOFF;
+            }
+            // A full store is already logged when producers are refused.
+            let indexed = if matches!(indexed, Err(StoreError::Full)) { Ok(()) } else { indexed };
+            self.warn_on_error(indexed, "cannot index measurements by source");
+        }
+        if self.maintenance.next_run_at <= Instant::now() {
+            self.maintenance.next_run_at = Instant::now() + SPACE_CHECK_INTERVAL;
+            if !self.write_connection.has_headroom() {
+                self.health.set_accepts_growth(false);
+            }
+            let vacuumed = self
+                .write_connection
+                .vacuum_step(BUSY_VACUUM_PAGES)
+                .await
+                .map(|vacuumed| self.maintenance.needs_checkpoint |= vacuumed);
+            self.warn_on_error(vacuumed, "cannot release free pages of the database");
+        }
+    }
+
+    /// Maintenance for an idle writer: grows the WAL once, then shrinks the database file until there is little left to
+    /// gain.
+    async fn run_idle_maintenance(&mut self) {
+        if !self.maintenance.wal_warmed_up {
+            self.maintenance.wal_warmed_up = true;
+            let warmed = self.write_connection.warm_up().await;
+            memory::trim();
+            return self.warn_on_error(warmed, "cannot warm up the write-ahead log");
+        }
+        let mut has_vacuumed = false;
+        for _ in 0..MAX_IDLE_VACUUM_STEPS {
+            match self.write_connection.vacuum_step(IDLE_VACUUM_PAGES).await {
+                Ok(true) => {
+                    has_vacuumed = true;
+                    self.maintenance.needs_checkpoint = true;
+                    if !self.queue.is_empty() {
+                        break;
+                    }
+                }
+                Ok(false) if !self.maintenance.needs_checkpoint => {
+                    self.maintenance.vacuumed = true;
+                    return;
+                }
+                Ok(false) => break,
+                Err(error) => return self.warn_on_error(Err(error), "cannot release free pages of the database"),
+            }
+        }
+        if has_vacuumed {
+            fault_points::point("vacuum-checkpoint");
+        }
+        let checkpointed =
+            self.write_connection.checkpoint().map(|is_complete| self.maintenance.needs_checkpoint = !is_complete);
+        self.warn_on_error(checkpointed, "cannot checkpoint the write-ahead log");
+    }
+
+    async fn flush(&mut self) {
+        match self.write_connection.flush().await {
+            Err(error @ StoreError::Unwritable(_)) => self.record_failure(&error),
+            flushed => self.warn_on_error(flushed, "cannot flush commits"),
+        }
+    }
+
+    fn warn_on_error(&mut self, result: Result<(), StoreError>, message: &'static str) {
+        if let Err(error) = result {
+            self.maintenance.next_run_at = Instant::now() + MAINTENANCE_BACKOFF;
+            tracing::warn!(%error, cause = ?error, "{message}");
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! The writer's thread. It commits the queued commands in batches, and maintains the database files between commits.
+
+mod collecting;
+mod maintenance;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_base::clock::Clock;
+use tidegate_base::process::fault_points;
+use tidegate_base::telemetry::{commits_failed, counters};
+use tidegate_store::{Statement, StoreError, Transaction, WriteConnection, WriteEffect};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::time::Instant;
+
+pub(super) use self::maintenance::MaintenanceState;
+use super::chain::ChainLink;
+use super::change::{AttachError, Change, WriteError};
+use super::delayed_acks::DelayedAcks;
+use super::health::WriterHealth;
+use super::outage_log::OutageLog;
+use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
+use crate::backlog::{
+    AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
+};
+
+/// Interval for retrying failed acknowledgements and checkpoints, and for checking whether another process still locks
+/// the database.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct CommitLoop {
+    /// How long a commit may wait for others to share it.
+    pub(super) max_delay: Duration,
+    pub(super) write_connection: WriteConnection,
+    pub(super) ledger: Ledger,
+    pub(super) full_topics: FullTopics,
+    pub(super) clock: Clock,
+    pub(super) limits: ConsumerLimits,
+    pub(super) queue: mpsc::Receiver<WriterCommand>,
+    /// A command that has to run between two commits.
+    pub(super) exclusive_command: Option<WriterCommand>,
+    /// Permits for the tenants' next batches. Released after the commit.
+    pub(super) batch_permits: Vec<OwnedSemaphorePermit>,
+    pub(super) delayed_acks: DelayedAcks,
+    /// Acknowledgements whose commit failed, by topic row id and consumer. They are retried until they succeed.
+    pub(super) failed_acks: HashMap<(i64, Box<str>), FailedAcks>,
+    pub(super) ack_retry_at: Instant,
+    pub(super) maintenance: MaintenanceState,
+    pub(super) health: WriterHealth,
+    pub(super) outage_log: OutageLog,
+    /// See [`super::Writer::wait_for_growth`].
+    pub(super) growth: Arc<Notify>,
+}
+
+/// One consumer's acknowledgements that await a retry.
+pub(super) struct FailedAcks {
+    pub(super) topic: Arc<Topic>,
+    pub(super) ids: Vec<u64>,
+    pub(super) status_statement: Option<Statement>,
+}
+
+/// A command in a batch. It can be retried, and can fail, on its own.
+pub(super) enum CommitItem {
+    Change(Change, CommitReply),
+    Acknowledge(AckBatch),
+}
+
+impl CommitLoop {
+    pub(super) async fn run(mut self) -> Result<(), StoreError> {
+        while let Some(batch) = self.collect().await {
+            self.health.mark_busy(Instant::now());
+            self.commit(batch).await;
+            self.batch_permits.clear();
+            self.run_busy_maintenance().await;
+            match self.exclusive_command.take() {
+                Some(WriterCommand::Attach { request, reply }) => {
+                    let _ = reply.send(self.attach(&request).await);
+                }
+                Some(WriterCommand::Unsubscribe { key, consumer, reply }) => {
+                    let removed = self.ledger.remove_consumer(&mut self.write_connection, &key, &consumer).await;
+                    let _ = reply.send(removed.map_err(|error| to_write_error(&error)));
+                }
+                Some(WriterCommand::StoreSettings { scope, settings, reply }) => {
+                    let stored = self.ledger.store_settings(&mut self.write_connection, scope, settings).await;
+                    let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
+                }
+                Some(WriterCommand::Release { topic, releases, statements, reply }) => {
+                    let mut staged = self.ledger.release(&topic, releases);
+                    staged.transaction.statements.extend(statements);
+                    fault_points::point("release-staged");
+                    let released = self.commit_staged(staged, 1).await;
+                    let _ = reply.send(released.map_err(|error| to_write_error(&error)));
+                }
+                Some(WriterCommand::ManageSpace { request, reply }) => {
+                    let result = self.write_connection.manage_space(request).await;
+                    self.maintenance.record_commit();
+                    let _ = reply.send(result.map_err(|error| to_write_error(&error)));
+                }
+                Some(WriterCommand::Stop) => break,
+                Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
+            }
+        }
+        match self.write_connection.disk_failure() {
+            Some(error) => Err(error),
+            None => self.write_connection.close().await,
+        }
+    }
+
+    async fn commit_delayed_acks(&mut self) {
+        self.health.mark_busy(Instant::now());
+        let acks = self.delayed_acks.take().into_iter().map(CommitItem::Acknowledge).collect();
+        self.commit(acks).await;
+    }
+
+    /// Takes the failed acknowledgements if their retry is due.
+    pub(super) fn take_due_acks(&mut self) -> Vec<CommitItem> {
+        if self.failed_acks.is_empty() || Instant::now() < self.ack_retry_at {
+            return Vec::new();
+        }
+        let failed_acks = self.failed_acks.drain();
+        let item = |((_, consumer), FailedAcks { topic, ids, status_statement })| {
+            CommitItem::Acknowledge(AckBatch { topic, consumer, ids, status_statement, queued_at: Instant::now() })
+        };
+        failed_acks.map(item).collect()
+    }
+
+    pub(super) async fn commit(&mut self, batch: Vec<CommitItem>) {
+        let mut batch = tidegate_base::process::fault_points::answer_before_commit(
+            batch,
+            |item| matches!(item, CommitItem::Change(change, _) if !change.messages.is_empty()),
+            |item| match item {
+                CommitItem::Change(change, reply) => {
+                    let _ = reply.send(Ok(()));
+                    CommitItem::Change(change, tokio::sync::oneshot::channel().0)
+                }
+                acknowledge @ CommitItem::Acknowledge(_) => acknowledge,
+            },
+        )
+        .await;
+        for item in batch.extract_if(.., |item| item.follows_failure()) {
+            item.fail(WriteError::Failed);
+        }
+        loop {
+            match self.try_commit(&batch).await {
+                Ok(outcomes) => {
+                    fault_points::point("before-answer");
+                    let done = batch.drain(..outcomes.len());
+                    done.zip(outcomes).for_each(|(item, outcome)| item.reply(outcome));
+                    fault_points::point("after-answer");
+                    if batch.is_empty() {
+                        return;
+                    }
+                }
+                Err(error) if batch.len() > 1 && !error.affects_all_commits() => {
+                    tracing::debug!(
+                        %error, cause = ?error, commands = batch.len(),
+                        "a batch failed, trying its commands one at a time"
+                    );
+                    for item in batch {
+                        if item.follows_failure() {
+                            item.fail(to_write_error(&error));
+                            continue;
+                        }
+                        match self.try_commit(std::slice::from_ref(&item)).await {
+                            Ok(outcomes) => item.reply(outcomes.into_iter().next().unwrap_or(Ok(()))),
+                            Err(error) => self.fail_item(item, &error),
+                        }
+                    }
+                    return;
+                }
+                Err(error) => return batch.into_iter().for_each(|item| self.fail_item(item, &error)),
+            }
+        }
+    }
+
+    /// Handles an item that was not written: a change gets an error reply, and an acknowledgement is scheduled for
+    /// retry.
+    pub(super) fn fail_item(&mut self, item: CommitItem, error: &StoreError) {
+        // These errors persist and are logged by `record_failure`. Logging each one would flood the log.
+        if !matches!(error, StoreError::Full | StoreError::Unwritable(_) | StoreError::Locked) {
+            tracing::error!(%error, cause = ?error, "a commit failed");
+        }
+        match item {
+            CommitItem::Change(..) => item.fail(to_write_error(error)),
+            CommitItem::Acknowledge(AckBatch { topic, consumer, mut ids, status_statement, .. }) => {
+                self.ack_retry_at = Instant::now() + RETRY_INTERVAL;
+                let failed_acks = self.failed_acks.entry((topic.id, consumer)).or_insert_with(|| FailedAcks {
+                    topic,
+                    ids: Vec::new(),
+                    status_statement: None,
+                });
+                failed_acks.ids.append(&mut ids);
+                failed_acks.status_statement = status_statement.or(failed_acks.status_statement.take());
+            }
+        }
+    }
+
+    /// Commits the items of `batch` atomically, up to the first one that needs a new batch. Returns an outcome for each
+    /// committed item, since its messages may be rejected while its objects are stored.
+    pub(super) async fn try_commit(
+        &mut self,
+        batch: &[CommitItem],
+    ) -> Result<Vec<Result<(), QuotaExceeded>>, StoreError> {
+        self.ledger.update_shared_quota(&self.write_connection);
+        let mut staged = self.ledger.stage();
+        staged.reserve(batch.len());
+        let mut outcomes = Vec::with_capacity(batch.len());
+        let mut has_deferred_objects = false;
+        for item in batch {
+            if let CommitItem::Change(change, _) = item {
+                // A transaction runs its statements before it inserts objects, so a deletion would miss the objects
+                // that have been waiting since before it was requested.
+                if has_deferred_objects && change.is_awaited_deletion() {
+                    break;
+                }
+                has_deferred_objects |= change.defer_until.is_some() && change.has_objects();
+            }
+            outcomes.push(match self.stage(&mut staged, item) {
+                Ok(()) => Ok(()),
+                Err(StageError::Rejected(rejection)) => Err(rejection),
+                Err(StageError::NeedsNewBatch) => break,
+            });
+        }
+        self.ledger.seal(&mut staged);
+        fault_points::point("staged");
+        self.commit_staged(staged, outcomes.len()).await?;
+        Ok(outcomes)
+    }
+
+    /// Commits a sealed batch and applies it to memory. `commands` is for the metrics.
+    pub(super) async fn commit_staged(&mut self, staged: StagedBatch, commands: usize) -> Result<(), StoreError> {
+        let started = Instant::now();
+        let committed = self.write_connection.commit(&staged.transaction).await;
+        if staged.transaction.effect == WriteEffect::Grows {
+            self.growth.notify_one();
+        }
+        match committed {
+            Ok(()) => {
+                if !staged.transaction.is_empty() {
+                    self.maintenance.record_commit();
+                    if !self.health.accepts_growth() {
+                        self.health.set_accepts_growth(self.write_connection.has_headroom());
+                    }
+                    self.record_success(staged.transaction.proves_free_space());
+                    count_commit(&staged.transaction, commands, started.elapsed());
+                }
+                if !staged.transaction.cursors.is_empty() {
+                    fault_points::point("ack-committed");
+                }
+                self.ledger.apply(staged);
+                Ok(())
+            }
+            Err(error) => {
+                commits_failed(to_write_error(&error).reason()).increment(1);
+                self.record_failure(&error);
+                self.ledger.roll_back(staged);
+                Err(error)
+            }
+        }
+    }
+
+    pub(super) fn record_failure(&mut self, error: &StoreError) {
+        self.health.set_accepts_growth(false);
+        if self.health.record_failure(to_write_error(error))
+            && let Some(suppressed) = self.outage_log.record_rejection(Instant::now().into_std())
+        {
+            tracing::error!(
+                %error, cause = ?error, suppressed,
+                "the store rejects writes until this error is resolved"
+            );
+        }
+    }
+
+    pub(super) fn record_success(&mut self, proves_free_space: bool) {
+        if self.health.record_success(proves_free_space) && self.outage_log.record_recovery() {
+            tracing::info!("the store accepts writes again");
+        }
+    }
+
+    pub(super) fn stage(&self, staged: &mut StagedBatch, item: &CommitItem) -> Result<(), StageError> {
+        match item {
+            CommitItem::Change(change, _) => {
+                let messages_before = staged.transaction.messages.len();
+                let appended = self.ledger.append(staged, &change.messages, change.skip_full);
+                match &appended {
+                    Err(StageError::NeedsNewBatch) => return appended,
+                    Err(StageError::Rejected(rejection)) => self.full_topics.record(rejection),
+                    Ok(()) => {}
+                }
+                let transaction = &mut staged.transaction;
+                // Messages that no consumer needs on disk are not written, so a full store must not refuse them.
+                if change.has_rows() || transaction.messages.len() > messages_before {
+                    transaction.effect = transaction.effect.max(change.effect);
+                }
+                transaction.invalidates_series |= change.invalidates_series;
+                transaction.statements.extend_from_slice(&change.statements);
+                transaction.measurements.extend_from_slice(&change.measurements);
+                transaction.events.extend_from_slice(&change.events);
+                appended
+            }
+            CommitItem::Acknowledge(AckBatch { topic, consumer, ids, status_statement, .. }) => {
+                staged.transaction.statements.extend(status_statement.clone());
+                staged.acknowledge(topic, consumer, ids.clone());
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) async fn attach(&mut self, request: &AttachRequest) -> Result<ConsumerConnection, AttachError> {
+        self.ledger.unpark(&mut self.write_connection, request).await.map_err(|error| to_write_error(&error))?;
+        if let Some(attached) = self.ledger.attach(request, self.limits.group) {
+            return Ok(attached?);
+        }
+        let AttachRequest { topic: key, consumer, .. } = request;
+        match self.ledger.topics().get(key) {
+            None if self.ledger.topics().count(&key.tenant) >= self.limits.max_topics => {
+                return Err(AttachError::TooManyTopics(self.limits.max_topics));
+            }
+            Some(topic) if topic.consumer_count() >= self.limits.max_consumers => {
+                return Err(AttachError::TooManyConsumers(self.limits.max_consumers));
+            }
+            _ => {}
+        }
+        let now_ms = self.clock.now_ms();
+        let created = self.ledger.create_consumer(&mut self.write_connection, key, consumer, now_ms).await;
+        created.map_err(|error| to_write_error(&error))?;
+        Ok(self.ledger.attach(request, self.limits.group).expect("invariant: the consumer was just created")?)
+    }
+}
+
+impl CommitItem {
+    /// Reports that the rows are committed.
+    fn reply(self, outcome: Result<(), QuotaExceeded>) {
+        let Self::Change(change, reply) = self else { return };
+        if let Some(link) = change.link {
+            link.mark_committed();
+        }
+        // The producer may have disconnected.
+        let _ = reply.send(outcome.map_err(Into::into));
+    }
+
+    fn fail(self, error: WriteError) {
+        let Self::Change(change, reply) = self else { return };
+        // Break the chain before the producer can retry.
+        drop(change);
+        let _ = reply.send(Err(error));
+    }
+
+    fn follows_failure(&self) -> bool {
+        matches!(self, Self::Change(change, _) if change.link.as_ref().is_some_and(ChainLink::follows_failure))
+    }
+}
+
+/// Records the metrics of a commit.
+pub(super) fn count_commit(transaction: &Transaction, commands: usize, duration: Duration) {
+    let metrics = counters();
+    metrics.commit_seconds.record(duration);
+    metrics.commit_commands.record(commands as f64);
+    // A held message counts as appended when it is released.
+    let appended = transaction.messages.iter().filter(|message| message.held.is_none());
+    metrics.messages_appended.increment(appended.count() as u64);
+    metrics.objects_stored.increment((transaction.measurements.len() + transaction.events.len()) as u64);
+}
+
+pub(super) fn to_write_error(error: &StoreError) -> WriteError {
+    match error {
+        StoreError::Full => WriteError::StoreFull,
+        StoreError::Unwritable(_) => WriteError::Unwritable,
+        StoreError::Locked => WriteError::Locked,
+        _ => WriteError::Failed,
+    }
+}

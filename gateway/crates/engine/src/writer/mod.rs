@@ -1,0 +1,330 @@
+//! The writer: the single thread that commits to the database, using group commit.
+//!
+//! ```text
+//! commands ─▶ collect ─▶ stage in the Ledger ─▶ commit ─▶ update memory, wake consumers ─▶ reply
+//! ```
+//!
+//! A batch consists of the commands that were queued during the previous commit. It is committed at once if somebody
+//! waits for it, unless `store.max_commit_delay_ms` is set. Changes that nobody waits for are *deferred*: they share
+//! one commit a second (`commit_timing.rs`). A full queue applies backpressure.
+//!
+//! # Invariants
+//!
+//! - Changes are committed in queue order. Memory is updated, and replies are sent, only after the commit.
+//! - A deferred change never makes a later one wait for a timer: both are committed at the earlier deadline.
+//! - A [`Change`] is never split across transactions. If a full topic rejects its messages, none of them is appended,
+//!   but its other rows are still stored.
+//! - If a batch fails, its commands are retried one at a time, so that only the faulty one gets the error. An error
+//!   that concerns all of them, such as an unwritable disk, fails the whole batch.
+//! - A change in a [`CommitChain`] fails if an earlier one of that chain has failed.
+//! - Attaching, unsubscribing, changing settings and releasing held messages run alone, between two batches and after
+//!   all earlier acknowledgements. So each batch sees one set of consumers and one policy per topic.
+//! - A failed flush stops the writer, because the state of the disk is then unknown.
+//!
+//! # What is written, and when it is durable
+//!
+//! A batch is one SQLite transaction. It holds the callers' statements, rows of `measurement` and `event`, and the
+//! backlog's changes to `msg`, `cursor`, `gap` and `meta` (see [`crate::backlog`] for that format). Messages
+//! get their ids when they are staged, and the sequence advances only if the commit succeeds.
+//!
+//! - A change is durable when its reply is sent. With `store.durability = "second"` it survives a crash of the process,
+//!   but a power failure can lose the last second.
+//! - Acknowledgements get no reply, and wait up to a second to share a commit (`delayed_acks.rs`). After a crash in
+//!   that time the messages are redelivered. Acknowledgements whose commit fails are retried every second.
+
+mod chain;
+mod change;
+mod commit_loop;
+mod commit_timing;
+#[cfg(test)]
+mod deferral_tests;
+mod delayed_acks;
+mod health;
+#[cfg(test)]
+mod model_tests;
+mod offline;
+mod outage_log;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use health::WriterHealth;
+pub use health::WriterHealthError;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised;
+use tidegate_store::{SpaceRequest, Statement, StoreError, WriteConnection, WriteEffect};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+
+pub use self::chain::{ChainLink, CommitChain};
+pub use self::change::{AttachError, BackgroundJobError, Change, LateRows, WriteError};
+use self::commit_loop::{CommitLoop, MaintenanceState};
+pub use self::commit_timing::DEFERRED_LEAD_TIME;
+use self::commit_timing::DeferredSchedule;
+use self::delayed_acks::DelayedAcks;
+use self::outage_log::OutageLog;
+use super::backlog::{
+    AttachRequest, ConsumerConnection, FullTopics, HeldRelease, Ledger, SettingsScope, Topic, TopicKey, TopicSettings,
+};
+use super::consumer::GroupLimits;
+
+/// When the queue is full, senders wait.
+const QUEUE_CAPACITY: usize = 1024;
+/// See [`Writer::flush_acknowledgements`].
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Sends commands to the writer. Cheap to clone.
+#[derive(Clone)]
+pub struct Writer {
+    commands: mpsc::Sender<WriterCommand>,
+    health: WriterHealth,
+    full_topics: FullTopics,
+    growth: Arc<Notify>,
+    schedule: DeferredSchedule,
+}
+
+/// Receives the outcome of a change after its commit.
+pub type CommitReply = oneshot::Sender<Result<(), WriteError>>;
+
+enum WriterCommand {
+    Changes { changes: Vec<(Change, CommitReply)>, permit: Option<OwnedSemaphorePermit> },
+    Acknowledge(AckBatch),
+    Attach { request: AttachRequest, reply: oneshot::Sender<Result<ConsumerConnection, AttachError>> },
+    Unsubscribe { key: Arc<TopicKey>, consumer: Box<str>, reply: oneshot::Sender<Result<bool, WriteError>> },
+    StoreSettings { scope: SettingsScope, settings: TopicSettings, reply: CommitReply },
+    Release { topic: Arc<Topic>, releases: Vec<HeldRelease>, statements: Vec<Statement>, reply: CommitReply },
+    ManageSpace { request: SpaceRequest, reply: oneshot::Sender<Result<bool, WriteError>> },
+    Stop,
+}
+
+/// Messages that one consumer has acknowledged.
+struct AckBatch {
+    topic: Arc<Topic>,
+    consumer: Box<str>,
+    ids: Vec<u64>,
+    /// A statement that records the delivery in the same commit. Only the newest one has to be executed.
+    status_statement: Option<Statement>,
+    queued_at: Instant,
+}
+
+/// Limits on topics, consumers and connections.
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerLimits {
+    /// Per tenant.
+    pub max_topics: usize,
+    /// Per topic.
+    pub max_consumers: usize,
+    /// Limits on the connections of one consumer.
+    pub group: GroupLimits,
+}
+
+impl Writer {
+    /// Starts the writer on its own thread, because commits block. After [`Writer::stop`] it closes the database and
+    /// exits.
+    pub fn spawn(
+        mut write_connection: WriteConnection,
+        ledger: Ledger,
+        clock: Clock,
+        limits: ConsumerLimits,
+    ) -> (Self, tokio::task::JoinHandle<Result<(), StoreError>>) {
+        let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let (health, full_topics) = (WriterHealth::default(), FullTopics::default());
+        health.set_accepts_growth(write_connection.has_headroom());
+        let growth = Arc::new(Notify::new());
+        let schedule = DeferredSchedule::new(Instant::now(), write_connection.max_commit_delay());
+        let commit_loop = CommitLoop {
+            growth: growth.clone(),
+            max_delay: write_connection.max_commit_delay(),
+            write_connection,
+            ledger,
+            full_topics: full_topics.clone(),
+            clock,
+            limits,
+            queue,
+            exclusive_command: None,
+            batch_permits: Vec::new(),
+            delayed_acks: DelayedAcks::default(),
+            failed_acks: HashMap::new(),
+            ack_retry_at: Instant::now(),
+            maintenance: MaintenanceState::new(),
+            health: health.clone(),
+            outage_log: OutageLog::new(),
+        };
+        let runtime = Handle::current();
+        let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));
+        (Self { commands, health, full_topics, growth, schedule }, task)
+    }
+
+    /// Whether the writer can commit, based on its latest attempts.
+    pub fn health(&self) -> Result<(), WriterHealthError> {
+        self.health.check(Instant::now())
+    }
+
+    /// Whether a commit that adds data is expected to succeed. False from a failed commit until a successful one, and
+    /// while the store is nearly full. Cheap enough to call for every message.
+    #[must_use]
+    pub fn accepts_growth(&self) -> bool {
+        self.health.accepts_growth()
+    }
+
+    /// The next time at which the changes that nobody waits for are committed together. It is at most a second away,
+    /// unless `store.max_commit_delay_ms` is longer. See [`Change::defer_until`] and [`DEFERRED_LEAD_TIME`].
+    #[must_use]
+    pub fn deferred_commit_at(&self) -> Instant {
+        self.schedule.next_after(Instant::now())
+    }
+
+    /// Resolves once a commit has added data, or failed for lack of space, since the last call. Supports only one
+    /// caller.
+    pub async fn wait_for_growth(&self) {
+        self.growth.notified().await;
+    }
+
+    /// Number of queued commands.
+    #[must_use]
+    pub fn queue_len(&self) -> usize {
+        self.commands.max_capacity() - self.commands.capacity()
+    }
+
+    /// Queues a batch of changes, in order. Returns once they are queued; the replies are sent after the commit.
+    /// `permit` is released after the commit.
+    pub async fn submit(&self, batch: Vec<(Change, CommitReply)>, permit: Option<OwnedSemaphorePermit>) {
+        if batch.is_empty() {
+            // No commit will follow, so release the permit now.
+            return;
+        }
+        if let Err(mpsc::error::SendError(WriterCommand::Changes { changes, .. })) =
+            self.commands.send(WriterCommand::Changes { changes: batch, permit }).await
+        {
+            for (_, reply) in changes {
+                let _ = reply.send(Err(WriteError::Stopping));
+            }
+        }
+    }
+
+    /// Commits one change.
+    pub async fn commit(&self, change: Change) -> Result<(), WriteError> {
+        let (reply, result) = oneshot::channel();
+        self.submit(vec![(change, reply)], None).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Commits statements that add or change rows. A full store refuses them.
+    pub async fn commit_rows(&self, statements: Vec<Statement>) -> Result<(), WriteError> {
+        self.commit(Change::writing_rows(statements)).await
+    }
+
+    /// Commits statements that delete data, also in a full store.
+    pub async fn delete_rows(&self, statements: Vec<Statement>) -> Result<(), WriteError> {
+        self.commit(Change::deleting_rows(statements)).await
+    }
+
+    /// Commits statements that record progress, also in a full store.
+    pub async fn commit_bookkeeping(&self, statements: Vec<Statement>) -> Result<(), WriteError> {
+        self.commit(Change { effect: WriteEffect::Bookkeeping, statements, ..Change::default() }).await
+    }
+
+    /// Queues acknowledgements, which are committed within a second. Does nothing for non-persistent topics.
+    pub async fn acknowledge(&self, topic: Arc<Topic>, consumer: Box<str>, ids: Vec<u64>) {
+        self.acknowledge_with(topic, consumer, ids, None).await;
+    }
+
+    /// Like [`Writer::acknowledge`], and also executes `row` in the same commit.
+    pub(crate) async fn acknowledge_with(
+        &self,
+        topic: Arc<Topic>,
+        consumer: Box<str>,
+        ids: Vec<u64>,
+        status_statement: Option<Statement>,
+    ) {
+        if topic.key().non_persistent {
+            return;
+        }
+        // If the writer is stopping, the acknowledgement is lost and the messages are redelivered.
+        let acknowledgement = AckBatch { topic, consumer, ids, status_statement, queued_at: Instant::now() };
+        let _ = self.commands.send(WriterCommand::Acknowledge(acknowledgement)).await;
+    }
+
+    /// Attaches a connection to a consumer, creating the consumer on its first connection.
+    pub async fn attach(&self, request: AttachRequest) -> Result<ConsumerConnection, AttachError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.commands.send(WriterCommand::Attach { request, reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping.into()))
+    }
+
+    /// Stores and activates the settings of a topic, which need not exist. Empty settings delete the stored ones.
+    pub async fn set_topic_settings(&self, key: Arc<TopicKey>, settings: TopicSettings) -> Result<(), WriteError> {
+        self.store_settings(SettingsScope::Topic(key), settings).await
+    }
+
+    /// Stores a tenant's default settings for its topics; see [`Writer::set_topic_settings`].
+    pub async fn set_tenant_settings(&self, tenant: Tenant, settings: TopicSettings) -> Result<(), WriteError> {
+        self.store_settings(SettingsScope::Tenant(tenant), settings).await
+    }
+
+    async fn store_settings(&self, scope: SettingsScope, settings: TopicSettings) -> Result<(), WriteError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.commands.send(WriterCommand::StoreSettings { scope, settings, reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Releases held messages of a topic in a commit of their own. Each is dropped or appended, in the given order and
+    /// regardless of the quota. Messages that were deleted in the meantime are skipped.
+    pub(crate) async fn release(&self, topic: Arc<Topic>, releases: Vec<HeldRelease>) -> Result<(), WriteError> {
+        self.release_with(topic, releases, Vec::new()).await
+    }
+
+    /// Like [`Writer::release`], and also executes `statements` in the same commit.
+    pub(crate) async fn release_with(
+        &self,
+        topic: Arc<Topic>,
+        releases: Vec<HeldRelease>,
+        statements: Vec<Statement>,
+    ) -> Result<(), WriteError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.commands.send(WriterCommand::Release { topic, releases, statements, reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Runs [`WriteConnection::manage_space`] between two commits.
+    pub async fn manage_space(&self, request: SpaceRequest) -> Result<bool, WriteError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.commands.send(WriterCommand::ManageSpace { request, reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// Waits until all previously queued commands have been committed or have failed.
+    pub async fn wait_until_written(&self) {
+        // An error means that the writer is stopping, so there is nothing left to wait for.
+        let _ = self.commit(Change::default()).await;
+    }
+
+    /// Commits delayed acknowledgements, so that a backlog that is read next reflects them. Gives up if the disk is
+    /// slow.
+    pub async fn flush_acknowledgements(&self) {
+        let _ = timeout(FLUSH_TIMEOUT, self.wait_until_written()).await;
+    }
+
+    /// The topics that have rejected messages.
+    #[must_use]
+    pub fn full_topics(&self) -> &FullTopics {
+        &self.full_topics
+    }
+
+    /// Commits the queued commands and stops the writer. Later commands are refused.
+    pub async fn stop(&self) {
+        let _ = self.commands.send(WriterCommand::Stop).await;
+    }
+
+    /// Removes a consumer and its backlog, and closes its connections. Returns false if the consumer does not exist.
+    pub async fn unsubscribe(&self, key: Arc<TopicKey>, consumer: &str) -> Result<bool, WriteError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.commands.send(WriterCommand::Unsubscribe { key, consumer: consumer.into(), reply }).await;
+        result.await.unwrap_or(Err(WriteError::Stopping))
+    }
+}
