@@ -24,15 +24,12 @@
 //!
 //! `gateway/ARCHITECTURE.md` explains the reasons for this structure.
 
-pub mod access;
 pub mod admin;
 pub mod broker;
 pub mod cli;
 pub mod core;
 pub mod cumulocity;
 pub mod dsh;
-pub mod http;
 mod input;
-pub mod mqtt;
 pub mod ngsi;
 mod rules;

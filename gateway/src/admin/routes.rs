@@ -22,9 +22,11 @@ use super::monitoring::{health, metrics, status};
 use super::site::handlers as site;
 use super::{AdminState, console, openapi};
 use crate::core::error::ApiError;
-use crate::http::routes::{HttpRoute, route};
-use crate::http::shared_state::HandlerState;
-use crate::http::{cors, routes};
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
+use tidegate_server::http::shared_state::HandlerState;
+use tidegate_server::http::cors;
+use tidegate_server::http::routes;
 use crate::{cumulocity, dsh, ngsi};
 
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;

@@ -13,9 +13,11 @@ use super::topics::retained::{KnownPublisher, RetainedMessage};
 use super::topics::subscriptions::SessionId;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::topics::TopicFilter;
 use tidegate_store::Statement;
 
 const MAX_LISTED_FILTERS: usize = 20;

@@ -10,12 +10,14 @@ use std::task::Poll;
 use super::service::Broker;
 use super::session_state::ClientSignals;
 use super::topics::retained::RetainedImport;
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::WriteError;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::mqtt::codec::{Reason, ReasonCode};
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 impl Broker {
     /// Publishes to an ordinary topic with a user's permissions. Returns the number of sessions and inputs that receive

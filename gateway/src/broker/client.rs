@@ -26,18 +26,28 @@ use super::stored::reading::{read_messages, read_span};
 use super::topics::replays::ReplayDetector;
 use super::topics::subscriptions::{FilterKind, SessionId};
 use super::wakeups::Wakeups;
-use crate::access::SessionLogin;
+use tidegate_server::access::SessionLogin;
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::codec::{
-    IncomingPublication, LastWill, PacketAck, ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscribeRequest,
-    SubscriptionOptions,
-};
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::session::{
-    DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SessionStart, SubscribeError,
-    login_revoked,
-};
-use crate::mqtt::topics::SYS_PREFIX;
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::LastWill;
+use tidegate_server::mqtt::codec::PacketAck;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::codec::RetainHandling;
+use tidegate_server::mqtt::codec::SubscribeRequest;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::session::DeliveryTag;
+use tidegate_server::mqtt::session::Disconnection;
+use tidegate_server::mqtt::session::MqttLogin;
+use tidegate_server::mqtt::session::SendQuota;
+use tidegate_server::mqtt::session::Session;
+use tidegate_server::mqtt::session::SessionEvent;
+use tidegate_server::mqtt::session::SessionStart;
+use tidegate_server::mqtt::session::SubscribeError;
+use tidegate_server::mqtt::session::login_revoked;
+use tidegate_server::mqtt::topics::SYS_PREFIX;
 use tidegate_store::StoreError;
 
 /// After this many matching subscriptions, a connection lets other tasks run before it handles its next packet.

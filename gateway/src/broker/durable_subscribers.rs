@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;
 
 /// A retained message does not keep a longer client id, because ids do not count towards `mqtt.retained_bytes`.

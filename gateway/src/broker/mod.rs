@@ -73,5 +73,5 @@ pub use self::topics::recent::MAX_PREVIEW_BYTES;
 pub(crate) use self::topics::retained::KnownPublisher;
 pub use self::topics::retained::RetainedImport;
 pub use self::topics::subscriptions::SessionId;
-pub use crate::mqtt::transmission::Outbound;
-pub use crate::mqtt::transmission::Transmission;
+pub use tidegate_server::mqtt::transmission::Outbound;
+pub use tidegate_server::mqtt::transmission::Transmission;

@@ -13,13 +13,15 @@ use super::permissions::reserved_topics::{check_ordinary_topic, is_reserved};
 use super::state::BrokerState;
 use super::stored::loading::load;
 use super::topics::recent::RecentLimits;
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::writer::Writer;
-use crate::http::shared_state::SharedState;
-use crate::mqtt::transmission::{Outbound, Transmission};
+use tidegate_server::http::shared_state::SharedState;
+use tidegate_server::mqtt::transmission::Outbound;
+use tidegate_server::mqtt::transmission::Transmission;
 use tidegate_store::StoreError;
 
 /// How many of the retained messages that were lost at shutdown are named in the log.

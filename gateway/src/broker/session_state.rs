@@ -14,12 +14,16 @@ use super::queue::{SendWindow, SessionQueue};
 use super::topics::replays::ReplayDetector;
 use super::topics::retained::{RetainedMessage, RetainedMessages};
 use super::topics::subscriptions::{Availability, BRIDGE_USER_PREFIX, FilterKind};
-use crate::access::{ClientConnection, SessionLogin};
+use tidegate_server::access::ClientConnection;
+use tidegate_server::access::SessionLogin;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::codec::{ProtocolVersion, Reason, SubscriptionOptions};
-use crate::mqtt::message::{ApplicationMessage, DeliveryOptions};
-use crate::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::DeliveryOptions;
+use tidegate_server::mqtt::topics::TopicFilter;
 
 /// The memory of a session's entries in the broker's maps, and of the first node of each of its own maps.
 const MAP_BYTES: usize = 640;

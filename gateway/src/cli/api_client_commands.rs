@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, eprint, print, table, text};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 pub(super) const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";
 pub(super) const STREAMS_PATH: &str = "/tidegate/v1/streams";

@@ -12,7 +12,7 @@ use super::field_assignments::FieldAssignments;
 use super::secrets::read_secret;
 use super::terminal::{cell, escape_line, print, print_result, table};
 use crate::admin::api::mqtt::bridges::BRIDGES_PATH;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate bridge`
 #[derive(Args, Debug)]

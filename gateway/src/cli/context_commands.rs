@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print, print_text, table};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 use crate::ngsi::tenants::TENANT_HEADER;
 
 const CONTEXTS_PATH: &str = "/ngsi-ld/v1/jsonldContexts";

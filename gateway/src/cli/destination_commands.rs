@@ -7,7 +7,7 @@ use super::client::ClientArgs;
 use super::terminal::{cell, print, table};
 use crate::admin::api::destinations::DESTINATIONS_PATH;
 use tidegate_base::net::allowed_destinations::Destination;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate destination`
 #[derive(Args, Debug)]

@@ -18,7 +18,7 @@ use super::terminal::{eprint, escape_line};
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::random::random;
 use crate::core::fields::parse_id;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// How many subscriptions to fetch when checking whether any of them feeds the topic.
 const MAX_SUBSCRIPTIONS_CHECKED: usize = 100;

@@ -9,7 +9,7 @@ use super::client::ClientArgs;
 use super::output_commands::held::HeldCommand;
 use super::plugin::rollout;
 use super::terminal::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate subscriptions`
 #[derive(Args, Debug)]

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print, print_result, table, text};
 use tidegate_base::time::timestamps::format_duration;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 const TOPICS_PATH: &str = "/tidegate/v1/topics";
 

@@ -1,7 +1,7 @@
 //! `tidegate user` and `tidegate tenant`: manage users and tenants.
 //!
 //! With a URL, the commands call the REST API of a running gateway. Without one, they open the data directory of a
-//! stopped gateway. Both paths apply the rules in [`crate::access::accounts`].
+//! stopped gateway. Both paths apply the rules in [`tidegate_server::access::accounts`].
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,17 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
 use super::terminal::{eprint, print};
-use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
-use crate::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
+use tidegate_server::access::accounts::Account;
+use tidegate_server::access::accounts::TenantTable;
+use tidegate_server::access::accounts::UserFields;
+use tidegate_server::access::accounts::UserTable;
+use tidegate_server::access::accounts::check_tenant_name;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::Roles;
+use tidegate_server::access::UserRow;
+use tidegate_server::access::generate_password;
+use tidegate_server::access::hash_user_password;
+use tidegate_server::access::is_guest;
 use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
@@ -22,7 +31,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::environment;
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 use tidegate_store::FILE_NAME;
 use tidegate_store::Statement;
 use tidegate_store::Store;

@@ -19,8 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::Writer;
-use crate::http::problem::Problem;
-use crate::http::request::{BodyLimit, too_large};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::BodyLimit;
+use tidegate_server::http::request::too_large;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

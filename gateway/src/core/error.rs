@@ -8,7 +8,8 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use tidegate_base::net::allowed_destinations::Destination;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 
 const INFO_URL: &str = "https://cumulocity.com/api/core/";
 const MAX_ECHO_CHARS: usize = 64;

@@ -24,13 +24,14 @@ use self::reported::ValueObserver;
 use self::retention_period::RetentionSetting;
 use self::subscriptions::subscription::Subscription;
 use self::subscriptions::subscription_index::SubscriptionIndex;
-use crate::access::ConsumerTokens;
+use tidegate_server::access::ConsumerTokens;
 use tidegate_base::json::TreeBudget;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use crate::broker::Broker;
 use tidegate_engine::routing_table::SubscriptionRoute;
-use crate::http::shared_state::{HandlerState, SharedState};
+use tidegate_server::http::shared_state::HandlerState;
+use tidegate_server::http::shared_state::SharedState;
 
 pub mod alarms;
 pub mod api;

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use super::App;
 use super::device_data::table_mapping::id_list;
 use super::error::ApiError;
-use crate::access::{Principal, Role};
-use crate::http::caller::Caller;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
 
 /// Returns the caller's principal if it has `role`, or if `objects` is not empty and it owns them all. Owners are only
 /// looked up for callers without the role.

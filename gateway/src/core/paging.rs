@@ -7,7 +7,7 @@ use super::error::ApiError;
 use super::fields::push_decimal;
 use super::parameters::{QueryParameters, flag_or, parameter};
 use tidegate_base::json;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// Maximum size of one page in bytes.
 pub const MAX_PAGE_BYTES: usize = 16 << 20;

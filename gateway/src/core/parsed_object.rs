@@ -12,7 +12,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::time::timestamps;
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 
 /// Satisfies the parsers until the device is known.
 const PLACEHOLDER_SOURCE: &str = r#"{"id":"1"}"#;

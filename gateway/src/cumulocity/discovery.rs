@@ -9,7 +9,8 @@ use serde_json::{Map, Value, json};
 use crate::core::AppState;
 use crate::core::error::ApiError;
 use crate::core::response::read_response;
-use crate::http::caller::{BaseUrl, Caller};
+use tidegate_server::http::caller::BaseUrl;
+use tidegate_server::http::caller::Caller;
 
 /// The root resource of one API: its path, its collection and its named queries.
 struct ApiResource {

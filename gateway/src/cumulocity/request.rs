@@ -16,7 +16,7 @@ use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::fields::{missing_fields_error, parse_id};
 use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};
-use crate::http::problem::Problem;
+use tidegate_server::http::problem::Problem;
 
 /// The id in the third path segment, as in `/inventory/managedObjects/1`. `None` if it is not a valid id.
 pub(crate) struct PathId(pub(crate) Option<u64>);

@@ -24,8 +24,9 @@ use crate::core::devices::relation::LinkKind;
 use crate::core::events::event::Event;
 use crate::core::measurements::measurement::Measurement;
 use crate::core::operations::operation::Operation;
-use crate::http::router_bypass::FastRoute;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::router_bypass::FastRoute;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 /// The routes whose handlers take locks or change in-memory state.
 pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
-use crate::http::problem::Problem;
+use tidegate_server::http::problem::Problem;
 
 /// The document that describes each route's errors.
 const INFO: &str = "/openapi.json";

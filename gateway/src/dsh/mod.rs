@@ -22,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 use self::access::AccessControl;
 use self::error::Error;
 use self::streams::{Stream, StreamRegistry};
-use crate::http::shared_state::{HandlerState, SharedState};
+use tidegate_server::http::shared_state::HandlerState;
+use tidegate_server::http::shared_state::SharedState;
 
 /// Shared state of the DSH handlers.
 pub struct DshState {

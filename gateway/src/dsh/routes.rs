@@ -9,7 +9,8 @@ use super::access::{api_client_handlers as clients, token_handlers as tokens};
 use super::data_api::{multi, single};
 use super::records::handlers as records;
 use super::streams::handlers as streams;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
 pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>>> {

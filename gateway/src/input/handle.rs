@@ -25,7 +25,7 @@ use crate::core::devices::deferred_data::DeferredDataSource;
 use crate::core::error::ApiError;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;
 

@@ -8,7 +8,8 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
 use tidegate_base::json::InvalidInput;
-use crate::http::problem::{Problem, ProblemKind as Common};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind as Common;
 
 const ERROR_TYPE_PREFIX: &str = "https://uri.etsi.org/ngsi-ld/errors/";
 
@@ -150,7 +151,7 @@ macro_rules! impl_from_via_problem {
 }
 
 impl_from_via_problem!(
-    crate::access::AuthError,
+    tidegate_server::access::AuthError,
     tidegate_base::json::TreeError,
     tidegate_engine::subscription_plugin_loader::PluginLoadError,
     tidegate_engine::writer::AttachError,

@@ -29,7 +29,8 @@ use self::subscriptions::index::NgsiSubscriptionIndex;
 use self::tenants::{HeaderTenants, NgsiTenantData};
 use tidegate_base::json::TreeBudget;
 use tidegate_base::process::supervisor::supervised;
-use crate::http::shared_state::{HandlerState, SharedState};
+use tidegate_server::http::shared_state::HandlerState;
+use tidegate_server::http::shared_state::SharedState;
 
 /// The shared state of the NGSI-LD handlers.
 pub struct NgsiApp {

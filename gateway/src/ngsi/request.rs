@@ -21,15 +21,20 @@ use super::subscriptions::endpoint::MediaType;
 use super::subscriptions::notifier::context_link;
 use super::tenants::{self, TENANT_HEADER, header_value};
 use super::visibility::EntityVisibility;
-use crate::access::{DEFAULT_TENANT, Principal, Role};
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::config::NgsiAuth;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::count_plain_fields;
 use tidegate_base::message::Tenant;
-use crate::http::caller::{BaseUrl, Caller};
-use crate::http::problem::{Problem, ProblemKind as Common};
-use crate::http::request::{json_limits, read_body};
+use tidegate_server::http::caller::BaseUrl;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind as Common;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 
 /// The relation type of a `Link` header that names a context.
 const CONTEXT_LINK_REL: &str = "http://www.w3.org/ns/json-ld#context";

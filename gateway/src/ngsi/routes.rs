@@ -10,7 +10,8 @@ use super::entities::batch_operations::{batch_operation, query};
 use super::entities::purge::purge;
 use super::entities::{discovery, handlers as entities};
 use super::subscriptions::handlers as subscriptions;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 /// All NGSI-LD routes. Their handlers take locks or change in-memory state, so they must run to completion.
 pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {

@@ -11,7 +11,7 @@ use sqlx::SqlitePool;
 use super::entities::EntityStore;
 use super::error::{Error, ErrorKind};
 use super::subscriptions::index::NgsiSubscriptionIndex;
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_engine::writer::Writer;

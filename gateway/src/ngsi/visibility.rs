@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use sqlx::{QueryBuilder, Sqlite, SqlitePool};
 
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::message::Tenant;
 use tidegate_store::StoreError;
 

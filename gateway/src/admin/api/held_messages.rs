@@ -22,9 +22,11 @@ use tidegate_engine::held_retries::drop_held;
 use tidegate_engine::pipeline::DISCARDED_REASON;
 use tidegate_engine::pipeline::ReleaseSummary;
 use tidegate_engine::routing_table::SubscriptionRoute;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 use tidegate_plugin::SourceDirectory as _;
 
 /// The list is truncated once its messages reach this total size.

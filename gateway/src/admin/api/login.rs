@@ -10,13 +10,21 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::json;
 
-use crate::access::{AuthError, IssuedToken, PasswordLogin, Principal, Role, SessionLogin};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::IssuedToken;
+use tidegate_server::access::PasswordLogin;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
+use tidegate_server::access::SessionLogin;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::core::error::ApiError;
-use crate::http::caller::{Caller, bearer_token};
-use crate::http::json_response::ok;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::caller::bearer_token;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     std::iter::once(route("/tidegate/v1/login", "POST, PUT, DELETE", post(log_in).put(renew).delete(log_out)))

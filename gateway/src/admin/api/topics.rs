@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use super::support::pagination::paginate;
 use super::tenants::tenant_table;
-use crate::access::{AuthError, Role};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::Role;
 use crate::admin::site::queue_policy::{defaults_key, site_defaults};
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json::InvalidInput;
@@ -36,9 +37,14 @@ use tidegate_engine::backlog::TopicPolicy;
 use tidegate_engine::backlog::TopicSettings;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_engine::routing_table::SubscriptionRoute;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::encode_path_segment;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 const PATH: &str = "/tidegate/v1/topics";
 /// A message for a processor is held until it is processed. Beyond this age, the processor counts as failing.

@@ -8,19 +8,26 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use serde::Deserialize;
 
-use crate::access::{AuthError, LoginTokens};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::LoginTokens;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::raw_message::RawProperty;
 use crate::core::error::ApiError;
-use crate::http::caller::client_connection;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
+use tidegate_server::http::caller::client_connection;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::BodyLimit;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_bytes;
 use crate::input::sources::webhook::verify_secret;
 use crate::input::{AppendError, Input};
-use crate::mqtt::topics::{check_name, filters_overlap};
+use tidegate_server::mqtt::topics::check_name;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 const SECRET_PARAMETER: &str = "secret";
 

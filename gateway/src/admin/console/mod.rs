@@ -31,9 +31,11 @@ use self::bundle::{ENTRY, bundle};
 use self::files::FILES;
 use super::routes::not_found;
 use super::{AdminState, AdminStateExtractor};
-use crate::http::request::{accepts, list_items};
-use crate::http::response_budget::CHUNK_BYTES;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::request::accepts;
+use tidegate_server::http::request::list_items;
+use tidegate_server::http::response_budget::CHUNK_BYTES;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 /// The console's paths. They are not part of the API, so the OpenAPI document leaves them out.
 pub(super) const PATHS: [&str; 4] = ["/", "/console", "/console/", "/console/{*file}"];

@@ -9,7 +9,8 @@ use axum::response::{IntoResponse, Response};
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use crate::access::{AuthError, Role};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::Role;
 use crate::admin::api::outputs::queues::changes;
 use crate::admin::api::support::pagination::paginate;
 use crate::admin::api::topics::{
@@ -24,9 +25,11 @@ use crate::core::paging::PageRequest;
 use tidegate_engine::backlog::ConsumerStatistics;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicStatistics;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 
 /// The namespace of Notifications 2.0.
 const NAMESPACE: &str = "relnotif";

@@ -26,8 +26,8 @@ use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicPolicy;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::http::request::json_limits;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An open alarm is repeated at most this often. A refusal older than this no longer prevents clearing.

@@ -10,8 +10,8 @@ use std::time::Duration;
 use sqlx::SqlitePool;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::accounts;
-use crate::access::accounts::RemovedTenant;
+use tidegate_server::access::accounts;
+use tidegate_server::access::accounts::RemovedTenant;
 use tidegate_base::clock::Clock;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::core::devices::managed_object as inventory;

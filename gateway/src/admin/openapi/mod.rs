@@ -15,8 +15,8 @@ use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 
-use crate::http::caller::BaseUrl;
-use crate::http::response_budget::CHUNK_BYTES;
+use tidegate_server::http::caller::BaseUrl;
+use tidegate_server::http::response_budget::CHUNK_BYTES;
 
 /// The whole document except `servers`, which depends on the request.
 const DOCUMENT: &str = include_str!("../../../../docs/openapi.json");
@@ -55,7 +55,7 @@ mod tests {
     use tidegate_base::json::JsonFields;
     use tidegate_base::json::JsonLimits;
     use crate::cumulocity::{alarms, events, measurements, operations};
-    use crate::mqtt::websocket;
+    use tidegate_server::mqtt::websocket;
 
     #[tokio::test]
     async fn document_is_streamed_outside_the_response_budget() {

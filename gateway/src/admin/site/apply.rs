@@ -14,7 +14,7 @@ use super::{
 };
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// How many of the completed changes the error of a failed step lists.
 const MAX_LISTED_CHANGES: usize = 20;

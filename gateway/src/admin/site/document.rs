@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::field_errors::{FieldErrors, Fields, SitePath};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::MAX_NAME_CHARS;
 use tidegate_base::json::is_too_long;
 

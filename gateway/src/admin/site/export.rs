@@ -10,7 +10,7 @@ use super::{
 use crate::admin::AdminState;
 use crate::core::devices::pinned_charts;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Fails if the caller lacks the role of a section that has items, because an export that silently omits them would be
 /// mistaken for a complete one. Sections that no user of the tenant can manage are omitted.

@@ -12,16 +12,22 @@ use super::apply::{ApplyOptions, apply};
 use super::document::ItemKind;
 use super::export::export;
 use super::toml_writer::format_site;
-use crate::access::{AuthError, Role};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::for_each_field;
 use crate::core::error::ApiError;
 use crate::core::parameters::{parse_flag, reject_unknown_parameters};
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::BodyLimit;
+use tidegate_server::http::request::accepts;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
+use tidegate_server::http::request::too_large;
 
 const TOML: &str = "application/toml";
 

@@ -46,10 +46,11 @@ use serde_json::Value;
 use self::apply::ApplyOptions;
 use self::field_errors::DocumentError;
 pub use self::field_errors::FieldError;
-use crate::access::{DEFAULT_TENANT, Roles};
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::Roles;
 use crate::admin::AdminState;
 use tidegate_base::message::Tenant;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// The field that carries a plugin's file in the JSON form.
 pub const PLUGIN_CONTENT: &str = "contentBase64";

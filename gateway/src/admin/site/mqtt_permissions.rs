@@ -7,15 +7,21 @@ use serde_json::json;
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::Planner;
-use crate::access::accounts::{Account, AccountError, device_user_name};
-use crate::access::{Role, Roles, UserRow, is_guest, unusable_password_hash};
+use tidegate_server::access::accounts::Account;
+use tidegate_server::access::accounts::AccountError;
+use tidegate_server::access::accounts::device_user_name;
+use tidegate_server::access::Role;
+use tidegate_server::access::Roles;
+use tidegate_server::access::UserRow;
+use tidegate_server::access::is_guest;
+use tidegate_server::access::unusable_password_hash;
 use crate::admin::AdminState;
 use crate::admin::api::mqtt::broker::{parse_permissions, store_permissions};
 use crate::admin::cumulocity_api::users::{add_users, check_guest_right, user_table};
 use tidegate_base::message::Tenant;
 use crate::broker::TopicPermissions;
 use crate::core::error::ApiError;
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::MqttPermissions;
 

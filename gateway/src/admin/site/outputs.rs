@@ -22,7 +22,7 @@ use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::ConsumerStatistics;
 use tidegate_engine::backlog::TopicKey;
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 use tidegate_engine::output::PushConsumer;
 use tidegate_engine::output::target_options::PushTarget;
 

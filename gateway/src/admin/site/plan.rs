@@ -16,7 +16,7 @@ use tidegate_base::net::allowed_destinations::Destination;
 use crate::core::error::ApiError;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

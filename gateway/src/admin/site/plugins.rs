@@ -10,7 +10,7 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields};
 use super::plan::{ChangeAction, Planner, SiteChange};
 use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::api::plugins::handlers::{delete_versions, parse_world};
 use crate::core::error::ApiError;
@@ -19,7 +19,7 @@ use tidegate_engine::plugin_registry::PluginUpload;
 use tidegate_engine::plugin_registry::PluginVersion;
 use tidegate_engine::plugin_registry::RegistryError;
 use tidegate_engine::plugin_registry::plugin_source;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_plugin::PluginSource;
 
 const KIND: ItemKind = ItemKind::Plugin;

@@ -8,13 +8,13 @@ use serde_json::json;
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::Planner;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::api::tenants::tenant_table;
 use crate::core::error::ApiError;
 use crate::dsh::streams::StreamSettings;
 use crate::dsh::streams::handlers::{check_name, check_update, remove_if_exists, store};
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::Stream;
 

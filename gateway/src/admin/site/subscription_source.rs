@@ -2,7 +2,7 @@
 
 use super::field_errors::{Fields, SitePath};
 use super::plan::{Planner, SiteChange};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use tidegate_base::message::Tenant;
 use crate::core::devices::creation::create_objects;
@@ -13,7 +13,7 @@ use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::subscriptions::subscription::Subscription;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::generated_device;
 
 /// Whose messages a subscription forwards.

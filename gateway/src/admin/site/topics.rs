@@ -14,7 +14,7 @@ use tidegate_base::message::Tenant;
 use crate::core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicSettings;
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::Topic;
 

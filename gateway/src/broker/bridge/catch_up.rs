@@ -15,7 +15,8 @@ use super::local_session::LocalSession;
 use tidegate_client::failure::PushFailure;
 use tidegate_client::mqtt::RemoteFilter;
 use tidegate_client::mqtt::RetainForwardRule;
-use crate::mqtt::message::{MAX_SESSION_PACKET_ID, MessageDelivery};
+use tidegate_server::mqtt::message::MAX_SESSION_PACKET_ID;
+use tidegate_server::mqtt::message::MessageDelivery;
 
 /// What the other broker may lack. It outlasts connections.
 pub(super) struct MissingRetained {

@@ -16,8 +16,10 @@ use super::outgoing::OutgoingMessages;
 use tidegate_client::failure::PushFailure;
 use tidegate_client::mqtt::AckKind;
 use tidegate_client::mqtt::RemotePacket;
-use crate::mqtt::codec::Reason;
-use crate::mqtt::session::{SendQuota, Session as _, SessionEvent};
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::session::SendQuota;
+use tidegate_server::mqtt::session::Session as _;
+use tidegate_server::mqtt::session::SessionEvent;
 
 /// While the socket stalls, messages stay in the session, where its limits apply and commands can be withdrawn.
 const MAX_UNWRITTEN_BYTES: usize = 4 << 10;

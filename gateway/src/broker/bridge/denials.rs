@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::mqtt::message::MessageDelivery;
+use tidegate_server::mqtt::message::MessageDelivery;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// After this time without an accepted message, denied messages may no longer block the queue.

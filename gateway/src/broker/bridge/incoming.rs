@@ -12,8 +12,10 @@ use super::routes::rename;
 use tidegate_client::mqtt::AckKind;
 use tidegate_client::mqtt::RemoteAck;
 use tidegate_client::mqtt::RemoteMessage;
-use crate::mqtt::codec::{IncomingPublication, MessageProperties, Reason};
-use crate::mqtt::session::Session as _;
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::MessageProperties;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::session::Session as _;
 
 /// While the gateway accepts nothing, the bridge reads on up to this size, to find the acknowledgements of its own
 /// messages.

@@ -9,7 +9,7 @@ use crate::broker::client::BrokerSession;
 use tidegate_client::failure::PushFailure;
 use tidegate_client::failure::PushFailureKind;
 use tidegate_client::mqtt::MqttClient;
-use crate::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::Reason;
 
 /// The connections to the two brokers.
 pub(super) struct BridgeLink<'a> {

@@ -12,7 +12,9 @@ use crate::broker::service::Broker;
 use crate::broker::session_state::{RetainedScan, SessionState};
 use crate::broker::state::session_removed;
 use crate::broker::topics::subscriptions::{BRIDGE_USER_PREFIX, FilterKind, SessionId};
-use crate::mqtt::codec::{Reason, RetainHandling, SubscriptionOptions};
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::RetainHandling;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
 
 pub(super) enum RetainedOrigin {
     Gateway,

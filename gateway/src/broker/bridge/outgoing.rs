@@ -18,9 +18,10 @@ use tidegate_client::mqtt::BrokerRefusal;
 use tidegate_client::mqtt::RefusalAdvice;
 use tidegate_client::mqtt::RemoteAck;
 use tidegate_client::mqtt::RemoteMessage;
-use crate::mqtt::codec::{AckType, PacketAck};
-use crate::mqtt::message::MessageDelivery;
-use crate::mqtt::session::Session as _;
+use tidegate_server::mqtt::codec::AckType;
+use tidegate_server::mqtt::codec::PacketAck;
+use tidegate_server::mqtt::message::MessageDelivery;
+use tidegate_server::mqtt::session::Session as _;
 
 /// Long, because an acknowledgement can be behind many incoming messages. Pings detect a dead connection sooner.
 const ACK_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 use tidegate_client::mqtt::PublishProperties;
 use tidegate_client::mqtt::strings::is_disallowed;
-use crate::mqtt::codec::MessageProperties;
+use tidegate_server::mqtt::codec::MessageProperties;
 
 pub(super) fn to_remote(encoded: &[u8], expiry_seconds: Option<u32>) -> Option<Box<PublishProperties>> {
     if encoded.is_empty() && expiry_seconds.is_none() {
@@ -47,7 +47,7 @@ fn is_valid(properties: &PublishProperties) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::mqtt::codec::readable_properties;
+    use tidegate_server::mqtt::codec::readable_properties;
 
     #[test]
     fn valid_properties_survive_both_conversions() {

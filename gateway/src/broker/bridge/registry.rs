@@ -21,7 +21,7 @@ use tidegate_base::process::supervisor::supervised;
 use crate::broker::service::Broker;
 use tidegate_client::mqtt::random_client_id;
 use tidegate_engine::writer::WriteError;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;

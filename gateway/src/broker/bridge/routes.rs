@@ -5,7 +5,8 @@ use serde::Deserialize;
 
 use tidegate_base::json::InvalidInput;
 use crate::broker::permissions::reserved_topics::{SHARE_PREFIX, is_reserved};
-use crate::mqtt::topics::{check_filter, filters_overlap};
+use tidegate_server::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 pub(super) const MAX_FILTERS: usize = 256;
 const MAX_FILTER_BYTES: usize = 1_024;

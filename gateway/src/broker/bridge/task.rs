@@ -25,8 +25,8 @@ use tidegate_client::mqtt::BrokerRefusal;
 use tidegate_client::mqtt::ClientOptions;
 use tidegate_client::mqtt::MqttClient;
 use tidegate_client::mqtt::Reconnection;
-use crate::mqtt::codec::Reason;
-use crate::mqtt::session::Session as _;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::session::Session as _;
 
 /// What the gateway provides to all bridges.
 pub(super) struct BridgeServices {

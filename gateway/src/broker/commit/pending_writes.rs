@@ -22,7 +22,7 @@ use tidegate_engine::writer::CommitReply;
 use tidegate_engine::writer::DEFERRED_LEAD_TIME;
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::Writer;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 pub(crate) const LOST_FOR_INPUT: &str = "the message could not be stored for an input";
 

@@ -8,7 +8,9 @@
 //! - A name may add levels to a pattern, and a wildcard in the user name or client id disables all patterns.
 //! - Braces are ordinary characters, and so are `%u` and `%c` in a `topic` line.
 
-use crate::mqtt::topics::{check_filter, filter_covers, filters_overlap};
+use tidegate_server::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::filter_covers;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 const USER: &str = "%u";
 const CLIENT: &str = "%c";

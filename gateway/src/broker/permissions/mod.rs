@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use self::acl::{AccessRule, Grant, acl_rules, check_acl_line, denied_filter, insert_names};
 use self::reserved_topics::is_reserved;
 use tidegate_base::json::InvalidInput;
-use crate::mqtt::topics::{check_filter, filter_covers, filters_overlap};
+use tidegate_server::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::filter_covers;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 const MAX_FILTERS: usize = 100;
 const MAX_FILTER_BYTES: usize = 1_024;

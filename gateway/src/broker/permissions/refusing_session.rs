@@ -11,8 +11,15 @@ use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::telemetry::RefusedPublication;
-use crate::mqtt::codec::{IncomingPublication, Reason, ReasonCode, SubscribeRequest};
-use crate::mqtt::session::{DeliveryTag, SendQuota, Session, SessionEvent, SubscribeError};
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::codec::SubscribeRequest;
+use tidegate_server::mqtt::session::DeliveryTag;
+use tidegate_server::mqtt::session::SendQuota;
+use tidegate_server::mqtt::session::Session;
+use tidegate_server::mqtt::session::SessionEvent;
+use tidegate_server::mqtt::session::SubscribeError;
 
 const EXPLANATION: &str = "the topic is reserved for another API, which an MQTT-only user or a bridge cannot use";
 

@@ -1,7 +1,8 @@
 //! Tells the topics of the gateway's other APIs from ordinary ones.
 
 use tidegate_base::text::shorten;
-use crate::mqtt::topics::{SYS_PREFIX, check_name};
+use tidegate_server::mqtt::topics::SYS_PREFIX;
+use tidegate_server::mqtt::topics::check_name;
 
 /// Error messages shorten longer topics.
 pub(crate) const MAX_QUOTED_TOPIC_CHARS: usize = 100;

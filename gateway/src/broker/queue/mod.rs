@@ -18,10 +18,15 @@ pub(super) use self::waiting::SpanRow;
 pub(super) use self::waiting::WaitingMessages;
 use super::commit::released_rows::{RowSummary, StoredMessage};
 use tidegate_base::fast_hash::FastHashMap;
-use crate::mqtt::codec::{AckType, PacketAck, Reason};
-use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
-use crate::mqtt::session::SessionEvent;
-use crate::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::codec::AckType;
+use tidegate_server::mqtt::codec::PacketAck;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::DeliveryOptions;
+use tidegate_server::mqtt::message::MAX_SESSION_PACKET_ID;
+use tidegate_server::mqtt::message::MessageDelivery;
+use tidegate_server::mqtt::session::SessionEvent;
+use tidegate_server::mqtt::transmission::Ticket;
 
 /// Messages are sent in batches of about this size.
 const MAX_SEND_BYTES: usize = 64 << 10;

@@ -8,7 +8,7 @@ use super::*;
 use tidegate_base::clock::Clock;
 use crate::broker::commit::released_rows::SharedReleasedRows;
 use crate::broker::topics::subscriptions::SessionId;
-use crate::mqtt::transmission::Outbound;
+use tidegate_server::mqtt::transmission::Outbound;
 
 const MAX_IN_FLIGHT: usize = 5;
 

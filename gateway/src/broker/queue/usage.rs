@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::waiting::{QueuedMessage, WaitingEntry};
 use super::{InFlightMessage, SessionQueue};
 use crate::broker::commit::released_rows::StoredMessage;
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::topics::ARC_BYTES;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::topics::ARC_BYTES;
 
 /// The memory of a waiting entry, including its part of the buffer's unused capacity and of a [`StoredMessage`].
 pub(in crate::broker) const ENTRY_MEMORY_BYTES: usize = 4 * size_of::<WaitingEntry>();

@@ -9,8 +9,10 @@ use std::sync::Arc;
 
 use crate::broker::commit::released_rows::{RowSummary, SharedReleasedRows, StoredMessage};
 use crate::broker::topics::subscriptions::SessionId;
-use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, QUEUE_ENTRY_BYTES};
-use crate::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::DeliveryOptions;
+use tidegate_server::mqtt::message::QUEUE_ENTRY_BYTES;
+use tidegate_server::mqtt::transmission::Ticket;
 
 /// A stored message stays in memory only if the queue before it is shorter than this.
 const MAX_CACHED_BYTES: usize = 1 << 20;

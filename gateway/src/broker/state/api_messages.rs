@@ -7,16 +7,16 @@ use tokio::time::Instant;
 
 use super::BrokerState;
 use super::own_messages::NO_SESSION;
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use tidegate_base::message::Tenant;
 use crate::broker::commit::receipt::Receipt;
 use crate::broker::permissions::reserved_topics::check_ordinary_topic;
 use crate::broker::session_state::{ClientSignals, SessionState};
 use crate::broker::topics::retained::{RetainedGrowth, RetainedImport, RetainedOrigin};
 use crate::broker::wakeups::Wakeups;
-use crate::mqtt::codec::Reason;
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::session::login_revoked;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::session::login_revoked;
 
 /// The client id of publications over HTTP.
 const API_CLIENT_ID: &str = "(api)";

@@ -2,7 +2,7 @@
 
 use super::limits::MemoryRequest;
 use super::{BrokerState, session_removed};
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use tidegate_base::message::Tenant;
 use crate::broker::commit::pending_writes::QueuedWrite;
 use crate::broker::limits::drops::DropReason;
@@ -11,8 +11,14 @@ use crate::broker::permissions::TopicAccess;
 use crate::broker::permissions::acl::Grant;
 use crate::broker::session_state::{RetainedScan, SessionConnection, SessionState, Will};
 use crate::broker::topics::subscriptions::{FilterKind, SessionId, subscription_bytes};
-use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
-use crate::mqtt::session::{MqttLogin, SessionStart, login_revoked};
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::codec::RetainHandling;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::session::MqttLogin;
+use tidegate_server::mqtt::session::SessionStart;
+use tidegate_server::mqtt::session::login_revoked;
 
 /// How often old messages are removed from idle queues, and expired ones from the retained messages.
 const CLEANUP_INTERVAL_MS: i64 = 60_000;

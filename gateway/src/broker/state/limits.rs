@@ -10,8 +10,9 @@ use crate::broker::limits::statistics::SharedLimit;
 use crate::broker::session_state::SessionState;
 use crate::broker::topics::retained::RetainedGrowth;
 use crate::broker::topics::subscriptions::SessionId;
-use crate::mqtt::codec::{Reason, ReasonCode};
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 /// A session that uses more than this fraction of the limit for all sessions pays before its user's other sessions.
 const DOMINANT_SESSION_FRACTION: usize = 8;

@@ -18,10 +18,13 @@ use crate::broker::queue::{AckEffect, ENTRY_MEMORY_BYTES, RowOutcome, SessionQue
 use crate::broker::topics::retained::{RetainedGrowth, RetainedMessage, RetainedOrigin};
 use crate::broker::topics::subscriptions::{Receiver, SessionId};
 use crate::broker::wakeups::Wakeups;
-use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::session::SessionEvent;
-use crate::mqtt::topics::check_name;
+use tidegate_server::mqtt::codec::AckType;
+use tidegate_server::mqtt::codec::PacketAck;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::session::SessionEvent;
+use tidegate_server::mqtt::topics::check_name;
 
 /// Replaces `mqtt.in_flight` while the memory for sessions is nearly overdrawn.
 const MIN_IN_FLIGHT: usize = 4;

@@ -27,15 +27,17 @@ use super::session_state::SessionState;
 use super::topics::recent::{RecentLimits, RecentMessages};
 use super::topics::retained::{RetainedMessage, RetainedMessages};
 use super::topics::subscriptions::{SessionId, SubscriptionTree};
-use crate::access::{Authenticator, Role};
+use tidegate_server::access::Authenticator;
+use tidegate_server::access::Role;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::MqttConfig;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use crate::broker::durable_subscribers::DurableSubscriber;
-use crate::http::shared_state::SharedState;
-use crate::mqtt::codec::{Reason, ReasonCode};
-use crate::mqtt::topics::TopicTree;
+use tidegate_server::http::shared_state::SharedState;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::topics::TopicTree;
 
 /// A client id and a user name. Including the user keeps one user from taking over another's session.
 pub(super) type SessionKey = (Arc<str>, Arc<str>);

@@ -11,7 +11,7 @@ use crate::broker::durable_subscribers::Handover;
 use crate::broker::open_offers::OfferBarrier;
 use crate::broker::session_state::ClientSignals;
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 /// One client's offered QoS 0 messages may use this fraction of the memory for publications before it must wait.
 const CLIENT_FRACTION: usize = 4;

@@ -11,8 +11,9 @@ use tidegate_base::message::Tenant;
 use crate::broker::limits::drops::DropReason;
 use crate::broker::permissions::TopicAccess;
 use crate::broker::topics::subscriptions::SessionId;
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::transmission::{Outbound, Ticket};
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::transmission::Outbound;
+use tidegate_server::mqtt::transmission::Ticket;
 
 /// The publisher that the list of recent messages shows.
 pub const OWN_CLIENT_ID: &str = "(gateway)";

@@ -3,8 +3,8 @@
 use prost::Message as _;
 
 use crate::broker::queue::InFlightRecord;
-use crate::mqtt::codec::SubscriptionOptions;
-use crate::mqtt::message::DeliveryOptions;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::message::DeliveryOptions;
 
 const QOS: i64 = 0x03;
 const NO_LOCAL: i64 = 0x04;

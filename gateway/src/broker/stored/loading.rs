@@ -16,7 +16,7 @@ use crate::broker::session_state::SessionState;
 use crate::broker::state::BrokerState;
 use crate::broker::topics::retained::RetainedOrigin;
 use crate::broker::topics::subscriptions::{SessionId, subscription_bytes};
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::StoreError;
 
 /// Further rows that no session needs are left to a sweep.

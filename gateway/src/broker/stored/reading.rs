@@ -14,7 +14,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use crate::broker::commit::released_rows::{RowSize, RowSummary};
 use crate::broker::queue::{Span, SpanRow};
 use crate::broker::topics::subscriptions::SessionId;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::StoreError;
 
 /// Reading this many rows of other sessions costs about as much as a query that skips them.

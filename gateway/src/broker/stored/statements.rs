@@ -14,8 +14,8 @@ use crate::broker::permissions::TopicPermissions;
 use crate::broker::session_state::SessionState;
 use crate::broker::topics::retained::RetainedMessage;
 use crate::broker::topics::subscriptions::{Receiver, SessionId};
-use crate::mqtt::codec::SubscriptionOptions;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

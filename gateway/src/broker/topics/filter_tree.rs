@@ -1,6 +1,6 @@
 //! A tree of topic filters whose memory depends on their number and length, but not on their levels.
 //!
-//! [`TopicTree`](crate::mqtt::topics::TopicTree) has a node for each level, because streams walk it level by level. Here,
+//! [`TopicTree`](tidegate_server::mqtt::topics::TopicTree) has a node for each level, because streams walk it level by level. Here,
 //! levels without a branch share one node, so a filter adds at most two nodes.
 
 use std::collections::HashMap;
@@ -145,7 +145,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::mqtt::topics::filters_overlap;
+    use tidegate_server::mqtt::topics::filters_overlap;
 
     fn node_count<T>(node: &FilterTree<T>) -> usize {
         node.children.values().map(|child| 1 + node_count(child)).sum()

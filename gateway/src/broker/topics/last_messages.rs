@@ -12,8 +12,10 @@ use super::recent::RecentMessage;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use crate::broker::service::Broker;
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::topics::{TopicFilter, compare_keys, filters_overlap};
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::compare_keys;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 /// Limit on the messages of one poll.
 const MAX_POLLED_MESSAGES: usize = 100;

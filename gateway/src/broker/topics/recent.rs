@@ -8,7 +8,7 @@ use std::sync::Arc;
 use lru::LruCache;
 
 use tidegate_base::config::Profile;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 /// Longer payloads are truncated.
 pub const MAX_PREVIEW_BYTES: usize = 4 << 10;

@@ -5,7 +5,7 @@
 //! again. So a repetition counts as a replay only if it comes from a bridge, or from a client that used to stay connected.
 
 use super::retained::RetainedMessage;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 /// How long after CONNECT a client replays its messages.
 const REPLAY_PERIOD_MS: i64 = 5_000;

@@ -5,8 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tidegate_base::config::MqttConfig;
-use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, value_bytes};
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::topics::ARC_BYTES;
+use tidegate_server::mqtt::topics::Keyed;
+use tidegate_server::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::ValueSet;
+use tidegate_server::mqtt::topics::fits_limit;
+use tidegate_server::mqtt::topics::value_bytes;
 
 /// Topics examined per step of a scan, during which the broker is locked.
 const SCAN_STEP_TOPICS: usize = 256;

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use super::filter_tree::FilterTree;
 use crate::broker::permissions::reserved_topics::{SHARE_PREFIX, is_reserved};
-use crate::mqtt::codec::SubscriptionOptions;
-use crate::mqtt::message::{ApplicationMessage, DeliveryOptions};
-use crate::mqtt::topics::check_filter;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::message::DeliveryOptions;
+use tidegate_server::mqtt::topics::check_filter;
 
 /// The memory of a subscription without its text: two nodes of the tree, and its entries there and in the session.
 const SUBSCRIPTION_BYTES: usize = 640;

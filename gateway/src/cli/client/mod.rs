@@ -33,7 +33,7 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use self::retry::ConnectError;
 use super::terminal::escape_line;
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::net::connection_errors::Misconfiguration;
 use tidegate_base::net::connection_errors::is_caused_by;
 use tidegate_base::net::connection_errors::root_cause;

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::access::generate_password;
+use tidegate_server::access::generate_password;
 use tidegate_base::process::current_process::environment;
 use tidegate_base::process::current_process::executable_path;
 use crate::cli::client::{ClientArgs, GatewayClient};

@@ -9,7 +9,7 @@ use super::required_field;
 use super::values::device_path;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, print, print_result, table, text};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 const LISTED_COMMANDS: usize = 50;
 

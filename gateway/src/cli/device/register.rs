@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{find_by_serial, parse_serial, required_field};
-use crate::access::accounts::device_user_name;
+use tidegate_server::access::accounts::device_user_name;
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::terminal::{eprint, print};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 const REQUESTS_PATH: &str = "/devicecontrol/newDeviceRequests";
 /// How often to check whether the device has requested credentials.

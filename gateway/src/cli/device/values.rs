@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::admin::api::devices::DEVICES_PATH;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, text};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// Each request continues the gateway's search for rarely sent values.
 const MAX_REQUESTS: usize = 200;

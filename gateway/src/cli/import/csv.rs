@@ -24,7 +24,7 @@ use crate::cli::client::{self, GatewayClient};
 use crate::cli::terminal::{eprint, print, show_progress, text};
 use crate::core::csv_readings::{self, ColumnSelection, CsvTable, Sample};
 use crate::core::devices::address::split_value_address;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 use tidegate_plugin::DeviceValue;
 use crate::rules::spec::ValueRef;
 

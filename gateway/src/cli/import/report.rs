@@ -1,7 +1,8 @@
 //! What an import prints.
 
 use super::mosquitto::Findings;
-use crate::access::{ANONYMOUS_USER, UNKNOWN_USER};
+use tidegate_server::access::ANONYMOUS_USER;
+use tidegate_server::access::UNKNOWN_USER;
 use crate::admin::api::import::document::{ImportOutcome, ImportedUser, ItemResult};
 
 /// A full store can refuse thousands of retained messages for the same reason.

@@ -27,7 +27,7 @@ use crate::admin::api::inputs::INPUTS_PATH;
 use crate::admin::api::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
 use crate::admin::api::inputs::input_json::InputJson;
 use tidegate_engine::subscription_extension::PluginRef;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 use crate::input::sources;
 
 /// `tidegate input`

@@ -9,7 +9,7 @@ use clap::{ArgGroup, Args};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::access::generate_password;
+use tidegate_server::access::generate_password;
 use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;

@@ -27,7 +27,7 @@ use tidegate_base::telemetry::escape_controls;
 use crate::core::paging::MAX_PAGE_SIZE;
 use crate::core::subscriptions::errors::DISCARD_STATE_HINT;
 use crate::core::subscriptions::subscription::check_name;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
 

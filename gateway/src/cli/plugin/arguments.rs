@@ -14,7 +14,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::terminal::{cell, eprint};
 use tidegate_engine::plugin_registry::PluginLanguage;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// How long a script may take to load before a notice is printed.
 const SLOW_LOAD_NOTICE_DELAY: Duration = Duration::from_secs(2);

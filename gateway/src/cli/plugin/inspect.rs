@@ -22,7 +22,7 @@ use tidegate_base::json::JsonLimits;
 use crate::cli::client::{self, ClientArgs, GatewayClient};
 use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
 use crate::cli::terminal::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 use tidegate_plugin::World;
 
 #[derive(Serialize)]

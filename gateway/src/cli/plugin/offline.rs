@@ -19,7 +19,7 @@ use super::raw_samples::{PayloadArgs, RemoteInput, fetch_frames};
 use super::replay::Exchange;
 use super::sample_input::{self, InputSample};
 use super::simulated_input::SimulatedInput;
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use crate::admin::api::inputs::raw_json::{parse_raw, render_raw};
 use crate::admin::api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
 use crate::admin::api::plugins::samples;
@@ -36,7 +36,7 @@ use crate::cli::plugin::arguments::{detect_language, parse_raw_json, parse_versi
 use crate::cli::terminal::{eprint, parse_subscription_id, print};
 use tidegate_engine::plugin_registry::EMPTY_SETTINGS;
 use tidegate_engine::plugin_registry::plugin_source;
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 use tidegate_plugin::loading::compiler::Compiler;
 use tidegate_plugin::Plugin;
 use tidegate_plugin::PluginError;

@@ -15,7 +15,7 @@ use self::trial::TrialArgs;
 use super::client::{self, ClientArgs, GatewayClient};
 use super::terminal::{print, print_result};
 use crate::admin::api::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate rule`
 #[derive(Args, Debug)]

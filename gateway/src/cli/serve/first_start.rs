@@ -6,8 +6,11 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::access::accounts::Account;
-use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
+use tidegate_server::access::accounts::Account;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::Roles;
+use tidegate_server::access::generate_password;
+use tidegate_server::access::hash_password;
 use crate::admin::AdminState;
 use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
 

@@ -18,12 +18,12 @@ use tidegate_base::tls::client_certificates::ClientCaVerifier;
 use tidegate_base::tls;
 use tidegate_base::tls::ServerCertificate;
 use crate::dsh::access::endpoint::TlsPorts;
-use crate::http::accept::ConnectionLimits;
-use crate::http::listener::HttpListener;
-use crate::http::response_budget::ResponseBudget;
-use crate::http::router_bypass::HttpHandlers;
-use crate::mqtt::MqttServer;
-use crate::mqtt::listener::MqttListener;
+use tidegate_server::http::accept::ConnectionLimits;
+use tidegate_server::http::listener::HttpListener;
+use tidegate_server::http::response_budget::ResponseBudget;
+use tidegate_server::http::router_bypass::HttpHandlers;
+use tidegate_server::mqtt::MqttServer;
+use tidegate_server::mqtt::listener::MqttListener;
 
 /// Used if no MQTT address is configured and the port is free.
 const DEFAULT_MQTT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);

@@ -26,7 +26,7 @@ use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
 use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
-use crate::access::limits::ConnectionMemory;
+use tidegate_server::access::limits::ConnectionMemory;
 use crate::admin::api::outputs::queues;
 use crate::admin::api::overview;
 use crate::admin::api::plugins::canary;
@@ -43,11 +43,12 @@ use crate::core::error::ApiError;
 use crate::core::subscriptions::startup::load_plugins;
 use crate::cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
 use crate::cumulocity::routes::fast_routes;
-use crate::http::accept::ConnectionLimits;
-use crate::http::response_budget::ResponseBudget;
-use crate::http::router_bypass::HttpHandlers;
+use tidegate_server::http::accept::ConnectionLimits;
+use tidegate_server::http::response_budget::ResponseBudget;
+use tidegate_server::http::router_bypass::HttpHandlers;
 use tidegate_store::StoreError;
-use crate::{dsh, mqtt};
+use crate::dsh;
+use tidegate_server::mqtt;
 
 /// How long startup waits for plugins to load. This is enough unless one has to be compiled.
 const PLUGIN_LOAD_TIMEOUT: Duration = Duration::from_secs(1);

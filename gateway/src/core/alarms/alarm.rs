@@ -9,7 +9,7 @@ use bytes::Bytes;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqliteExecutor};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonField;
@@ -24,7 +24,7 @@ use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
 use crate::core::device_data::table_mapping::{StoredObject, body_column, id_column, text_column};
 use crate::core::device_data::update_rules::{UpdateRules, merge};
 use crate::core::fields::{check_name, push_decimal};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// The names that the API uses for alarms.
 pub(crate) const NAMES: ApiNames = ApiNames { singular: "alarm", collection: "alarmcollection", plural: "alarms" };

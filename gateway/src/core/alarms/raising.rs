@@ -10,7 +10,7 @@ use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::{App, ownership};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Raises alarms atomically, for any protocol, and returns their resulting ids and bodies. Alarms of devices in
 /// maintenance are returned, but neither stored nor published.

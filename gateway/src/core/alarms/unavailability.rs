@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use super::transaction::AlarmTransaction;
 use crate::core::App;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval after a failure is longer, because a full store stays full for a while.

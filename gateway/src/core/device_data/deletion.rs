@@ -12,7 +12,7 @@ use crate::core::error::ApiError;
 use crate::core::fields::deletion_body;
 use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::pipeline::PipelineRequest;
-use crate::http::request::acquire_list_connection;
+use tidegate_server::http::request::acquire_list_connection;
 use tidegate_store::WriteEffect;
 
 pub(crate) const ROWS_PER_DELETE: u32 = 1000;

@@ -13,7 +13,7 @@ use crate::core::processing_mode::ProcessingOptions;
 use crate::core::reported::{ReportedValues, ValueReport};
 use crate::core::{App, ownership};
 use tidegate_engine::pipeline::PipelineRequest;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::ObjectRow;
 
 /// A request for the engine, with those of its values that rules must see first.

@@ -8,7 +8,7 @@ use super::filter::ObjectFilter;
 use super::table_mapping::{StoredObject, id_column, id_list};
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::StoreError;
 
 /// One page of a collection.

@@ -9,14 +9,15 @@ use hyper::StatusCode;
 use super::list::ReadableObject;
 use super::object::ApiNames;
 use super::table_mapping::id_list;
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::message::Action;
 use tidegate_base::message::Message;
 use tidegate_base::message::Tenant;
 use crate::core::api::Api;
 use crate::core::error::ApiError;
 use crate::core::{App, ownership};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

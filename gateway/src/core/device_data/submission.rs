@@ -16,7 +16,7 @@ use crate::core::mixed_batch::{react, store_reaction};
 use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::backlog::MissedTopics;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Atomically stores and forwards new objects, according to the processing mode.
 pub async fn ingest<T: Ingestible>(

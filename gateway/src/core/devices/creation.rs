@@ -8,7 +8,7 @@ use super::external_id;
 use super::managed_object::{ManagedObject, NewManagedObject};
 use super::object_shares::{ObjectShares, is_within_share};
 use super::storage::{SubmitOutcome, build_message, insert_statement, render, submit, update_index};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::message::Action;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
@@ -17,7 +17,7 @@ use crate::core::device_data::object::stored_text;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 
 /// Stores and publishes a new object according to `mode`. `extra_statements` adds statements to the commit.

@@ -9,7 +9,7 @@ use super::hierarchy::TraversalLimitExceeded;
 use super::managed_object;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::storage::{build_message, load, submit};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::message::Action;
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
@@ -18,8 +18,8 @@ use crate::core::processing_mode::ProcessingOptions;
 use crate::core::subscriptions::subscription_changes::deactivate_for_sources;
 use crate::core::{App, ownership};
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::http::problem::Problem;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
 
 /// Maximum number of attempts of a delete while the hierarchy changes concurrently.
 const MAX_DELETE_ATTEMPTS: usize = 8;

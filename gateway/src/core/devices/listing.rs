@@ -6,14 +6,14 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{FromRow, Row as _};
 
 use super::address::{ambiguous_address, candidates, no_such_device};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::message::Tenant;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
 use crate::core::{App, ownership};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Builds a query over the devices of tenant `?1` that contain `?2` in their name or in an external id. `?3`
 /// is null, or a JSON array with the ids to select from.

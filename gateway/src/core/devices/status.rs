@@ -7,7 +7,7 @@ use super::availability::AvailabilityStatus;
 use super::descriptions::{self, DeviceDescription};
 use super::listing::DeviceEntry;
 use super::{retained_values, value_names};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::DiscreteValue;
 use crate::core::App;
@@ -16,7 +16,7 @@ use crate::core::discrete::ONLINE;
 use crate::core::discrete::device_state::DiscreteState;
 use crate::core::error::ApiError;
 use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Keeps each read short.
 const DEVICES_PER_READ: usize = 2000;

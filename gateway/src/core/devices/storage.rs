@@ -17,7 +17,7 @@ use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::Change;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -7,8 +7,8 @@ use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::http::request::json_limits;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
 
 /// The object after an update.
 pub enum UpdateOutcome {

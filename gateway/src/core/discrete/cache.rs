@@ -19,7 +19,7 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_base::reading::NamedDiscreteValues;
 use crate::core::device_data::object::{Arrival, NewObject};
 use crate::core::error::ApiError;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::Statement;
 
 /// Limit for the states of all tenants.

@@ -11,7 +11,7 @@ use crate::core::device_data::list::ListResult;
 use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
 use crate::core::paging::{PageRequest, check_value_bytes};
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
@@ -18,7 +18,7 @@ use crate::core::device_data::table_mapping::{StoredObject, body_column, id_colu
 use crate::core::device_data::update_rules::{UpdateRules, merge};
 use crate::core::fields::check_name;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::ObjectRow;
 
 /// The names that the API uses for events.

@@ -9,7 +9,7 @@ use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 use tidegate_store::Value;
 

@@ -15,7 +15,7 @@ use super::value_search::{DeviceValues, ValueSearch};
 use crate::core::discrete::cache::DiscreteCache;
 use crate::core::error::ApiError;
 use crate::core::paging::MAX_PAGE_BYTES;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::MeasurementWatch;
 use tidegate_store::ValueFeed;
 

@@ -5,7 +5,7 @@
 //! happens once for a sealed measurement whose time was not recorded. Each request scans a limited number of rows and
 //! chunk summaries, and saves a cursor for the next request. The series stays listed until the scan is complete.
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::reading::ValueName;
 use tidegate_base::reading::for_each_value;
 use crate::core::devices::storage::not_found;
@@ -16,7 +16,7 @@ use crate::core::history::rows::{for_each_row, position_at};
 use crate::core::history::selection::Selection;
 use crate::core::{App, ownership};
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::chunk::Position;
 use tidegate_store::Snapshot;
 use tidegate_store::Statement;

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
 use bytes::Bytes;
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonField;
@@ -22,7 +22,7 @@ use crate::core::device_data::object::{ApiNames, NewObject};
 use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
 use crate::core::fields::check_name;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::ObjectRow;
 use tidegate_store::chunk::Position;
 

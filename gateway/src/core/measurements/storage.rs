@@ -11,7 +11,7 @@ use crate::core::history::rows::MeasurementRef;
 use crate::core::history::selection::Selection;
 use crate::core::history::{counting, lookup, merge};
 use crate::core::paging::PageRequest;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::chunk::ChunkRow;
 use tidegate_store::Snapshot;
 use tidegate_store::StoreError;

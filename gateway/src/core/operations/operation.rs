@@ -5,7 +5,7 @@ use bytes::Bytes;
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonField;
@@ -21,7 +21,7 @@ use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};
 use crate::core::device_data::table_mapping::{StoredObject, body_column, id_column};
 use crate::core::device_data::update_rules::{UpdateRules, merge};
 use crate::core::fields::{check_name, missing_fields_error, parse_id_value, push_decimal, push_text, scalar_text};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// The names that the API uses for operations.
 pub(crate) const NAMES: ApiNames = ApiNames { singular: "operation", collection: "operationcollection", plural: "operations" };

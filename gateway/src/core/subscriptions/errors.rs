@@ -3,10 +3,11 @@
 use hyper::{StatusCode, Uri};
 
 use super::subscription_changes::SubscriptionError;
-use crate::access::AuthError;
+use tidegate_server::access::AuthError;
 use crate::core::error::ApiError;
 use tidegate_engine::pipeline::OrphanedState;
-use crate::http::request::{parameter, query};
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 
 /// The part of an error that a command replaces with its own option.
 pub const DISCARD_STATE_HINT: &str = "'?discardState=true'";

@@ -23,8 +23,11 @@ use crate::core::response::WriteResponse;
 use crate::core::{AppState, ownership};
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
 use crate::cumulocity::request::PathId;
-use crate::http::caller::Caller;
-use crate::http::request::{acquire_list_connection, json_limits, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::acquire_list_connection;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 const API: &ObjectApi = &ObjectApi {
     kind: Alarm::KIND,

@@ -15,7 +15,7 @@ use super::header_parameters::content_disposition;
 use super::upload::DEFAULT_MEDIA_TYPE;
 use crate::core::blob_store::BlobReader;
 use crate::core::error::ApiError;
-use crate::http::response_budget::CHUNK_BYTES;
+use tidegate_server::http::response_budget::CHUNK_BYTES;
 
 /// Builds the response to a GET with these headers. `name` and `media_type` may be arbitrary text.
 pub(super) fn download(content: BlobReader, name: &str, media_type: &str, headers: &HeaderMap) -> Response {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::download::download;
 use super::upload::{DEFAULT_MEDIA_TYPE, UploadBody, read};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::MAX_NAME_CHARS;
@@ -29,8 +29,8 @@ use crate::core::{App, AppState};
 use crate::cumulocity::device_data::object_api::ApiObject as _;
 use crate::cumulocity::request::PathId;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::http::request::json_limits;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
 
 const FRAGMENT: &str = "c8y_IsBinary";
 

@@ -2,7 +2,7 @@
 
 use hyper::header::HeaderValue;
 
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 /// Returns the value of the parameter `key`, such as `boundary` in `multipart/form-data; boundary=x`.
 pub(super) fn parameter(header: &str, key: &str) -> Option<String> {

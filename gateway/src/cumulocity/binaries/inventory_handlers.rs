@@ -13,7 +13,7 @@ use sqlx::{QueryBuilder, Sqlite};
 
 use super::download::download;
 use super::upload::{DEFAULT_MEDIA_TYPE, UploadBody, boundary, media_type, read, read_form};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Action;
@@ -34,9 +34,12 @@ use crate::cumulocity::inventory::handlers::render_page;
 use crate::cumulocity::inventory::search::{list as stored, parse_ids};
 use crate::cumulocity::request::PathId;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{acquire_list_connection, json_limits, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::acquire_list_connection;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::query;
 
 const PATH: &str = "/inventory/binaries";
 /// Fields that the gateway sets.

@@ -14,8 +14,12 @@ use super::multipart::{MultipartError, MultipartEvent, MultipartParser};
 use crate::core::App;
 use crate::core::blob_store::{BlobWriter, CHUNK_BYTES};
 use crate::core::error::ApiError;
-use crate::http::problem::Problem;
-use crate::http::request::{BodyLimit, body_timeout, check_content_length, next_data, too_large};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::BodyLimit;
+use tidegate_server::http::request::body_timeout;
+use tidegate_server::http::request::check_content_length;
+use tidegate_server::http::request::next_data;
+use tidegate_server::http::request::too_large;
 
 /// Allowance for the part headers of a form.
 const FORM_OVERHEAD_BYTES: usize = 4 << 10;

@@ -10,8 +10,8 @@ use crate::core::AppState;
 use crate::core::device_data::deletion::DeletableObject;
 use crate::core::error::ApiError;
 use crate::cumulocity::request::PathId;
-use crate::http::caller::Caller;
-use crate::http::request::query;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::query;
 
 /// DELETE: deletes one object.
 pub(crate) async fn delete<T: ApiObject + DeletableObject>(

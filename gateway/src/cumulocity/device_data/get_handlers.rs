@@ -13,8 +13,8 @@ use crate::core::parameters::QueryParameters;
 use crate::core::response::read_response;
 use crate::core::{App, AppState, ownership};
 use crate::cumulocity::request::PathId;
-use crate::http::caller::Caller;
-use crate::http::request::query;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::query;
 
 /// GET: returns one object.
 pub(crate) async fn get<T: ApiObject>(

@@ -25,9 +25,11 @@ use crate::core::parameters::{QueryParameters, reject_unknown_parameters};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::response::WriteResponse;
 use crate::cumulocity::request::{check_single_object_size, parse_processing_options};
-use crate::http::body_budget::BodyReservation;
-use crate::http::caller::Caller;
-use crate::http::request::{json_limits, read_body, read_with_reservation};
+use tidegate_server::http::body_budget::BodyReservation;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
+use tidegate_server::http::request::read_with_reservation;
 
 /// The description of one REST API. It dereferences to the kind of its objects.
 pub(crate) struct ObjectApi {

@@ -9,7 +9,7 @@ use crate::core::device_data::ingest::prepare;
 use crate::core::device_data::ingestible::Ingestible;
 use crate::core::device_data::submission::submit;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// POST: creates one object or many.
 pub(crate) async fn create<T: Ingestible + ApiObject>(

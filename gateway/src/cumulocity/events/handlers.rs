@@ -14,8 +14,8 @@ use crate::core::response::WriteResponse;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
 use crate::cumulocity::request::PathId;
 use tidegate_engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::http::request::json_limits;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
 
 const API: &ObjectApi = &ObjectApi {
     kind: Event::KIND,

@@ -15,7 +15,7 @@ use super::child_references::{ChildPost, ReferenceOptions, push_reference};
 use super::handlers::{PATH, created_response, invalid_filter_error, push_object, render_page};
 use super::search::InventoryFilter;
 use super::{child_references as children, search};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use crate::core::devices::creation::create_object;
@@ -32,8 +32,10 @@ use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::core::response::{WriteResponse, read_response};
 use crate::core::{App, AppState, ownership};
 use crate::cumulocity::request::parse_processing_options;
-use crate::http::caller::Caller;
-use crate::http::request::{json_limits, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 /// The request path of a collection of children, or of one child.
 pub(crate) struct ChildPath {

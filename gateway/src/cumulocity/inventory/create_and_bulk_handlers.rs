@@ -10,7 +10,7 @@ use hyper::{HeaderMap, StatusCode};
 
 use super::child_references::ReferenceOptions;
 use super::handlers::{PATH, created_response, push_object, render_page};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
@@ -27,8 +27,9 @@ use crate::core::{App, AppState};
 use crate::cumulocity::request::{check_single_object_size, parse_elements, parse_processing_options};
 use tidegate_engine::writer::Change;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
-use crate::http::request::{json_limits, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 
 /// The field that holds a collection's objects.
 const ARRAY_FIELD: &str = "managedObjects";

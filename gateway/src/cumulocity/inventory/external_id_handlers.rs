@@ -7,7 +7,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
 use super::external_id_json;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::core::devices::binding::{bind, not_found, unbind, wait_until_indexed};
 use crate::core::devices::external_id as identity;
 use crate::core::devices::external_id::ExternalId;
@@ -15,8 +15,9 @@ use crate::core::error::ApiError;
 use crate::core::response::{WriteResponse, read_response};
 use crate::core::{AppState, ownership};
 use crate::cumulocity::request::PathId;
-use crate::http::caller::Caller;
-use crate::http::request::{json_limits, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 
 /// POST: binds an external id to an object.
 pub(crate) async fn create(

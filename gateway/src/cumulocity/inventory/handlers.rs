@@ -10,8 +10,9 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use super::child_references::ReferenceOptions;
 use super::search;
 use super::search::InventoryFilter;
-use crate::access::Role;
-use crate::access::accounts::{AccountError, UserTable};
+use tidegate_server::access::Role;
+use tidegate_server::access::accounts::AccountError;
+use tidegate_server::access::accounts::UserTable;
 use tidegate_base::json::InvalidInput;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::object::stored_text;
@@ -26,8 +27,9 @@ use crate::core::parameters::flag;
 use crate::core::response::{WriteResponse, read_response};
 use crate::core::{App, AppState, ownership};
 use crate::cumulocity::request::{PathId, parse_processing_options};
-use crate::http::caller::Caller;
-use crate::http::request::{query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
 

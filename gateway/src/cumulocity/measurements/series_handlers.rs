@@ -9,7 +9,7 @@ use super::chart::{Chart, ChartSpec};
 use super::interval::AggregationInterval;
 use super::parameters;
 use super::statistics::AggregationFunction;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use crate::core::device_data::filter::{ObjectFilter};
 use crate::core::error::ApiError;
@@ -19,8 +19,8 @@ use crate::core::paging::MAX_PAGE_BYTES;
 use crate::core::parameters::{QueryParameters, flag_or, parameter};
 use crate::core::{AppState, ownership};
 use crate::cumulocity::device_data::list_parameters::parse_time_range;
-use crate::http::caller::Caller;
-use crate::http::request::query;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::query;
 use tidegate_store::Snapshot;
 
 /// GET: aggregates a device's series.

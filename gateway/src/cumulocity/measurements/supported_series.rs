@@ -9,7 +9,7 @@ use crate::core::AppState;
 use crate::core::error::ApiError;
 use crate::core::measurements::known_series::{SeriesEntry, load_series};
 use crate::cumulocity::request::PathId;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// GET: lists the device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {

@@ -15,7 +15,9 @@ use super::rest_client::RestClient;
 use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::{NOTIFICATION_TOPIC_PREFIX, TopicConsumer};
 use super::topic_names::topic_hint;
-use crate::access::{ConsumerClaims, Principal, Role};
+use tidegate_server::access::ConsumerClaims;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::telemetry::RefusedPublication;
@@ -27,12 +29,20 @@ use crate::cumulocity::notifications::consumer_login::attach_request;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::consumer::ConsumerKind;
-use crate::mqtt::codec::{
-    IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
-};
-use crate::mqtt::session::{
-    DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SubscribeError, login_revoked,
-};
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::codec::SubscribeRequest;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::session::DeliveryTag;
+use tidegate_server::mqtt::session::Disconnection;
+use tidegate_server::mqtt::session::MqttLogin;
+use tidegate_server::mqtt::session::SendQuota;
+use tidegate_server::mqtt::session::Session;
+use tidegate_server::mqtt::session::SessionEvent;
+use tidegate_server::mqtt::session::SubscribeError;
+use tidegate_server::mqtt::session::login_revoked;
 
 const MAX_TOPICS_PER_CLIENT: usize = 100;
 const MAX_CONSUMER_NAME_CHARS: usize = 255;

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 
 use super::rest_client::{RequestFailure, RestClient};
 use super::topic_names::PERSISTENT;
-use crate::access::accounts::device_user_name;
+use tidegate_server::access::accounts::device_user_name;
 use tidegate_base::message::Tenant;
 use crate::core::App;
 use crate::core::devices::connections::DeviceConnectionGuard;

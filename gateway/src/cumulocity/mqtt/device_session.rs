@@ -16,8 +16,10 @@ use super::smartrest::{DOWNSTREAM_TOPIC, ERROR_TOPIC as ROW_ERRORS};
 use super::topic_consumer::UNTRACKED;
 use tidegate_base::telemetry::LogThrottle;
 use crate::core::App;
-use crate::mqtt::codec::{IncomingPublication, SubscriptionOptions};
-use crate::mqtt::session::{OutgoingPublication, SessionEvent};
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::session::OutgoingPublication;
+use tidegate_server::mqtt::session::SessionEvent;
 
 /// The topics on which devices receive replies.
 const REPLY_TOPICS: [&str; 6] =

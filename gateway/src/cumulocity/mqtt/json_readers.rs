@@ -19,9 +19,11 @@ use tidegate_base::telemetry::messages_dropped;
 use crate::core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::backlog::TopicKey;
-use crate::mqtt::codec::{Reason, ReasonCode};
-use crate::mqtt::message::QUEUE_ENTRY_BYTES;
-use crate::mqtt::session::{OutgoingPublication, SessionEvent};
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::message::QUEUE_ENTRY_BYTES;
+use tidegate_server::mqtt::session::OutgoingPublication;
+use tidegate_server::mqtt::session::SessionEvent;
 
 /// Follows the subscription's name in the MQTT topic.
 pub(super) const DASHBOARD_TOPIC_SUFFIX: &str = "/json";

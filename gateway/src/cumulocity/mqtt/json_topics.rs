@@ -17,7 +17,8 @@ use tidegate_base::json::JsonLimits;
 use tidegate_base::json::for_each_element;
 use crate::core::App;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
-use crate::http::request::{encode_path_segment, json_limits};
+use tidegate_server::http::request::encode_path_segment;
+use tidegate_server::http::request::json_limits;
 
 /// The field that identifies the source by its external id.
 const EXTERNAL_SOURCE: &str = "externalSource";

@@ -13,9 +13,14 @@ use futures_util::future::BoxFuture;
 use super::consumer_session::ClientSession;
 use super::device_identity::serial_from_client_id;
 use super::rest_client::RestClient;
-use crate::access::accounts::device_user_name;
-use crate::access::limits::ConnectionOwner;
-use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, DEFAULT_TENANT, Principal, SessionLogin};
+use tidegate_server::access::accounts::device_user_name;
+use tidegate_server::access::limits::ConnectionOwner;
+use tidegate_server::access::AuthError;
+use tidegate_server::access::ConsumerClaims;
+use tidegate_server::access::ConsumerTokenError;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::Principal;
+use tidegate_server::access::SessionLogin;
 use tidegate_base::json::MAX_NAME_CHARS;
 use tidegate_base::json::is_too_long;
 use tidegate_base::message::Tenant;
@@ -23,9 +28,14 @@ use crate::broker::{BrokerSession, RefusingSession};
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::cumulocity::notifications::token_handlers::count_refused_login;
-use crate::mqtt::client_ids::ClientIds;
-use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
-use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
+use tidegate_server::mqtt::client_ids::ClientIds;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::session::MqttLogin;
+use tidegate_server::mqtt::session::OpenedSession;
+use tidegate_server::mqtt::session::Session;
+use tidegate_server::mqtt::session::SessionFactory;
 
 /// Creates users for devices that log in with a certificate.
 pub trait DeviceRegistrar: Send + Sync {

@@ -19,7 +19,7 @@ use crate::core::error::ApiError;
 use crate::core::events::event::Event;
 use crate::core::measurements::measurement::Measurement;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Parsed objects of one API that have not been ingested yet.
 pub(super) enum ObjectBatch {

@@ -19,7 +19,7 @@ use super::topic_names::PERSISTENT;
 use tidegate_base::json;
 use crate::core::App;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
-use crate::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
 
 /// The topics on which devices get operations as JSON.
 pub(super) const JSON_TOPICS: [&str; 2] = ["devicecontrol/notifications", "notification/operations"];

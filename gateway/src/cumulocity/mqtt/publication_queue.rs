@@ -30,7 +30,8 @@ use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::text::text_encoding::decode;
 use crate::broker::is_reserved;
 use crate::core::App;
-use crate::mqtt::codec::{IncomingPublication, Reason};
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::Reason;
 
 const MAX_BATCH_PUBLICATIONS: usize = 256;
 /// Batches of new objects are small, because one is parsed while others are being stored, and each is acknowledged as a
@@ -157,7 +158,7 @@ impl PublicationQueue {
         }
     }
 
-    /// See [`crate::mqtt::session::Session::expedite`].
+    /// See [`tidegate_server::mqtt::session::Session::expedite`].
     pub(super) fn expedite(&mut self) {
         self.is_awaited = !self.unfinished_is_qos0.is_empty();
     }

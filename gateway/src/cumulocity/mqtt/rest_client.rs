@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
 use super::object_batch::ObjectBatch;
-use crate::access::SessionLogin;
+use tidegate_server::access::SessionLogin;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::parse_pruned;
@@ -32,11 +32,12 @@ use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};
 use tidegate_engine::backlog::MissedTopics;
 use tidegate_engine::backlog::QuotaExceeded;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
-use crate::http::problem::ProblemKind;
-use crate::http::request::json_limits;
-use crate::mqtt::codec::{Reason, ReasonCode};
-use crate::mqtt::session::login_revoked;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::session::login_revoked;
 
 pub(super) const MAX_PAGE_SIZE: usize = 2_000;
 /// A stored object is read without the fragments that would take its tree beyond this size, which is about 8 MB.

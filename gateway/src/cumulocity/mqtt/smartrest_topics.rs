@@ -7,7 +7,7 @@ use super::smartrest::{
 };
 use super::topic_names::{PERSISTENT, RowTopic};
 use crate::core::devices::external_id_index::SERIAL_TYPE;
-use crate::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::Reason;
 
 impl RowTopic {
     /// Executes the rows of a batch of publications. A payload that was too large is `None`.

@@ -9,8 +9,11 @@ use crate::core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::delivery::Delivery;
 use tidegate_engine::writer::AttachError;
-use crate::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions};
-use crate::mqtt::session::{DeliveryTag, OutgoingPublication};
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::session::DeliveryTag;
+use tidegate_server::mqtt::session::OutgoingPublication;
 use tidegate_store::StoreError;
 
 /// The MQTT topic of a subscription is this prefix followed by the subscription's name.

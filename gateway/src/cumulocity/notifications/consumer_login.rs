@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::ConsumerClaims;
+use tidegate_server::access::ConsumerClaims;
 use crate::core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::backlog::TopicKey;

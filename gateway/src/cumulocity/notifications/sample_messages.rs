@@ -24,7 +24,7 @@ use crate::core::operations::operation::Operation;
 use crate::core::paging::{MAX_PAGE_BYTES, PageRequest};
 use crate::core::subscriptions::subscription::Subscription;
 use crate::cumulocity::inventory::search;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
 pub async fn newest_matching(

@@ -22,8 +22,12 @@ use crate::core::subscriptions::subscription_changes;
 use crate::core::{App, AppState};
 use crate::cumulocity::request::PathId;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
-use crate::http::caller::Caller;
-use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 const PATH: &str = "/notification2/subscriptions";
 

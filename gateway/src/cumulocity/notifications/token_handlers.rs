@@ -7,7 +7,11 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 
 use super::consumer_login::token_topic;
-use crate::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::ClientConnection;
+use tidegate_server::access::ConsumerClaims;
+use tidegate_server::access::ConsumerTokenError;
+use tidegate_server::access::Role;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
@@ -15,8 +19,12 @@ use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::check_name;
 use crate::core::{App, AppState};
-use crate::http::caller::{Caller, client_connection};
-use crate::http::request::{json_limits, parameter, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::caller::client_connection;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 /// The lifetime of a token if the request specifies none.
 const DEFAULT_LIFETIME_MINUTES: u64 = 1440;

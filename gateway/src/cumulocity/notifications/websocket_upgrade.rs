@@ -15,11 +15,12 @@ use tidegate_base::telemetry::ConnectionGuard;
 use crate::core::AppState;
 use crate::core::error::ApiError;
 use tidegate_engine::delivery::Delivery;
-use crate::http::caller::client_connection;
-use crate::http::consumer_websocket::WebSocketOptions;
-use crate::http::problem::Problem;
-use crate::http::request::query;
-use crate::http::{consumer_websocket, websocket_upgrade};
+use tidegate_server::http::caller::client_connection;
+use tidegate_server::http::consumer_websocket::WebSocketOptions;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::query;
+use tidegate_server::http::consumer_websocket;
+use tidegate_server::http::websocket_upgrade;
 
 /// Maximum length of the `consumer` parameter.
 const MAX_MEMBER_NAME_CHARS: usize = 255;

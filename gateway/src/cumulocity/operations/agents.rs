@@ -15,8 +15,8 @@ use crate::core::paging::MAX_PAGE_BYTES;
 use crate::core::parameters::QueryParameters;
 use crate::cumulocity::device_data::list_parameters::id_parameter;
 use crate::cumulocity::inventory::external_id_json;
-use crate::http::caller::Caller;
-use crate::http::request::acquire_list_connection;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::acquire_list_connection;
 
 /// The parameter that names an agent.
 pub(crate) const AGENT_PARAMETER: &str = "agentId";

@@ -8,7 +8,7 @@ use hyper::http::Extensions;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::{agents, parameters};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::core::device_data::deletion::DeletableObject as _;
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::device_data::list::matching_ids;
@@ -23,8 +23,9 @@ use crate::cumulocity::device_data::get_handlers::ObjectPage;
 use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
 use crate::cumulocity::request::PathId;
-use crate::http::caller::Caller;
-use crate::http::request::{json_limits, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::query;
 
 const API: &ObjectApi = &ObjectApi {
     kind: Operation::KIND,

@@ -38,7 +38,7 @@ use tidegate_base::locks::KeyedLocks;
 use crate::core::App;
 use crate::core::devices::hierarchy::InventoryIndex;
 use tidegate_engine::writer::Writer;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_engine::output::formats::cumulocity::UplinkFactory;
 use tidegate_engine::output::formats::cumulocity::UplinkSpec;
 use tidegate_engine::output::transport::BatchTransport;

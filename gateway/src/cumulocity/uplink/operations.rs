@@ -32,8 +32,8 @@ use crate::core::operations::operation;
 use crate::core::operations::operation::{FAILED, Operation, PENDING};
 use crate::core::operations::storage::{store_new, store_update};
 use crate::core::processing_mode::ProcessingOptions;
-use crate::http::caller::Caller;
-use crate::http::request::json_limits;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
 use tidegate_store::Statement;
 
 const PATH: &str = "/devicecontrol/operations";

@@ -9,17 +9,23 @@ use serde_json::{Value, json};
 
 use super::api_clients::{ApiClient, ApiClientCredentials, ApiClientError};
 use super::permissions::Permissions;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::time::timestamps;
 use crate::dsh::DshStateExtractor;
 use crate::dsh::error::Error;
-use crate::http::caller::Caller;
-use crate::http::json_response::{created, ok};
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::created;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 const PATH: &str = "/tidegate/v1/api-clients";
 const ROLE: Role = Role::TidegateStreamAdmin;

@@ -12,7 +12,7 @@ use sqlx::{Row as _, SqlitePool};
 use tokio::sync::Mutex;
 
 use super::permissions::Permissions;
-use crate::access::generate_password;
+use tidegate_server::access::generate_password;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;

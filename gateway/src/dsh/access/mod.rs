@@ -18,7 +18,7 @@ use self::api_clients::ApiClients;
 use self::endpoint::{Endpoint, TlsPorts};
 use self::rate_limiter::PublishRateLimiter;
 use self::tokens::TokenIssuer;
-use crate::access::SigningKey;
+use tidegate_server::access::SigningKey;
 use tidegate_base::clock::Clock;
 use tidegate_base::config;
 use tidegate_base::locks::KeyedLocks;

@@ -17,17 +17,20 @@ use super::token_restriction::{
     MAX_REST_TOKEN_SECONDS, MqttTokenRequest, TokenRestriction, reject_relexp, seconds_field, text_field,
 };
 use super::tokens::{MAX_TOKEN_BYTES, MessagingTokenError, RestClaims};
-use crate::access::limits::ConnectionOwner;
-use crate::access::{ClientConnection, LoginTokens};
+use tidegate_server::access::limits::ConnectionOwner;
+use tidegate_server::access::ClientConnection;
+use tidegate_server::access::LoginTokens;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::for_each_field;
 use crate::dsh::error::Error;
 use crate::dsh::{DshState, DshStateExtractor};
-use crate::http::caller::{BaseUrl, client_connection};
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::read_body;
+use tidegate_server::http::caller::BaseUrl;
+use tidegate_server::http::caller::client_connection;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::read_body;
 
 /// Large enough for any request whose claims fit into a token.
 const MAX_BODY_BYTES: usize = 2 * MAX_TOKEN_BYTES;

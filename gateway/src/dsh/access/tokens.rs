@@ -15,7 +15,9 @@ use super::api_clients::{ApiClient, ApiClients};
 use super::endpoint::Endpoint;
 use super::permissions::Permissions;
 use super::token_restriction::{CustomClaims, MqttTokenGrant, TokenRestriction};
-use crate::access::{JwtCodec, SigningKey, is_unexpired};
+use tidegate_server::access::JwtCodec;
+use tidegate_server::access::SigningKey;
+use tidegate_server::access::is_unexpired;
 use tidegate_base::clock::Clock;
 
 /// A token must fit into the headers of an HTTP request.
@@ -120,7 +122,7 @@ struct AdvertisedPorts {
 }
 
 impl TokenIssuer {
-    /// Uses the keys of [`crate::access::KeyKind::MessagingRest`] and [`crate::access::KeyKind::MessagingMqtt`].
+    /// Uses the keys of [`tidegate_server::access::KeyKind::MessagingRest`] and [`tidegate_server::access::KeyKind::MessagingMqtt`].
     /// Setting `clock` forward does not shorten the lifetime of a token.
     #[must_use]
     pub(crate) fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {

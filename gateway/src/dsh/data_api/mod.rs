@@ -17,8 +17,9 @@ use super::access::token_handlers::{bearer_token, count_login, refuse_missing_cr
 use super::access::tokens::MqttClaims;
 use super::error::Error;
 use super::streams::Stream;
-use crate::http::caller::client_connection;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::caller::client_connection;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 
 /// Extractor that verifies the request's MQTT token.
 pub(crate) struct AuthenticatedClient(MqttClaims);

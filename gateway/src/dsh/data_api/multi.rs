@@ -21,10 +21,12 @@ use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::token_handlers::invalid_request;
 use crate::dsh::error::Error;
 use crate::dsh::{DshState, DshStateExtractor};
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{PathParams, read_body};
-use crate::http::response_budget::SafeToRetry;
-use crate::mqtt::topics::check_filter;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::read_body;
+use tidegate_server::http::response_budget::SafeToRetry;
+use tidegate_server::mqtt::topics::check_filter;
 
 const MAX_BODY_BYTES: usize = 64 << 10;
 const MAX_FILTERS: usize = 100;

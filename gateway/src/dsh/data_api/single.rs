@@ -16,8 +16,11 @@ use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
 use crate::dsh::streams::{NewPublication, StreamPublisher};
 use crate::dsh::{DshState, DshStateExtractor};
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{PathParams, query, read_bytes};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_bytes;
 
 /// POST: publishes a value, which becomes the latest one unless `retained` is false.
 pub(crate) async fn publish(

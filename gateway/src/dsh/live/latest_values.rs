@@ -8,7 +8,12 @@ use std::sync::Arc;
 
 use super::wildcards::{PublicationKey, expand};
 use crate::dsh::log::{Qos, StreamPublication};
-use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, value_bytes};
+use tidegate_server::mqtt::topics::ARC_BYTES;
+use tidegate_server::mqtt::topics::Keyed;
+use tidegate_server::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::ValueSet;
+use tidegate_server::mqtt::topics::fits_limit;
+use tidegate_server::mqtt::topics::value_bytes;
 
 /// The latest value of a key.
 #[derive(Debug)]

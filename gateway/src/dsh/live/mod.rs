@@ -28,8 +28,10 @@ pub(crate) use self::wildcards::for_each_match;
 use super::access::permissions::TOPIC_PREFIX;
 use super::log::StreamPublication;
 use tidegate_base::telemetry::messages_dropped;
-use crate::mqtt::codec::publish_packet;
-use crate::mqtt::topics::{TopicFilter, TopicTree, compare_keys};
+use tidegate_server::mqtt::codec::publish_packet;
+use tidegate_server::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::TopicTree;
+use tidegate_server::mqtt::topics::compare_keys;
 
 /// Keys examined per lock acquisition. A scan blocks all other activity on the stream.
 const KEYS_PER_LOCK: usize = 256;

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::latest_values::ScanCursor;
 use crate::dsh::log::{Qos, StreamPublication};
-use crate::mqtt::topics::TopicTree;
+use tidegate_server::mqtt::topics::TopicTree;
 
 /// Limits on the number and total size of queued packets.
 const MAX_PACKETS: usize = 4_096;

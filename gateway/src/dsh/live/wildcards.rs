@@ -1,7 +1,10 @@
 //! Wildcard publications: which filters a key like `a/#` matches, and on which topic it is delivered. Wildcards in
 //! filters follow the ordinary MQTT rules.
 
-use crate::mqtt::topics::{TopicFilter, TopicTree, check_name, is_plain};
+use tidegate_server::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::TopicTree;
+use tidegate_server::mqtt::topics::check_name;
+use tidegate_server::mqtt::topics::is_plain;
 
 /// The key of a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,7 +153,8 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::mqtt::topics::{MAX_NAME_BYTES, check_filter};
+    use tidegate_server::mqtt::topics::MAX_NAME_BYTES;
+    use tidegate_server::mqtt::topics::check_filter;
 
     /// The full topic in stream `s`.
     fn full_topic(topic: &[&str]) -> String {

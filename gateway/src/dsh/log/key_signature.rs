@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
     use crate::dsh::live::{PublicationKey, for_each_match};
-    use crate::mqtt::topics::TopicTree;
+    use tidegate_server::mqtt::topics::TopicTree;
 
     #[test]
     fn stored_format_is_stable() {

@@ -25,7 +25,8 @@ pub(crate) use self::record::RecordLocation;
 pub(crate) use self::record::StreamPublication;
 use tidegate_engine::writer;
 use tidegate_engine::writer::BackgroundJobError;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 use tidegate_store::StoreError;
 
 /// The log of one stream, independent of the storage backend.

@@ -10,7 +10,9 @@ use tidegate_base::telemetry::messages_dropped;
 use crate::dsh::live::{InboxItem, MissedRanges, PublicationKey, SubscriberInbox, for_each_match, may_be_dropped};
 use crate::dsh::log::{LogMark, LogRecord, RecordLocation};
 use crate::dsh::streams::{Stream, StreamRegistry};
-use crate::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, TopicTree, estimated_bytes};
+use tidegate_server::mqtt::topics::MAX_CLIENT_FILTER_BYTES;
+use tidegate_server::mqtt::topics::TopicTree;
+use tidegate_server::mqtt::topics::estimated_bytes;
 use tidegate_store::StoreError;
 
 /// The limit on the subscriptions of one client.

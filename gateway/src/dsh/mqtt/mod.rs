@@ -13,10 +13,15 @@ use self::session::DshSession;
 use super::DshState;
 use super::access::token_handlers::count_refused_token;
 use super::access::tokens::MessagingTokenError;
-use crate::access::limits::ConnectionOwner;
-use crate::mqtt::client_ids::ClientIds;
-use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
-use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
+use tidegate_server::access::limits::ConnectionOwner;
+use tidegate_server::mqtt::client_ids::ClientIds;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::ReasonCode;
+use tidegate_server::mqtt::session::MqttLogin;
+use tidegate_server::mqtt::session::OpenedSession;
+use tidegate_server::mqtt::session::Session;
+use tidegate_server::mqtt::session::SessionFactory;
 
 /// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
 pub struct DshSessionFactory(pub(crate) Arc<DshState>);

@@ -18,9 +18,16 @@ use crate::dsh::limits::MAX_PAYLOAD_BYTES;
 use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
-use crate::mqtt::codec::{IncomingPublication, Reason, SubscribeRequest};
-use crate::mqtt::session::{DeliveryTag, DrainContext, SendQuota, Session, SessionEvent, SubscribeError};
-use crate::mqtt::topics::check_filter;
+use tidegate_server::mqtt::codec::IncomingPublication;
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::codec::SubscribeRequest;
+use tidegate_server::mqtt::session::DeliveryTag;
+use tidegate_server::mqtt::session::DrainContext;
+use tidegate_server::mqtt::session::SendQuota;
+use tidegate_server::mqtt::session::Session;
+use tidegate_server::mqtt::session::SessionEvent;
+use tidegate_server::mqtt::session::SubscribeError;
+use tidegate_server::mqtt::topics::check_filter;
 
 pub(super) struct DshSession {
     app: Arc<DshState>,

@@ -3,7 +3,7 @@
 use tidegate_base::json::InvalidInput;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::live::check_key;
-use crate::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::check_filter;
 
 /// Checks the key of a new record.
 pub(super) fn check_record_key(key: &str) -> Result<(), InvalidInput> {

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use super::query_parameters::{check_parameter_names, parse_page_size};
 use tidegate_base::json::InvalidInput;
 use crate::dsh::live::{ScanCursor, check_key};
-use crate::http::request::parameter;
+use tidegate_server::http::request::parameter;
 
 pub(super) struct LatestPageRequest {
     pub(super) after: Option<ScanCursor>,

@@ -11,8 +11,8 @@ use crate::dsh::live::{PublicationKey, for_each_match};
 use crate::dsh::log::envelope::KeyEnvelope;
 use crate::dsh::log::{EXTERNAL_ORIGIN, LogMark, LogRecord, ReadPosition, RecordLocation, SearchQuery, SearchResult};
 use crate::dsh::streams::Stream;
-use crate::http::request::parameter;
-use crate::mqtt::topics::TopicTree;
+use tidegate_server::http::request::parameter;
+use tidegate_server::mqtt::topics::TopicTree;
 use tidegate_store::StoreError;
 
 const PARAMETERS: [&str; 7] = ["origin", "partition", "offset", "after", "key", "max", "follow"];

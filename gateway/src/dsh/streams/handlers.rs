@@ -9,16 +9,20 @@ use hyper::http::request::Parts;
 use serde_json::{Value, json};
 
 use super::{Stream, StreamSettings};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
 use crate::dsh::{DshState, DshStateExtractor};
-use crate::http::caller::Caller;
-use crate::http::json_response::{created, ok};
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::created;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 
 const PATH: &str = "/tidegate/v1/streams";
 const ROLE: Role = Role::TidegateStreamAdmin;

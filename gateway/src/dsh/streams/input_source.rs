@@ -4,7 +4,8 @@ use futures_util::future::BoxFuture;
 use prost::Message as _;
 
 use super::StreamRegistry;
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::raw_message::RawMessage;
 use crate::core::error::ApiError;

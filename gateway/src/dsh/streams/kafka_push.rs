@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 
 use super::{NewPublication, Stream, StreamPublisher, StreamRegistry};
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::message::Tenant;
 use crate::dsh::kafka::client::OutgoingRecord;
 use crate::dsh::kafka::{Kafka, TOPIC_PREFIX, parse_topic};

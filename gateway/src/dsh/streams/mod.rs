@@ -25,13 +25,14 @@ use super::log::sqlite::SqliteLogs;
 use super::log::{
     self, LogMark, LogRecord, PublicationSink, RecordLocation, RecordLog, SearchQuery, SearchResult, StreamPublication,
 };
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::Writer;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 use tidegate_store::Value;

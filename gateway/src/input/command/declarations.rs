@@ -17,7 +17,7 @@ use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::operations::executor::executor;
 use crate::input::queue::InputQueue;
 use crate::input::spec::ActiveInput;
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::CommandAcknowledgement;
 use tidegate_plugin::PluginError;
 use tidegate_plugin::SettableDeclaration;

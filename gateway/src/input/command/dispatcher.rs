@@ -21,7 +21,7 @@ use tidegate_base::message::Tenant;
 use crate::broker::Outbound;
 use crate::input::CommandMessage;
 use crate::input::driver::commands::DriverResult;
-use crate::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::transmission::Ticket;
 use tidegate_plugin::Confirmation;
 use tidegate_plugin::WaitingCommand;
 

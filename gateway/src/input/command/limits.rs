@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::model::Command;
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::message::Tenant;
 
 /// A large command counts as several, so that the count also limits memory.

@@ -20,8 +20,8 @@ use crate::core::error::ApiError;
 use crate::core::operations::executor::{COMMAND_FRAGMENT, CommandExecutor, Requester, SET_VALUE_FRAGMENT};
 use crate::core::operations::operation::Operation;
 use crate::core::operations::storage::check_device;
-use crate::http::problem::Problem;
-use crate::http::request::json_limits;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::json_limits;
 use tidegate_store::Statement;
 
 /// How long a cancellation waits for its commit.

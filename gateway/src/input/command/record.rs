@@ -15,7 +15,7 @@ use crate::core::device_data::object::stored_text;
 use crate::core::operations::executor::COMMAND_FRAGMENT;
 use crate::core::operations::operation::{FAILED, Operation, PENDING, SUCCESSFUL};
 use crate::core::operations::storage;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_plugin::DeviceValue;
 
 const FAILURE_REASON: &str = "failureReason";

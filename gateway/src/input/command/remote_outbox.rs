@@ -15,7 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use tidegate_base::clock::Clock;
-use crate::mqtt::transmission::{Outbound, Ticket, Transmission};
+use tidegate_server::mqtt::transmission::Outbound;
+use tidegate_server::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::transmission::Transmission;
 
 /// At this limit, the broker evidently sends no echoes, and all are forgotten.
 const MAX_EXPECTED_ECHOES: usize = 16_384;

@@ -22,7 +22,7 @@ use crate::core::operations::storage;
 use crate::core::processing_mode::ProcessingOptions;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::WriteEffect;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,15 +7,17 @@
 //! The gateway cannot tell a driver's reads from its writes. So an operator grants the address, the driver's version
 //! and its settings together, by saving the input, and nobody else can change any of them.
 
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use crate::broker::is_reserved;
 use crate::core::App;
 use crate::core::error::ApiError;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 use crate::input::spec::{ActiveInput, InputSpec};
-use crate::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::check_filter;
 
 impl ActiveInput {
     /// Checks and records the rights of the user who replaces `previous` with this definition.

@@ -14,7 +14,7 @@ use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::value_names;
 use crate::input::handle::Input;
 use crate::input::registry::Inputs;
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::DeviceValue;
 use tidegate_plugin::EncodeRequest;
 use tidegate_plugin::EncodedCommand;

@@ -21,7 +21,7 @@ use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::update::update_object;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::worker::devices::{DevicePlan, described_device};
 use tidegate_plugin::AnnouncedDevice;
 use tidegate_plugin::SourceDirectory as _;

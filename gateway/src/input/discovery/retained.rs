@@ -22,7 +22,7 @@ use tidegate_engine::writer::Change;
 use tidegate_engine::writer::WriteError;
 use crate::input::worker::commit::BatchCommitter;
 use crate::input::worker::devices::parse_objects;
-use crate::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::TopicFilter;
 use tidegate_plugin::Binding;
 use tidegate_plugin::PluginFault;
 use tidegate_plugin::PluginInstance;

@@ -20,7 +20,7 @@ use super::format::DiscoveryFormat;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use crate::core::App;
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;
 

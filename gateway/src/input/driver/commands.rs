@@ -10,7 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::mqtt::transmission::{Ticket, Transmission};
+use tidegate_server::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::transmission::Transmission;
 use tidegate_plugin::Confirmation;
 use tidegate_plugin::WaitingCommand;
 

@@ -10,7 +10,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use crate::core::error::ApiError;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 
 const MAX_OPEN_QUERIES: usize = 8;
 const MAX_REQUEST_BYTES: usize = 16 << 10;

@@ -13,8 +13,8 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::raw_message::RawProperty;
 use crate::broker::{DurableSubscriber, Handover, Publisher};
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::codec::readable_properties;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::codec::readable_properties;
+use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;
 
 /// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones

@@ -42,7 +42,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::Writer;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use tidegate_plugin::SourceKey;
 use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;

@@ -2,12 +2,12 @@
 
 use futures_util::future::BoxFuture;
 
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use crate::core::error::ApiError;
 use tidegate_engine::writer::WriteError;
-use crate::mqtt::topics::TopicTree;
+use tidegate_server::mqtt::topics::TopicTree;
 use tidegate_store::StoreError;
 
 /// Gives inputs access to the gateway's streams.

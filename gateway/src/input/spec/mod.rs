@@ -23,7 +23,7 @@ use tidegate_engine::subscription_extension::CanarySpec;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::PluginLoadError;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
-use crate::mqtt::topics::check_filter;
+use tidegate_server::mqtt::topics::check_filter;
 use tidegate_plugin::PluginId;
 use tidegate_plugin::PluginInstance;
 use tidegate_plugin::SourceKey;

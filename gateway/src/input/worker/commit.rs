@@ -19,7 +19,7 @@ use crate::core::mixed_batch::store_objects;
 use tidegate_engine::writer::Change;
 use tidegate_engine::writer::LateRows;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::command::served_devices::ServedDevices;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;

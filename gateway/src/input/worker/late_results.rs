@@ -15,7 +15,7 @@ use crate::core::App;
 use crate::core::devices::storage;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::ParsedObject;
-use crate::http::request::json_limits;
+use tidegate_server::http::request::json_limits;
 
 /// A decoded message that had been set aside.
 pub(crate) struct LateMessage {

@@ -46,7 +46,7 @@ use super::status::loop_detection;
 use crate::core::error::ApiError;
 use tidegate_engine::plugin_state::StateTable;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::StoreError;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.

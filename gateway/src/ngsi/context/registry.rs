@@ -19,7 +19,7 @@ use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::Writer;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::header_tenant_name;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::query_parameters::QueryParameters;
 use super::scan::{Candidates, EntityScan, EntitySearch};
 use super::type_index;
-use crate::http::request::PathParams;
+use tidegate_server::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::{Error, ErrorKind};

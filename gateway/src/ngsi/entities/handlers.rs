@@ -14,8 +14,9 @@ use super::{EntityChange, StoredEntity, commit_changes, listing};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::write_field;
 use tidegate_base::time::timestamps;
-use crate::http::problem::{Problem, ProblemKind as Common};
-use crate::http::request::PathParams;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind as Common;
+use tidegate_server::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::parse::{EntityFragment, EntityParser, NewInstance, NullPolicy};
 use crate::ngsi::entity_model::render::EntityFormat;
@@ -246,7 +247,7 @@ async fn handle_entity_write(
     // Use expanded names, since the response has no context.
     let not_updated = outcome.not_updated.iter().map(|(name, reason)| json!({"attributeName": name, "reason": reason}));
     let body = json!({"updated": outcome.updated, "notUpdated": not_updated.collect::<Vec<_>>()});
-    Ok(caller.response((StatusCode::MULTI_STATUS, crate::http::json_response::ok(&body))))
+    Ok(caller.response((StatusCode::MULTI_STATUS, tidegate_server::http::json_response::ok(&body))))
 }
 
 /// PATCH `attrs/{name}`: updates the given fields of an attribute and keeps the others.

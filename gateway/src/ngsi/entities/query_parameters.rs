@@ -7,7 +7,8 @@ use hyper::{HeaderMap, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::listing::EntityPageRequest;
-use crate::http::request::{parameter, query};
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 use crate::ngsi::error::{Error, ErrorKind};
 
 const DEFAULT_LIMIT: usize = 20;

@@ -13,7 +13,7 @@ use sqlx::{QueryBuilder, Row as _};
 use super::type_index::{self, ANY_TYPE};
 use super::{StoredEntity, parse_row};
 use tidegate_base::message::Tenant;
-use crate::http::problem::Problem;
+use tidegate_server::http::problem::Problem;
 use crate::ngsi::NgsiApp;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::Error;

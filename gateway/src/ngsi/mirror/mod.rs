@@ -22,7 +22,7 @@ use super::NgsiApp;
 use super::entities::{EntityChange, StoredEntity, prepare_changes, settle_throttled};
 use super::error::Error;
 use super::visibility::MIRRORED_ID_PREFIX as ID;
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_client::endpoint::PushEndpoint;
 use tidegate_client::failure::PushFailure;

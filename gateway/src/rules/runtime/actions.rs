@@ -18,7 +18,7 @@ use crate::core::reported::{Arrival, Reaction};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::WriterHealthError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::command::{CommandAction, CommandIssuer, CommandRequest, CommandState, RuleResult, StagedCommands};
 use tidegate_plugin::DeviceValue;
 use crate::rules::logic::{Cause, CommandResult, Effect, Event, Firing};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::rule_set::RuleSet;
-use crate::access::DEFAULT_TENANT;
+use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use crate::core::App;

@@ -12,7 +12,7 @@ use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::reported::ValueReport;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::generated_device;
 use crate::rules::logic::{Freshness, Report};
 use crate::rules::spec::Name;

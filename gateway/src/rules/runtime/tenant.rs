@@ -26,7 +26,7 @@ use crate::core::reported::{Reaction, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::ChainLink;
 use tidegate_engine::writer::CommitChain;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::command::{RuleResult, StagedCommands, delete_statements};
 use crate::rules::logic::Event;
 use tidegate_store::Statement;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{ActionKind, Rule, RuleSpec, ValueRef, Write, find_loop};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::spec;
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::DeviceValue;
 
 /// Parses TOML in which `;` also ends a line.

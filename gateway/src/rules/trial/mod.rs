@@ -39,7 +39,7 @@ use crate::core::csv_readings::CsvTable;
 use crate::core::error::ApiError;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
-use crate::http::problem::Problem;
+use tidegate_server::http::problem::Problem;
 use tidegate_plugin::RuleMode;
 use tidegate_plugin::World;
 

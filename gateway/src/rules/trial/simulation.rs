@@ -10,7 +10,7 @@ use super::report::RuleTrialReport;
 use super::sample::SampleSource;
 use crate::core::csv_readings::Sample;
 use crate::core::error::ApiError;
-use crate::http::problem::Problem;
+use tidegate_server::http::problem::Problem;
 use crate::rules::logic::{Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::rules::spec::{Rule, Trigger};
 use tidegate_store::StoreError;

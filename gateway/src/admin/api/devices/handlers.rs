@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::DEVICES_PATH;
 use super::device_json::render_device;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
@@ -25,9 +25,13 @@ use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::parameters::{flag, parse_flag};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::cumulocity::inventory::search::parse_ids;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 /// GET: lists a page of devices, sorted by name.
 pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {

@@ -9,7 +9,7 @@ use hyper::StatusCode;
 use serde_json::json;
 
 use super::{CHARTS_PATH, PINS_PATH};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::support::request_body::read_object;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json;
@@ -21,10 +21,13 @@ use crate::core::devices::listing;
 use crate::core::devices::pinned_charts::{self, ChartSpec, MAX_CHARTS};
 use crate::core::devices::pins::{self, MAX_PINS};
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, json_limits, read_body};
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [

@@ -19,17 +19,18 @@ use super::FAILURE_PREFIX;
 use super::format::TableWriter;
 use super::parameters::HistoryRequest;
 use super::values::{self, ResolvedValue};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::time::timestamps::format_ms;
 use crate::core::error::ApiError;
 use crate::core::history_query::reader::SNAPSHOT_TIME;
 use crate::core::history_query::table::{HistoryTable, TableEvent};
-use crate::http::caller::Caller;
-use crate::http::keep_alive::EndlessResponse;
-use crate::http::problem::Problem;
-use crate::http::request::{parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 use tidegate_store::Snapshot;
 
 const LIMITS: StreamLimits = StreamLimits {

@@ -16,7 +16,7 @@ use crate::core::devices::address::split_value_address;
 use crate::core::history_query::aggregate::Aggregate;
 use crate::core::history_query::steps::Steps;
 use crate::core::parameters::{QueryParameters, parse_flag, reject_unknown_parameters};
-use crate::http::request::parameter;
+use tidegate_server::http::request::parameter;
 
 const MAX_VALUES: usize = 200;
 const MAX_NAME_BYTES: usize = 1024;

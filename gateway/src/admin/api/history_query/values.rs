@@ -6,7 +6,7 @@ use std::time::Instant;
 use hyper::StatusCode;
 
 use super::parameters::{HistoryRequest, RequestedValue};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use tidegate_base::reading::ValueName;
 use tidegate_base::text::join_with_or;
 use tidegate_base::text::suggestion;
@@ -18,7 +18,7 @@ use crate::core::history_query::aggregate::Aggregate::{self, Count, First, Incre
 use crate::core::history_query::latest::LatestSearch;
 use crate::core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
 use crate::core::history_query::series_set::{SeriesName, SeriesSet};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::Snapshot;
 use tidegate_store::StoreError;
 

@@ -6,7 +6,7 @@ use crate::admin::api::destinations;
 use crate::admin::api::mqtt::bridges;
 use crate::broker::bridge::BridgeDefinition;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 pub(super) async fn import(
     app: &AdminState,

@@ -15,16 +15,19 @@ use hyper::http::request::Parts;
 use serde_json::json;
 
 use self::document::{ImportRequest, MAX_ITEMS};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use crate::core::error::ApiError;
 use crate::core::parameters::{parse_flag, reject_unknown_parameters};
-use crate::http::caller::{Caller, require_password_login};
-use crate::http::json_response::ok;
-use crate::http::request::{json_limits, query, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::caller::require_password_login;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
 
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";
 

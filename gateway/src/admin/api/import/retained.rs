@@ -8,8 +8,8 @@ use crate::admin::AdminState;
 use tidegate_base::message::Tenant;
 use crate::broker::RetainedImport;
 use crate::core::error::ApiError;
-use crate::mqtt::codec::forwarded_properties;
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::codec::forwarded_properties;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 pub(super) async fn import(
     app: &AdminState,

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::{ImportOutcome, ImportedUser, ItemResult};
-use crate::access::accounts::{Account, AccountError};
-use crate::access::{Role, is_guest, unusable_password_hash};
+use tidegate_server::access::accounts::Account;
+use tidegate_server::access::accounts::AccountError;
+use tidegate_server::access::Role;
+use tidegate_server::access::is_guest;
+use tidegate_server::access::unusable_password_hash;
 use crate::admin::AdminState;
 use crate::admin::cumulocity_api::users::{add_users, user_table};
 use tidegate_base::json::InvalidInput;
 use crate::broker::TopicPermissions;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 pub(super) async fn import(
     app: &AdminState,

@@ -9,15 +9,17 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{INPUTS_PATH, ROLE, find_input, find_readable_input};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use crate::admin::api::support::pagination::{page_response, paginate};
 use tidegate_base::json::InvalidInput;
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 use crate::input::{CatalogEntry, Discovery, DiscoveryFormat, EntryState, Input};
 
 pub const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";

@@ -8,13 +8,13 @@ use hyper::header::CONTENT_TYPE;
 use serde_json::json;
 
 use super::{ROLE, find_input};
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::support::request_body::read_object;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::PathParams;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
 use crate::input::Input;
 
 /// POST `/{name}/query`: passes the body to the driver, and returns its answer. A query can read more of the equipment

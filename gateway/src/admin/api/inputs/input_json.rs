@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::raw_json::render_raw;
 use super::{INPUTS_PATH, ROLE};
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use crate::admin::api::support::read_only::visible_json;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::subscription_extension::PluginRef;

@@ -10,10 +10,10 @@ pub mod serial_ports;
 
 use std::sync::Arc;
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::Input;
 
 pub const INPUTS_PATH: &str = "/tidegate/v1/inputs";

@@ -13,12 +13,12 @@ use axum::response::Response;
 use serde_json::json;
 
 use super::ROLE;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use tidegate_base::json::InvalidInput;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
 use crate::input::{Input, InputSpec};
 
 pub const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::devices::device_json::add_values;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::reading::for_each_reading;
@@ -11,7 +11,7 @@ use crate::core::devices::listing;
 use crate::core::error::ApiError;
 use crate::core::measurements::value_search::CurrentValue;
 use crate::core::{App, ownership};
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::FeedEntry;
 use tidegate_store::FeedValues;
 use tidegate_store::ValueWatcher;

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use axum::routing::get;
 
 use crate::admin::AdminState;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [

@@ -5,7 +5,7 @@ use axum::response::Response;
 use hyper::Uri;
 use serde_json::{Value, json};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use crate::admin::api::inputs::raw_json::add_payload;
 use crate::admin::api::support::pagination::parse_limit;
@@ -14,10 +14,11 @@ use tidegate_base::time::timestamps::format_ms;
 use crate::broker::{LastMessage, MAX_PREVIEW_BYTES, TopicNode};
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{parameter, query};
-use crate::mqtt::topics::check_name;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::mqtt::topics::check_name;
 
 pub(super) const ROLE: Role = Role::TidegateMqttAdmin;
 const MAX_SEARCH_BYTES: usize = 256;

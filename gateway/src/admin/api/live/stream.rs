@@ -23,7 +23,8 @@ use tokio::time::{Instant, sleep};
 use super::device_values::WatchedDevices;
 use super::mqtt_topics::{self, render_message};
 use super::topic_messages::{self, RenderedMessage};
-use crate::access::{AuthError, Principal};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::Principal;
 use crate::admin::api::overview;
 use crate::admin::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -32,10 +33,12 @@ use crate::broker::{LastMessage, RecentCursor};
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
 use tidegate_engine::backlog::TopicWatcher;
-use crate::http::caller::{Caller, bearer_token};
-use crate::http::keep_alive::EndlessResponse;
-use crate::http::request::{parameter, query};
-use crate::mqtt::topics::check_filter;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::caller::bearer_token;
+use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::mqtt::topics::check_filter;
 
 const LIMITS: StreamLimits = StreamLimits {
     per_user: 8,
@@ -231,7 +234,7 @@ fn skipped_line(count: u64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mqtt::message::ApplicationMessage;
+    use tidegate_server::mqtt::message::ApplicationMessage;
 
     #[test]
     fn mqtt_poll_keeps_the_newest_256_kib() {

@@ -10,7 +10,9 @@ use hyper::header::CONTENT_TYPE;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::access::{AuthError, Principal, Role};
+use tidegate_server::access::AuthError;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use crate::admin::api::support::pagination::parse_limit;
 use crate::admin::api::topics::topic_key;
@@ -20,8 +22,10 @@ use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
 use crate::core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::TopicKey;
-use crate::http::caller::Caller;
-use crate::http::request::{PathParams, parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 
 /// A longer body is truncated, and becomes a string.
 const MAX_BODY_BYTES: usize = 64 << 10;

@@ -6,7 +6,7 @@ use hyper::Uri;
 use hyper::header::CONTENT_TYPE;
 use serde_json::json;
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::reading::DiscreteValue;
@@ -18,8 +18,10 @@ use crate::core::discrete::rows::list_changes;
 use crate::core::error::ApiError;
 use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::parameters::reject_unknown_parameters;
-use crate::http::caller::Caller;
-use crate::http::request::{PathParams, parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 
 /// GET: lists a page of changes, newest first.
 pub(super) async fn list(

@@ -9,16 +9,17 @@ use hyper::header::LOCATION;
 use metrics::{counter, gauge};
 use serde_json::{Value, json};
 
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::api::support::request_body::read_object;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_label;
 use crate::broker::bridge::{BridgeDefinition, BridgeState, BridgeSummary, Bridges};
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::PathParams;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
 use tidegate_store::StoreError;
 
 pub const BRIDGES_PATH: &str = "/tidegate/v1/bridges";

@@ -7,7 +7,7 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::inputs::raw_json::add_payload;
 use crate::admin::api::support::pagination::{paginate, parse_limit};
 use crate::admin::cumulocity_api::users::user_table;
@@ -22,11 +22,15 @@ use crate::broker::{RetainedSummary, SessionId, SessionSummary, TopicPermissions
 use crate::core::error::ApiError;
 use crate::core::paging::{PageRequest, render_json_page};
 use crate::core::parameters::reject_unknown_parameters;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
-use crate::mqtt::codec::ProtocolVersion;
-use crate::mqtt::topics::TopicFilter;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
+use tidegate_server::http::request::read_body;
+use tidegate_server::mqtt::codec::ProtocolVersion;
+use tidegate_server::mqtt::topics::TopicFilter;
 
 const ROLE: Role = Role::TidegateMqttAdmin;
 const PATH: &str = "/tidegate/v1/mqtt";

@@ -12,10 +12,11 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use crate::broker::check_ordinary_topic;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{json_limits, read_body};
-use crate::mqtt::message::ApplicationMessage;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
+use tidegate_server::mqtt::message::ApplicationMessage;
 
 /// POST `{"topic", "payload" or "payloadBase64", "qos", "retain"}`.
 pub(crate) async fn publish(

@@ -16,9 +16,10 @@ use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::paging::{PageRequest, render_json_page};
 use crate::core::response::read_response;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::query;
 use tidegate_engine::output::dead_letters::DeadLetter;
 
 /// GET: lists a page of dead letters, oldest first.

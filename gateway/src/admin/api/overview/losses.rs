@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::counters::{CounterId, CounterReading, Series};
 use super::history::Rates;
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::api::topics::round_to_hundredths;
 use crate::admin::monitoring::status::{reads_statistics, sees_all_tenants};
 use tidegate_base::message::Tenant;

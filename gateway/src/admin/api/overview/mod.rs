@@ -28,17 +28,19 @@ use self::readings::Readings;
 use self::stored_totals::StoredTotalsCache;
 use super::storage::retention;
 use super::topics::{monitored_statistics, round_to_hundredths};
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::monitoring::endpoint_health::EndpointHealth;
 use crate::admin::monitoring::status;
 use crate::admin::monitoring::store_forecast::StoreUsage;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::time::timestamps::format_ms;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::problem::Problem;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 /// What the overview keeps between requests. It is only in memory.
 #[derive(Default)]

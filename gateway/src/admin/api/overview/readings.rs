@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::counters::{CounterId, CounterReading, Series};
 use super::losses::{self, Loss};
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use crate::admin::AdminState;
 use crate::admin::api::topics::monitored_statistics;
 use crate::admin::monitoring::status;

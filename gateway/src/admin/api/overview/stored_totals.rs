@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tokio::time::timeout;
 
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::monitoring::status;
 use crate::admin::monitoring::store_forecast::StoreUsage;

@@ -35,8 +35,10 @@ use tidegate_engine::subscription_extension::CanarySpec;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
-use crate::http::caller::Caller;
-use crate::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 use tidegate_plugin::World;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

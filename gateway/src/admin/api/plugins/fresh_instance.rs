@@ -13,7 +13,7 @@ use tidegate_base::message::SourceId;
 use crate::core::error::ApiError;
 use crate::core::parameters::parse_flag;
 use tidegate_engine::plugin_state::StateTable;
-use crate::http::request::query;
+use tidegate_server::http::request::query;
 use tidegate_plugin::PluginError;
 use tidegate_plugin::PluginFault;
 use tidegate_plugin::PluginInstance;

@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use hyper::http::request::Parts;
 
 use super::canary_response::CanaryView;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::inputs::{INPUTS_PATH, find_input};
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json::InvalidInput;
@@ -21,8 +21,10 @@ use tidegate_engine::subscription_extension::CanarySpec;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
-use crate::http::caller::Caller;
-use crate::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 use crate::input::{ActiveInput, Input};
 use tidegate_plugin::World;
 

@@ -22,8 +22,8 @@ use crate::core::measurements::measurement::Measurement;
 use crate::core::operations::operation;
 use crate::core::operations::storage::check_device;
 use crate::cumulocity::device_data::posted_objects::parse_posted;
-use crate::http::caller::Caller;
-use crate::http::request::json_limits;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
 
 /// The error that the API would return for an invalid message.
 #[derive(Debug, Deserialize, Serialize)]

@@ -5,7 +5,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use tidegate_base::text::suggestion;
 use crate::core::devices::address::{ambiguous_address, candidates};

@@ -12,9 +12,10 @@ use tidegate_base::time::timestamps::format_ms;
 use tidegate_base::time::timestamps::parse_parameter;
 use crate::core::error::ApiError;
 use crate::core::parameters::reject_unknown_parameters;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 
 const MAX_VALUES: usize = 40;
 

@@ -14,7 +14,8 @@ use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, no_such_rule};
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::api::support::pagination::{page_response, paginate};
 use crate::admin::api::support::read_only::visible_json;
 use crate::admin::api::support::request_body::read_object;
@@ -25,9 +26,11 @@ use crate::core::paging::PageRequest;
 use crate::core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::{PathParams, parameter, query};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::request::parameter;
+use tidegate_server::http::request::query;
 use tidegate_plugin::World;
 use crate::rules::runtime::RuleStatus;
 use crate::rules::spec::RuleSpec;

@@ -10,7 +10,7 @@ pub(crate) mod validation;
 
 use serde_json::Value;
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::core::error::ApiError;
 
 pub const RULES_PATH: &str = "/tidegate/v1/rules";

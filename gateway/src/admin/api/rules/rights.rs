@@ -2,9 +2,11 @@
 //!
 //! Owning a device does not replace a role here, because `*` and an address can later stand for another user's device.
 
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::core::App;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 use crate::rules::spec::{Rule, Write};
 
 pub(super) fn check_rights(app: &App, principal: &Principal, rule: &Rule) -> Result<(), Problem> {

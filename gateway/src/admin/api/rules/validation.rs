@@ -11,7 +11,7 @@ pub(in crate::admin) use super::device_checks::PlannedCommands;
 use super::device_checks::{DeviceChecks, Finding};
 use super::likely_mistakes::{comparison_with_text, likely_mistakes};
 use super::rights::check_rights;
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use crate::admin::AdminState;
 use crate::admin::site::field_errors::{FieldErrors, SitePath};
 use tidegate_base::json::InvalidInput;

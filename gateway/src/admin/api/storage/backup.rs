@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use tidegate_base::time::timestamps;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// The backup is streamed in chunks of this size.
 const CHUNK_BYTES: usize = 256 << 10;

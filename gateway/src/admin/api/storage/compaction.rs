@@ -6,10 +6,10 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use crate::core::error::ApiError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 
 /// POST: streams the progress as lines of JSON. The last line is the result, unless the gateway stops first.
 pub(crate) async fn compact(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::api::support::request_body::read_object;
 use crate::admin::jobs::retention::history_size::{history_tenants, measure};
 use crate::admin::monitoring::store_forecast::{HistoryOutlook, StoreUsage};
@@ -21,10 +21,11 @@ use tidegate_base::time::timestamps;
 use crate::core::error::ApiError;
 use crate::core::parameters::{parse_flag, reject_unknown_parameters};
 use crate::core::retention_period::{RETENTION_KEY, RetentionPeriod};
-use crate::http::caller::Caller;
-use crate::http::json_response::ok;
-use crate::http::request::query;
-use crate::http::routes::{HttpRoute, route};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::query;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::routes::route;
 
 pub const RETENTION_PATH: &str = "/tidegate/v1/retention";
 const ROLE: Role = Role::TidegateOperator;

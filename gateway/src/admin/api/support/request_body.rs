@@ -7,7 +7,8 @@ use crate::admin::AdminState;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::write_field;
 use crate::core::error::ApiError;
-use crate::http::request::{json_limits, read_body};
+use tidegate_server::http::request::json_limits;
+use tidegate_server::http::request::read_body;
 
 /// Returns the body as well-formed JSON, without the `ignored` fields.
 pub(crate) async fn read_object(app: &AdminState, request: Request, ignored: &[&str]) -> Result<String, ApiError> {

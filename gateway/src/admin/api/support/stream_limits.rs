@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::access::Principal;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::access::Principal;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 
 pub(crate) struct StreamLimits {
     pub(crate) per_user: usize,
@@ -83,7 +84,7 @@ mod tests {
 
     use super::*;
     use tidegate_base::message::Tenant;
-    use crate::http::caller::Caller;
+    use tidegate_server::http::caller::Caller;
 
     #[tokio::test]
     async fn tenants_share_the_total_and_a_waiter_gets_the_next_permit() {

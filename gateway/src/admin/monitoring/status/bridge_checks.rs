@@ -1,7 +1,8 @@
 //! The `bridges` lines of the status. What a bridge's queue drops is in the `mqtt` lines, as for any session.
 
 use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, percent, pluralize, tenant_suffix};
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::text::shorten;
 use crate::broker::bridge::BridgeSummary;
 

@@ -5,9 +5,16 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, pluralize, tenant_suffix};
-use crate::access::limits::{ConnectionLimit, Offender};
-use crate::access::refusal_history::{LoginFailure, LoginProtocol, REPEATED_REFUSALS, RefusalGroup, RefusalKey};
-use crate::access::{DEFAULT_TENANT, Principal, Role};
+use tidegate_server::access::limits::ConnectionLimit;
+use tidegate_server::access::limits::Offender;
+use tidegate_server::access::refusal_history::LoginFailure;
+use tidegate_server::access::refusal_history::LoginProtocol;
+use tidegate_server::access::refusal_history::REPEATED_REFUSALS;
+use tidegate_server::access::refusal_history::RefusalGroup;
+use tidegate_server::access::refusal_history::RefusalKey;
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::time::timestamps::format_duration;
@@ -205,8 +212,8 @@ pub(super) fn check_connections(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::refusal_history::RefusalHistory;
-    use crate::http::caller::Caller;
+    use tidegate_server::access::refusal_history::RefusalHistory;
+    use tidegate_server::http::caller::Caller;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

@@ -7,10 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{StatusProblems, abbreviate_list, tenant_suffix};
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::input::{ActiveInput, Input};
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 /// Returns a problem for each input through which a restricted user can write to other devices.
 pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: &Principal) -> StatusProblems {

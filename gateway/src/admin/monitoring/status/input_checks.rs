@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix};
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
 use crate::input::{Input, InputStatistics};

@@ -8,7 +8,10 @@ use super::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
     tenant_suffix,
 };
-use crate::access::{Authenticator, Principal, Role, split_login};
+use tidegate_server::access::Authenticator;
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
+use tidegate_server::access::split_login;
 use tidegate_base::config::MqttConfig;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_duration;

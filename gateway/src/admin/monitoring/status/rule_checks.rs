@@ -1,7 +1,8 @@
 //! The `rules` lines of the status.
 
 use super::{StatusProblems, pluralize, sees_all_tenants, tenant_suffix};
-use crate::access::{Principal, Role};
+use tidegate_server::access::Principal;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use tidegate_base::text::shorten;
 

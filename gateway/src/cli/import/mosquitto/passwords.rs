@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::source::{Findings, SourceLine};
-use crate::access::{check_password_hash, is_guest};
+use tidegate_server::access::check_password_hash;
+use tidegate_server::access::is_guest;
 
 /// The hash of each user.
 pub(super) type PasswordFile = BTreeMap<String, String>;

@@ -12,7 +12,9 @@ use super::config::MosquittoConfig;
 use super::listeners::{MosquittoListener, NamedFile};
 use super::passwords::{self, PasswordFile};
 use super::source::{Findings, SourceLine, describe_failure, read_lines};
-use crate::access::{ANONYMOUS_USER, UNKNOWN_USER, is_guest};
+use tidegate_server::access::ANONYMOUS_USER;
+use tidegate_server::access::UNKNOWN_USER;
+use tidegate_server::access::is_guest;
 use crate::admin::api::import::document::ImportedUser;
 use crate::broker::TopicPermissions;
 

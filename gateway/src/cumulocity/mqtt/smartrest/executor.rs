@@ -22,8 +22,8 @@ use crate::cumulocity::mqtt::device_identity::{DEFAULT_DEVICE_TYPE, DeviceIdenti
 use crate::cumulocity::mqtt::limits::MAX_PAYLOAD_BYTES;
 use crate::cumulocity::mqtt::object_batch::ObjectBatch;
 use crate::cumulocity::mqtt::rest_client::{RefusalExample, RequestFailure};
-use crate::http::problem::ProblemKind;
-use crate::mqtt::codec::Reason;
+use tidegate_server::http::problem::ProblemKind;
+use tidegate_server::mqtt::codec::Reason;
 
 /// The topic on which devices receive operations and replies as rows.
 pub(in crate::cumulocity::mqtt) const DOWNSTREAM_TOPIC: &str = "s/ds";

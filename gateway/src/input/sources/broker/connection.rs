@@ -17,9 +17,9 @@ use tidegate_client::mqtt::PublishProperties;
 use tidegate_client::mqtt::RemoteFilter;
 use tidegate_client::mqtt::RemoteMessage;
 use tidegate_client::mqtt::RetainForwardRule;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::shared_state::SharedState;
 use crate::input::command::remote_outbox::RemoteOutbox;
-use crate::mqtt::transmission::Outbound;
+use tidegate_server::mqtt::transmission::Outbound;
 
 const SUBSCRIBE_ID: u16 = 1;
 const UNSUBSCRIBE_ID: u16 = 2;

@@ -28,7 +28,7 @@ use crate::input::command::remote_outbox::RemoteOutbox;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::input::status::statistics::InputFault;
-use crate::mqtt::topics::filters_overlap;
+use tidegate_server::mqtt::topics::filters_overlap;
 
 /// The delay before offering messages again to a full input or a failing store.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -207,7 +207,7 @@ impl BrokerReader {
     }
 }
 
-/// Uses the names of [`crate::mqtt::codec::readable_properties`].
+/// Uses the names of [`tidegate_server::mqtt::codec::readable_properties`].
 fn raw_properties(properties: PublishProperties) -> Vec<RawProperty> {
     let standard = [
         ("payloadFormatIndicator", properties.payload_format_indicator.map(|format| format.to_string())),

@@ -15,7 +15,7 @@ use crate::core::mixed_batch::store_objects;
 use crate::core::reported::Arrival;
 use tidegate_engine::writer::Change;
 use tidegate_engine::writer::WriteError;
-use crate::http::caller::Caller;
+use tidegate_server::http::caller::Caller;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
 

@@ -14,8 +14,8 @@ use tidegate_client::failure::PushFailure;
 use tidegate_client::failure::PushFailureKind;
 use tidegate_client::http::EndpointClient;
 use tidegate_client::http::drain_response;
-use crate::http::body_budget::BodyReservation;
-use crate::http::shared_state::SharedState;
+use tidegate_server::http::body_budget::BodyReservation;
+use tidegate_server::http::shared_state::SharedState;
 use crate::input::sources::kind::ReaderContext;
 use crate::input::sources::periodic::PeriodicSource;
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use self::reader::StreamReader;
 use super::{InputSource, ReaderContext, SourceKind};
-use crate::access::Principal;
+use tidegate_server::access::Principal;
 use tidegate_base::json::MAX_NAME_CHARS;
 use crate::core::error::ApiError;
 use crate::input::context::InputContext;

@@ -12,7 +12,7 @@ use tidegate_engine::writer::WriteError;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::input::sources::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest};
-use crate::mqtt::topics::TopicTree;
+use tidegate_server::mqtt::topics::TopicTree;
 use tidegate_store::Statement;
 use tidegate_store::StoreError;
 

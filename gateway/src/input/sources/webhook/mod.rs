@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{GeneratedSecret, InputAddress, InputSource, SourceKind, SourceRequest};
-use crate::access::generate_password;
+use tidegate_server::access::generate_password;
 use tidegate_base::json::InvalidInput;
-use crate::http::request::encode_path_segment;
+use tidegate_server::http::request::encode_path_segment;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<WebhookSource>("webhook", "webhook");
 

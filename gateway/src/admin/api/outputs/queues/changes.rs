@@ -8,7 +8,7 @@ use hyper::StatusCode;
 
 use super::limits::check_counts;
 use super::spec::OutputQueueSpec;
-use crate::access::AuthError;
+use tidegate_server::access::AuthError;
 use crate::admin::AdminState;
 use crate::admin::api::topics::store_settings;
 use tidegate_base::process::fault_points;

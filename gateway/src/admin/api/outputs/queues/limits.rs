@@ -1,15 +1,16 @@
 //! Decides how large an output's queue may be, and whether a tenant may have another one.
 
 use super::spec::OutputQueueSpec;
-use crate::access::Role;
+use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::site::queue_policy::{defaults_key, site_defaults};
 use tidegate_base::message::Tenant;
 use crate::core::error::ApiError;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicSettings;
-use crate::http::caller::Caller;
-use crate::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::ProblemKind;
 
 /// Returns the settings to store for a queue. All tenants share the disk, so only an operator gets more than the
 /// tenant's default. Other users may keep what an operator has granted.

@@ -1,0 +1,424 @@
+//! Serves a consumer's WebSocket: sends frames, reads acknowledgements, pings quiet clients, and closes the
+//! connections of those that do not answer.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
+use tidegate_base::telemetry::{LogThrottle, acknowledgements_ignored};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::delivery::{Delivery, ParsedAck};
+use tidegate_engine::writer::Writer;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
+
+use super::metered_socket::{MeteredSocket, UnparsedBytes};
+use crate::access::ClientConnection;
+use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
+
+/// The in-band command that unsubscribes the consumer. The server then closes the connection without a reply.
+const UNSUBSCRIBE: &str = "unsubscribe_subscriber";
+/// Limit on a message from a client. An acknowledgement has only 24 bytes.
+const MAX_INCOMING_BYTES: usize = 64 << 10;
+/// Limit on acknowledgements that are read before they are passed to the writer.
+const MAX_ACKS_PER_READ: usize = 1024;
+/// How long to wait for the peer during the closing handshake.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time between pings on a quiet connection. Proxies commonly close a connection after 60 quiet seconds.
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The options of a consumer's connection.
+#[derive(Clone)]
+pub struct WebSocketOptions {
+    /// The client's network connection.
+    pub peer: ClientConnection,
+    /// The size of the largest message, including those already in the backlog.
+    pub max_frame_bytes: usize,
+    /// The connection is closed after this time without a text message in either direction, a ping or a pong.
+    pub idle_timeout: Duration,
+    /// Cancelled when the gateway stops.
+    pub stopping: CancellationToken,
+}
+
+fn config(frame_bytes: usize) -> WebSocketConfig {
+    WebSocketConfig::default()
+        .max_message_size(Some(MAX_INCOMING_BYTES))
+        .max_frame_size(Some(MAX_INCOMING_BYTES))
+        .read_buffer_size(8 << 10)
+        .write_buffer_size(64 << 10)
+        // Space for one message, plus the pongs for a client that does not read. A client that exceeds it is
+        // disconnected.
+        .max_write_buffer_size(frame_bytes + (1 << 20))
+}
+
+/// Rate limit for log lines about connections, so that a client in a reconnect loop cannot flood the log.
+const MAX_LOG_LINES_PER_SECOND: u32 = 20;
+
+static CONNECTION_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(MAX_LOG_LINES_PER_SECOND));
+/// A separate limit, so that frequent reconnects cannot hide the warning about oversized messages.
+static OVERSIZED_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(MAX_LOG_LINES_PER_SECOND));
+
+/// Why the loop ended.
+enum WebSocketCloseReason {
+    /// The peer sent a close frame, possibly with a code, or ended the stream.
+    ClosedByPeer(Option<CloseCode>),
+    /// The connection broke, or the peer violated the protocol.
+    ConnectionLost(Error),
+    /// The server closes the connection with this code and reason.
+    CloseWith(CloseCode, &'static str),
+    /// The consumer asked to be unsubscribed.
+    Unsubscribe,
+}
+
+/// For the log. Contains no text from the peer.
+impl fmt::Display for WebSocketCloseReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ClosedByPeer(None | Some(CloseCode::Normal | CloseCode::Away | CloseCode::Status)) => {
+                f.write_str("closed by the client")
+            }
+            Self::ClosedByPeer(Some(CloseCode::Size)) => {
+                f.write_str("closed by the client (1009): a message exceeds the client's size limit")
+            }
+            Self::ClosedByPeer(Some(code)) => write!(f, "closed by the client ({code})"),
+            Self::ConnectionLost(error) => error.fmt(f),
+            Self::CloseWith(_, reason) => f.write_str(reason),
+            Self::Unsubscribe => f.write_str("unsubscribed by the client"),
+        }
+    }
+}
+
+/// The sending half, with the rendered frames that the socket has not accepted yet.
+struct SocketWriter<S> {
+    sink: SplitSink<WebSocketStream<S>, Message>,
+    outbox: VecDeque<Message>,
+    flushed: bool,
+    /// When a text frame was last passed to the socket.
+    last_sent: Instant,
+    /// Size of the largest frame passed to the socket.
+    max_sent_bytes: usize,
+    /// Covers the frames until they are flushed.
+    charge: BufferCharge,
+}
+
+/// The receiving half.
+struct SocketReader<S> {
+    stream: SplitStream<WebSocketStream<S>>,
+    unparsed: UnparsedBytes,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> SocketReader<S> {
+    /// Cancel safe.
+    async fn next(&mut self) -> Option<Result<Message, Error>> {
+        let next = self.stream.next().await;
+        if let Some(Ok(message)) = &next {
+            self.unparsed.record_message(message.len());
+        }
+        next
+    }
+}
+
+/// Delivers messages over an upgraded connection until either side closes it. Detaches from the consumer on return.
+pub async fn serve<S>(socket: S, mut delivery: Delivery, writer: Writer, options: WebSocketOptions)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let unparsed = UnparsedBytes::default();
+    let socket = MeteredSocket::new(socket, unparsed.clone(), options.peer.empty_buffer_charge());
+    let socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config(options.max_frame_bytes))).await;
+    let (sink, stream) = socket.split();
+    let mut incoming = SocketReader { stream, unparsed };
+    let mut outgoing = SocketWriter {
+        sink,
+        outbox: VecDeque::new(),
+        flushed: true,
+        last_sent: Instant::now(),
+        max_sent_bytes: 0,
+        charge: options.peer.empty_buffer_charge(),
+    };
+    let started = Instant::now();
+    let TopicKey { tenant, name: topic, non_persistent } = TopicKey::clone(delivery.connection.topic().key());
+    let consumer = delivery.connection.consumer_name().to_owned();
+    // The span has the highest level, so that it is enabled whenever one of its log lines is.
+    let span = tracing::error_span!("websocket", %tenant, topic, consumer);
+    if let Some(suppressed) = CONNECTION_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
+        tracing::info!(%tenant, topic, non_persistent, consumer, suppressed, "consumer connected");
+    }
+    let close_reason =
+        run_connection(&mut outgoing, &mut incoming, &mut delivery, &writer, &options).instrument(span.clone()).await;
+    if let Some(suppressed) = CONNECTION_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
+        let seconds = started.elapsed().as_secs();
+        tracing::info!(
+            %tenant, topic, non_persistent, consumer, reason = %close_reason, seconds, suppressed,
+            "consumer disconnected"
+        );
+    }
+    let (code, reason) = match close_reason {
+        WebSocketCloseReason::ClosedByPeer(Some(CloseCode::Size)) => {
+            delivery.connection.report_oversized(outgoing.max_sent_bytes as u64);
+            if let Some(suppressed) = OVERSIZED_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
+                tracing::warn!(
+                    %tenant, topic, consumer, bytes = outgoing.max_sent_bytes, suppressed,
+                    "a consumer's client rejects a message of this size, and will get it again on every \
+                     connection; raise the limit of the client to limits.frame_bytes"
+                );
+            }
+            return;
+        }
+        WebSocketCloseReason::ClosedByPeer(_) | WebSocketCloseReason::ConnectionLost(_) => return,
+        WebSocketCloseReason::CloseWith(code, reason) => (code, reason),
+        WebSocketCloseReason::Unsubscribe => {
+            let topic = delivery.connection.topic().key().clone();
+            if let Err(error) = writer.unsubscribe(topic, delivery.connection.consumer_name()).await {
+                tracing::warn!(parent: &span, %error, "in-band unsubscribe failed");
+            }
+            (CloseCode::Normal, "unsubscribed")
+        }
+    };
+    let acknowledged = close(&mut outgoing, &mut incoming, code, reason, &mut delivery).await;
+    acknowledge(&writer, &delivery, acknowledged).await;
+}
+
+async fn run_connection<S>(
+    outgoing: &mut SocketWriter<S>,
+    incoming: &mut SocketReader<S>,
+    delivery: &mut Delivery,
+    writer: &Writer,
+    options: &WebSocketOptions,
+) -> WebSocketCloseReason
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    // Create these futures once, or each iteration would take locks that all connections share.
+    let mut stopping = pin!(options.stopping.child_token().cancelled_owned());
+    let mut unsubscribed = pin!(delivery.connection.unsubscribed().clone().cancelled_owned());
+    let mut evicted = pin!(options.peer.handle().evicted());
+    // Browsers cannot send pings, but they answer ours.
+    let ping_interval = MAX_PING_INTERVAL.min(options.idle_timeout / 3);
+    let mut idle_check = pin!(sleep(ping_interval));
+    let mut last_received = Instant::now();
+    // Whether the topic may have messages that have not been claimed yet.
+    let mut may_have_more = true;
+    loop {
+        if may_have_more && outgoing.outbox.is_empty() {
+            match delivery.next_frames().await {
+                Ok(frames) => {
+                    may_have_more = !frames.is_empty();
+                    if may_have_more {
+                        let bytes: usize = frames.iter().map(String::len).sum();
+                        outgoing.charge.set(bytes.saturating_sub(FREE_BUFFER_BYTES));
+                    }
+                    outgoing.outbox.extend(frames.into_iter().map(Message::text));
+                }
+                Err(error) => {
+                    tracing::error!(%error, cause = ?error, "cannot read the backlog");
+                    return WebSocketCloseReason::CloseWith(CloseCode::Error, "the backlog cannot be read");
+                }
+            }
+        }
+        tokio::select! {
+            biased;
+            () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),
+            () = &mut unsubscribed => return WebSocketCloseReason::CloseWith(CloseCode::Normal, "unsubscribed"),
+            // There is no closing handshake, because its frame would wait behind the unread ones.
+            limit = &mut evicted => {
+                return WebSocketCloseReason::ConnectionLost(Error::Io(std::io::Error::other(limit.description())));
+            }
+            first = incoming.next() => {
+                let first = match first {
+                    Some(Ok(first)) => first,
+                    Some(Err(Error::Capacity(_))) => {
+                        return WebSocketCloseReason::CloseWith(CloseCode::Size, "the message is too large")
+                    }
+                    Some(Err(error)) => return WebSocketCloseReason::ConnectionLost(error),
+                    None => return WebSocketCloseReason::ClosedByPeer(None),
+                };
+                let received = read_available(incoming, first, delivery);
+                if received.has_activity {
+                    last_received = Instant::now();
+                }
+                may_have_more |= !received.acknowledged.is_empty();
+                acknowledge(writer, delivery, received.acknowledged).await;
+                if received.unsubscribe {
+                    return WebSocketCloseReason::Unsubscribe;
+                }
+                if let Some(code) = received.closed {
+                    // Complete the closing handshake, but do not wait long for a peer that does not read.
+                    let _ = timeout(CLOSE_TIMEOUT, outgoing.sink.close()).await;
+                    return WebSocketCloseReason::ClosedByPeer(code);
+                }
+            }
+            sent = outgoing.drain(), if !outgoing.outbox.is_empty() || !outgoing.flushed => {
+                if let Err(error) = sent {
+                    return read_remaining(incoming, delivery, writer)
+                        .await
+                        .unwrap_or(WebSocketCloseReason::ConnectionLost(error));
+                }
+            }
+            changed = delivery.connection.changed(), if !may_have_more => may_have_more = changed,
+            () = &mut idle_check => {
+                let (last_activity, now) = (last_received.max(outgoing.last_sent), Instant::now());
+                let (mut next_ping, deadline) = (last_activity + ping_interval, last_activity + options.idle_timeout);
+                if deadline <= now {
+                    return WebSocketCloseReason::CloseWith(CloseCode::Away, "idle");
+                }
+                if next_ping <= now {
+                    // Pings must not pile up for a client that does not read.
+                    if outgoing.outbox.is_empty() {
+                        outgoing.outbox.push_back(Message::Ping(Bytes::new()));
+                    }
+                    next_ping = now + ping_interval;
+                }
+                idle_check.as_mut().reset(next_ping.min(deadline));
+            }
+        }
+    }
+}
+
+/// Reads what the peer sent before a write failed. If a client closes and disconnects at once, the writer sees an error
+/// while the close frame is still waiting to be read.
+async fn read_remaining<S>(
+    incoming: &mut SocketReader<S>,
+    delivery: &mut Delivery,
+    writer: &Writer,
+) -> Option<WebSocketCloseReason>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    while let Ok(Some(Ok(message))) = timeout(CLOSE_TIMEOUT, incoming.next()).await {
+        let received = read_available(incoming, message, delivery);
+        acknowledge(writer, delivery, received.acknowledged).await;
+        if received.unsubscribe {
+            return Some(WebSocketCloseReason::Unsubscribe);
+        }
+        if let Some(code) = received.closed {
+            return Some(WebSocketCloseReason::ClosedByPeer(code));
+        }
+    }
+    None
+}
+
+async fn acknowledge(writer: &Writer, delivery: &Delivery, ids: Vec<u64>) {
+    if !ids.is_empty() {
+        let connection = &delivery.connection;
+        writer.acknowledge(connection.topic().clone(), connection.consumer_name().into(), ids).await;
+    }
+}
+
+/// A summary of the messages that were read together.
+#[derive(Default)]
+struct ReceivedBatch {
+    acknowledged: Vec<u64>,
+    has_activity: bool,
+    unsubscribe: bool,
+    /// Set if the peer sent a close frame, with its code if it had one.
+    closed: Option<Option<CloseCode>>,
+}
+
+/// Processes `first` and all other messages that have already arrived, so that acknowledgements are batched.
+fn read_available<S>(incoming: &mut SocketReader<S>, first: Message, delivery: &mut Delivery) -> ReceivedBatch
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut received = ReceivedBatch::default();
+    let mut ack_ids = Vec::new();
+    let mut next = Some(first);
+    while let Some(message) = next.take() {
+        match message {
+            Message::Text(text) => {
+                received.has_activity = true;
+                let text = text.trim_end_matches(['\r', '\n']);
+                if text == UNSUBSCRIBE {
+                    received.unsubscribe = true;
+                    break;
+                }
+                match delivery.parse_ack(text) {
+                    ParsedAck::ThisConnection(id) => ack_ids.push(id),
+                    ParsedAck::OtherConnection => acknowledgements_ignored("unknown").increment(1),
+                    ParsedAck::Malformed => acknowledgements_ignored("garbage").increment(1),
+                }
+            }
+            // Tungstenite replies to pings by itself, ahead of the frames that are queued here.
+            Message::Ping(_) | Message::Pong(_) => received.has_activity = true,
+            Message::Binary(_) => acknowledgements_ignored("binary").increment(1),
+            Message::Frame(_) => {}
+            Message::Close(frame) => {
+                received.closed = Some(frame.map(|frame| frame.code));
+                break;
+            }
+        }
+        if ack_ids.len() < MAX_ACKS_PER_READ {
+            next = match incoming.next().now_or_never() {
+                Some(Some(Ok(message))) => Some(message),
+                // The next read reports the broken connection again, after these acknowledgements are processed.
+                Some(Some(Err(_)) | None) | None => None,
+            };
+        }
+    }
+    let ack_count = ack_ids.len();
+    received.acknowledged = delivery.acknowledge(ack_ids);
+    if received.acknowledged.len() < ack_count {
+        acknowledgements_ignored("unknown").increment((ack_count - received.acknowledged.len()) as u64);
+    }
+    received
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> SocketWriter<S> {
+    /// Writes the outbox and flushes once. Cancel safe.
+    async fn drain(&mut self) -> Result<(), Error> {
+        self.flushed = false;
+        while !self.outbox.is_empty() {
+            poll_fn(|context| self.sink.poll_ready_unpin(context)).await?;
+            self.charge.record_progress();
+            if let Some(message) = self.outbox.pop_front() {
+                self.max_sent_bytes = self.max_sent_bytes.max(message.len());
+                if message.is_text() {
+                    self.last_sent = Instant::now();
+                }
+                self.sink.start_send_unpin(message)?;
+            }
+        }
+        self.sink.flush().await?;
+        self.flushed = true;
+        self.charge.set(0);
+        Ok(())
+    }
+}
+
+/// Sends a close frame and waits for the peer's. Returns the messages that the peer acknowledges in the meantime.
+async fn close<S: AsyncRead + AsyncWrite + Unpin>(
+    outgoing: &mut SocketWriter<S>,
+    incoming: &mut SocketReader<S>,
+    code: CloseCode,
+    reason: &'static str,
+    delivery: &mut Delivery,
+) -> Vec<u64> {
+    let mut ack_ids = Vec::new();
+    let frame = CloseFrame { code, reason: reason.into() };
+    let handshake = async {
+        outgoing.sink.send(Message::Close(Some(frame))).await?;
+        while let Some(message) = incoming.next().await {
+            if let Message::Text(text) = message?
+                && let ParsedAck::ThisConnection(id) = delivery.parse_ack(text.trim_end_matches(['\r', '\n']))
+            {
+                ack_ids.push(id);
+            }
+        }
+        Ok::<_, Error>(())
+    };
+    // Do not wait long for a peer that does not reply.
+    let _ = timeout(CLOSE_TIMEOUT, handshake).await;
+    delivery.acknowledge(ack_ids)
+}

@@ -1,0 +1,98 @@
+//! The shared state of all request handlers.
+
+use std::sync::Arc;
+
+use axum::response::IntoResponse;
+use sqlx::SqlitePool;
+use tidegate_base::clock::Clock;
+use tidegate_base::config::Config;
+use tidegate_engine::backlog::{BodyCache, TopicRegistry};
+use tidegate_engine::delivery::ConnectionEpochs;
+use tidegate_engine::object_ids::ObjectIds;
+use tidegate_engine::output::PushManager;
+use tidegate_engine::pipeline::Pipeline;
+use tidegate_engine::plugin_registry::PluginRegistry;
+use tidegate_engine::routing_table::RoutingTable;
+use tidegate_engine::writer::Writer;
+use tidegate_plugin::Plugins;
+use tidegate_store::LongReads;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::body_budget::BodyBudget;
+use super::problem::Problem;
+use crate::access::{Authenticator, LoginTokens};
+use crate::http::refused_logins::RefusedLogins;
+
+/// The state of the running gateway that all protocol families share.
+pub struct SharedState {
+    /// The configuration.
+    pub config: Config,
+    /// The source of time.
+    pub clock: Clock,
+    /// Verifies Basic credentials.
+    pub auth: Authenticator,
+    /// Issues and verifies the tokens that devices use for the REST API.
+    pub login_tokens: LoginTokens,
+    /// Records and delays refused logins.
+    pub refused_logins: RefusedLogins,
+    /// Read connections to the operational store.
+    pub store: SqlitePool,
+    /// Connections for list queries, which may scan every row of a tenant.
+    pub long_reads: LongReads,
+    /// Allocates object ids.
+    pub ids: ObjectIds,
+    /// The topics that have a consumer.
+    pub topics: TopicRegistry,
+    /// The active subscriptions.
+    pub routes: Arc<RoutingTable>,
+    /// Held while creating or deleting subscriptions, creating push consumers, and deleting plugins.
+    pub subscription_lock: Mutex<()>,
+    /// The plugin sandbox.
+    pub plugins: Plugins,
+    /// The uploaded plugins.
+    pub registry: PluginRegistry,
+    /// The message path from ingest to the writer.
+    pub pipeline: Pipeline,
+    /// The single writer.
+    pub writer: Writer,
+    /// Access to message bodies.
+    pub bodies: BodyCache,
+    /// Issues the epochs that distinguish consumer connections.
+    pub epochs: ConnectionEpochs,
+    /// The push consumers.
+    pub push_manager: PushManager,
+    /// Cancelled when consumers must close for shutdown.
+    pub stopping: CancellationToken,
+    /// The tasks of connected consumers and push consumers, and the NGSI-LD timer task.
+    pub tasks: TaskTracker,
+    /// The memory budget for large request bodies.
+    pub body_budget: BodyBudget,
+}
+
+/// The state of a family's handlers: the shared part, and the family's error type.
+pub trait HandlerState: Send + Sync + 'static {
+    /// An error in the family's format.
+    type Error: From<Problem> + IntoResponse;
+
+    /// The state shared with the other families.
+    fn shared(&self) -> &SharedState;
+
+    /// Adds the middleware that applies to all routes of the family.
+    fn add_middleware(router: axum::Router) -> axum::Router {
+        router
+    }
+}
+
+impl<S: HandlerState> HandlerState for Arc<S> {
+    type Error = S::Error;
+
+    fn shared(&self) -> &SharedState {
+        S::shared(self)
+    }
+
+    fn add_middleware(router: axum::Router) -> axum::Router {
+        S::add_middleware(router)
+    }
+}
