@@ -25,7 +25,6 @@
 //! `gateway/ARCHITECTURE.md` explains the reasons for this structure.
 
 pub mod admin;
-pub mod broker;
 pub mod cli;
 pub mod core;
 pub mod cumulocity;

@@ -19,7 +19,7 @@ use tidegate_base::locks::KeyedLocks;
 use tidegate_base::locks::KeyedSemaphore;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::MetricsExporter;
-use crate::broker::bridge::Bridges;
+use tidegate_broker::bridge::Bridges;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::core::history::sealing::compaction::Compactions;

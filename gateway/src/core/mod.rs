@@ -28,7 +28,7 @@ use tidegate_server::access::ConsumerTokens;
 use tidegate_base::json::TreeBudget;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
-use crate::broker::Broker;
+use tidegate_broker::Broker;
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::shared_state::SharedState;

@@ -24,7 +24,7 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
-use crate::broker::TopicPermissions;
+use tidegate_broker::TopicPermissions;
 use crate::core::error::ApiError;
 use crate::core::paging::{MAX_PAGE_SIZE, PageRequest, render_json_page};
 use crate::core::response::{WriteResponse, read_response};

@@ -21,7 +21,7 @@ use crate::admin::api::topics::monitored_statistics;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::config::FullStorePolicy;
 use tidegate_base::telemetry::escape_label;
-use crate::broker::TenantStatistics;
+use tidegate_broker::TenantStatistics;
 use crate::core::error::ApiError;
 use crate::dsh::kafka::{ConnectionState, KafkaStatus};
 use tidegate_engine::backlog::ConsumerStatistics;

@@ -8,7 +8,7 @@ use tidegate_base::generated_docs::check_file;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::spec;
-use crate::broker::bridge::BridgeDefinition;
+use tidegate_broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use tidegate_engine::subscription_extension::PluginRef;
 use crate::rules::calendar::SiteSettings;

@@ -9,7 +9,7 @@ use super::secrets::SecretPath;
 use crate::admin::AdminState;
 use crate::admin::api::mqtt::bridges::{remove, store};
 use tidegate_base::message::Tenant;
-use crate::broker::bridge::BridgeDefinition;
+use tidegate_broker::bridge::BridgeDefinition;
 
 const KIND: ItemKind = ItemKind::Bridge;
 

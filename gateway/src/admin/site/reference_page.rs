@@ -7,7 +7,7 @@ use tidegate_base::generated_docs::check_section;
 use tidegate_base::spec;
 use tidegate_base::spec::markdown::rows;
 use tidegate_base::spec::markdown::table;
-use crate::broker::bridge::BridgeDefinition;
+use tidegate_broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;

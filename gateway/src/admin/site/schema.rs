@@ -11,7 +11,7 @@ use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use crate::admin::api::storage::retention::RetentionSpec;
 use crate::admin::openapi;
 use tidegate_base::spec;
-use crate::broker::bridge::BridgeDefinition;
+use tidegate_broker::bridge::BridgeDefinition;
 use crate::core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;

@@ -22,7 +22,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::telemetry::RefusedPublication;
 use tidegate_base::telemetry::messages_dropped;
-use crate::broker::is_reserved;
+use tidegate_broker::is_reserved;
 use crate::core::App;
 use crate::core::subscriptions::subscription::check_name;
 use crate::cumulocity::notifications::consumer_login::attach_request;

@@ -28,7 +28,7 @@ use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use tidegate_base::telemetry::EXAMPLE_BYTES;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::text::text_encoding::decode;
-use crate::broker::is_reserved;
+use tidegate_broker::is_reserved;
 use crate::core::App;
 use tidegate_server::mqtt::codec::IncomingPublication;
 use tidegate_server::mqtt::codec::Reason;

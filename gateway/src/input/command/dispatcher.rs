@@ -18,7 +18,7 @@ use super::model::{Command, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
 use super::{Commands, TENANT_DELETED};
 use tidegate_base::message::Tenant;
-use crate::broker::Outbound;
+use tidegate_broker::Outbound;
 use crate::input::CommandMessage;
 use crate::input::driver::commands::DriverResult;
 use tidegate_server::mqtt::transmission::Ticket;

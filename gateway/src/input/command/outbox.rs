@@ -12,7 +12,7 @@ use super::limits::CommandPermit;
 use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState, RuleResult};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use crate::broker::Transmission;
+use tidegate_broker::Transmission;
 use crate::input::CommandMessage;
 use tidegate_plugin::DeviceValue;
 use tidegate_plugin::EncodedCommand;

@@ -11,7 +11,7 @@ use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use crate::broker::is_reserved;
+use tidegate_broker::is_reserved;
 use crate::core::App;
 use crate::core::error::ApiError;
 use tidegate_server::http::problem::Problem;

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use super::catalog::Catalog;
 use super::entry::{CatalogEntry, EntryState};
-use crate::broker::{TopicAccess, check_ordinary_topic};
+use tidegate_broker::TopicAccess;
+use tidegate_broker::check_ordinary_topic;
 
 /// What the publisher of an announcement may do at the broker.
 pub(super) trait TopicRights {

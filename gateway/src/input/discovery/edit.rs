@@ -12,7 +12,7 @@ use super::devices::{DeviceChanges, unique_name};
 use super::entry::{Announcer, CatalogEntry, EntryState};
 use super::shared::Discovery;
 use tidegate_base::raw_message::RawMessage;
-use crate::broker::TopicAccess;
+use tidegate_broker::TopicAccess;
 use crate::core::App;
 use crate::core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use crate::core::devices::external_id_index::SERIAL_TYPE;

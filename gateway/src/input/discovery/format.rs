@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use tidegate_base::message::Tenant;
-use crate::broker::{Broker, LastMessage};
+use tidegate_broker::Broker;
+use tidegate_broker::LastMessage;
 use crate::core::App;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_extension::PluginSettings;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::entry::EntryState;
 use super::shared::Discovery;
 use tidegate_base::raw_message::RawMessage;
-use crate::broker::RetainedSummary;
+use tidegate_broker::RetainedSummary;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::discrete::cache::DiscreteReport;
 use crate::core::error::ApiError;

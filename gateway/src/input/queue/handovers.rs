@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::fair_share::Amount;
-use crate::broker::Handover;
+use tidegate_broker::Handover;
 use tidegate_engine::writer::WriteError;
 
 /// How long a sender waits for the decoder. It exceeds one flush of an SD card, which a new device needs.

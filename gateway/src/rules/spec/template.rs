@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 use super::values::{ValueSource, is_identifier, is_identifier_char};
 use tidegate_base::text::shorten;
 use tidegate_base::text::suggestion;
-use crate::broker::check_ordinary_topic;
+use tidegate_broker::check_ordinary_topic;
 use tidegate_engine::output::placeholders::escape_for_topic;
 use tidegate_plugin::DeviceValue;
 

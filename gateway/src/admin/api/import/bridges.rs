@@ -4,7 +4,7 @@ use super::document::{ImportOutcome, ImportedBridge, ItemResult};
 use crate::admin::AdminState;
 use crate::admin::api::destinations;
 use crate::admin::api::mqtt::bridges;
-use crate::broker::bridge::BridgeDefinition;
+use tidegate_broker::bridge::BridgeDefinition;
 use crate::core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 

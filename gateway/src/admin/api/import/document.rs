@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::broker::TopicPermissions;
+use tidegate_broker::TopicPermissions;
 
 /// Maximum number of users, bridges and retained messages in one request.
 pub const MAX_ITEMS: usize = 1_000;

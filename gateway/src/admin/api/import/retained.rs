@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::document::{ImportOutcome, ImportedMessage, ItemResult};
 use crate::admin::AdminState;
 use tidegate_base::message::Tenant;
-use crate::broker::RetainedImport;
+use tidegate_broker::RetainedImport;
 use crate::core::error::ApiError;
 use tidegate_server::mqtt::codec::forwarded_properties;
 use tidegate_server::mqtt::message::ApplicationMessage;

@@ -11,7 +11,7 @@ use tidegate_server::access::unusable_password_hash;
 use crate::admin::AdminState;
 use crate::admin::cumulocity_api::users::{add_users, user_table};
 use tidegate_base::json::InvalidInput;
-use crate::broker::TopicPermissions;
+use tidegate_broker::TopicPermissions;
 use crate::core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 

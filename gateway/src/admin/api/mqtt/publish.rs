@@ -10,7 +10,7 @@ use crate::admin::api::inputs::raw_json::parse_payload;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
-use crate::broker::check_ordinary_topic;
+use tidegate_broker::check_ordinary_topic;
 use crate::core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;

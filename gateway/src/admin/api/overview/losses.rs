@@ -17,7 +17,7 @@ use tidegate_base::telemetry::REQUESTS_REFUSED;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::telemetry::objects_evicted;
 use tidegate_base::telemetry::refusal_summaries;
-use crate::broker::TenantStatistics;
+use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
 use crate::input::{Input, InputStatistics};
 use tidegate_engine::output::PushConsumer;

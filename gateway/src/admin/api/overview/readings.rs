@@ -11,7 +11,7 @@ use crate::admin::api::topics::monitored_statistics;
 use crate::admin::monitoring::status;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::objects_stored;
-use crate::broker::TenantStatistics;
+use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
 use crate::input::{Input, InputStatistics};
 

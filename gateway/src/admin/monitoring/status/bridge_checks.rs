@@ -4,7 +4,7 @@ use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, percent
 use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
 use tidegate_base::text::shorten;
-use crate::broker::bridge::BridgeSummary;
+use tidegate_broker::bridge::BridgeSummary;
 
 /// A reason can quote a topic that is longer than a screen.
 const MAX_REASON_CHARS: usize = 400;

@@ -36,7 +36,7 @@ use tidegate_base::telemetry::objects_evicted;
 use tidegate_base::telemetry::refusal_summaries;
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
-use crate::broker::TenantStatistics;
+use tidegate_broker::TenantStatistics;
 use crate::core::error::ApiError;
 use crate::dsh::live::LatestUsage;
 use tidegate_engine::backlog::ConsumerStatistics;

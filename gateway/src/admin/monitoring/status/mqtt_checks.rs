@@ -15,7 +15,10 @@ use tidegate_server::access::split_login;
 use tidegate_base::config::MqttConfig;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_duration;
-use crate::broker::{DropReason, DropSummary, LimitSummary, TenantStatistics};
+use tidegate_broker::DropReason;
+use tidegate_broker::DropSummary;
+use tidegate_broker::LimitSummary;
+use tidegate_broker::TenantStatistics;
 
 /// A publisher or an administrator asked for these drops, so they are not problems.
 const INTENDED_DROP_REASONS: [DropReason; 2] = [DropReason::MessageExpired, DropReason::Forbidden];

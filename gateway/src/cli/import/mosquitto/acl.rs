@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::source::{Findings, SourceLine, split_word};
-use crate::broker::{check_acl_line, is_reserved};
+use tidegate_broker::check_acl_line;
+use tidegate_broker::is_reserved;
 
 const GRANTS: [&str; 3] = ["read", "write", "readwrite"];
 const DENY: &str = "deny";

@@ -12,7 +12,7 @@ use super::listeners::DEFAULT_PORT;
 use super::other_options::{explain_skipped, resembles_bridge_option};
 use super::source::{Findings, PathResolver, SourceLine, describe_failure, parse_bool, read_text, split_word, words};
 use crate::admin::api::import::document::ImportedBridge;
-use crate::broker::is_reserved;
+use tidegate_broker::is_reserved;
 use tidegate_server::mqtt::topics::check_filter;
 
 /// The gateway uses these by default, and then follows their updates.

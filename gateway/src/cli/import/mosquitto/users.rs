@@ -16,7 +16,7 @@ use tidegate_server::access::ANONYMOUS_USER;
 use tidegate_server::access::UNKNOWN_USER;
 use tidegate_server::access::is_guest;
 use crate::admin::api::import::document::ImportedUser;
-use crate::broker::TopicPermissions;
+use tidegate_broker::TopicPermissions;
 
 /// A listener on which a user could log in, and the user's password and rights there.
 type ListenerLogin<'a> = (&'a MosquittoListener, ImportedUser);

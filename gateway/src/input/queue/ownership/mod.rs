@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::handovers::{MAX_QUEUEING_WAIT_MS, PendingHandover, Urgency, WorkerLag};
 use super::state::{QueueState, Storage, WaitingEntry};
 use tidegate_base::raw_message::RawMessage;
-use crate::broker::Handover;
+use tidegate_broker::Handover;
 use tidegate_engine::writer::WriteError;
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use tidegate_base::reading::DiscreteValue;
-use crate::broker::DurableSubscriber as _;
+use tidegate_broker::DurableSubscriber as _;
 use crate::core::discrete::ONLINE;
 use crate::core::discrete::cache::DiscreteReport;
 use crate::core::error::ApiError;

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{InputSource, SourceKind};
-use crate::broker::is_reserved;
+use tidegate_broker::is_reserved;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<LocalSource>("mqtt", "mqtt");
 

@@ -1,0 +1,162 @@
+//! The event loop of a connected bridge.
+//!
+//! A failed commit ends the connection, and the other broker repeats the message on the next one. The backlog that
+//! fills the store would then never leave. So that next connection pauses: it ignores incoming messages with QoS 1
+//! and 2, sends the backlog, and then ends, so that the other broker repeats them once more.
+
+use std::time::Duration;
+
+use tidegate_client::failure::PushFailure;
+use tidegate_client::mqtt::{AckKind, RemotePacket};
+use tidegate_server::mqtt::codec::Reason;
+use tidegate_server::mqtt::session::{SendQuota, Session as _, SessionEvent};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::catch_up::CatchUp;
+use super::incoming::IncomingMessages;
+use super::link::{BridgeLink, local_failure};
+use super::outgoing::OutgoingMessages;
+
+/// While the socket stalls, messages stay in the session, where its limits apply and commands can be withdrawn.
+const MAX_UNWRITTEN_BYTES: usize = 4 << 10;
+/// A broker that sends without reading must not fill the memory with acknowledgements.
+const MAX_UNWRITTEN_ACK_BYTES: usize = 1 << 20;
+/// How long a bridge that stops waits for open handshakes, so that their messages are not sent twice.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Under steady traffic, or behind a refused message, the queue never becomes empty.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) struct IncomingPause {
+    cause: Reason,
+    until: Instant,
+}
+
+impl IncomingPause {
+    pub(super) fn new(cause: Reason) -> Self {
+        Self { cause, until: Instant::now() + MAX_PAUSE }
+    }
+}
+
+pub(super) struct BridgeConnection<'a> {
+    pub(super) link: BridgeLink<'a>,
+    pub(super) incoming: IncomingMessages,
+    pub(super) outgoing: OutgoingMessages<'a>,
+    pub(super) catch_up: CatchUp<'a>,
+    pub(super) pause: Option<IncomingPause>,
+    /// Set if the gateway has ended the connection, so that no outgoing message is to blame.
+    pub(super) local_error: Option<Reason>,
+}
+
+impl BridgeConnection<'_> {
+    /// Forwards messages until the connection fails or `stop` is cancelled.
+    pub(super) async fn serve(&mut self, stop: &CancellationToken) -> Result<(), PushFailure> {
+        while !stop.is_cancelled() {
+            self.handle_packets()?;
+            self.incoming.forward(&mut self.link);
+            self.outgoing.run_timers(&mut self.link)?;
+            self.advance()?;
+            self.update_status();
+            let pause_end = self.pause.as_ref().map(|pause| pause.until);
+            let deadline = self.incoming.retry_at().into_iter().chain(self.outgoing.deadline()).chain(pause_end).min();
+            let interruption = async {
+                match deadline {
+                    Some(deadline) => stop.run_until_cancelled(sleep_until(deadline)).await.unwrap_or_default(),
+                    None => stop.cancelled().await,
+                }
+            };
+            let quota = self.outgoing.quota(&self.link);
+            self.exchange(quota, interruption).await?;
+        }
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        self.handle_packets()?;
+        while (self.incoming.has_pending() || self.outgoing.has_in_flight()) && Instant::now() < deadline {
+            self.exchange(0, sleep_until(deadline)).await?;
+            self.handle_packets()?;
+        }
+        Ok(())
+    }
+
+    /// Continues to catch up, or fails at the end of a pause.
+    fn advance(&mut self) -> Result<(), PushFailure> {
+        let Some(pause) = &self.pause else { return self.catch_up.advance(&mut self.link) };
+        if self.link.local.has_unacknowledged() && Instant::now() < pause.until {
+            return Ok(());
+        }
+        let cause = pause.cause.clone();
+        Err(self.fail_locally(cause))
+    }
+
+    fn fail_locally(&mut self, reason: Reason) -> PushFailure {
+        self.local_error = Some(reason.clone());
+        local_failure(reason)
+    }
+
+    /// Waits for the socket or the session, and handles the session's events.
+    async fn exchange(&mut self, deliveries: usize, interruption: impl Future<Output = ()>) -> Result<(), PushFailure> {
+        // A long backlog keeps the session ready without ever waiting.
+        tokio::task::consume_budget().await;
+        let BridgeLink { client, session, .. } = &mut self.link;
+        let quota = SendQuota { messages: 0, deliveries };
+        let unwritten = client.encoder.queued_bytes();
+        let may_read =
+            self.incoming.has_capacity() && unwritten < session.max_payload_bytes() + MAX_UNWRITTEN_ACK_BYTES;
+        tokio::select! {
+            exchanged = client.exchange(may_read) => return exchanged,
+            () = interruption => return Ok(()),
+            () = session.ready(quota), if unwritten < MAX_UNWRITTEN_BYTES => {}
+        }
+        let events = session.take_events(quota).await;
+        events.into_iter().try_for_each(|event| self.handle_event(event))
+    }
+
+    fn handle_event(&mut self, event: SessionEvent) -> Result<(), PushFailure> {
+        let link = &mut self.link;
+        match event {
+            SessionEvent::Delivery(delivery) => {
+                self.catch_up.record_delivery(&delivery);
+                self.outgoing.deliver(delivery, link)?;
+            }
+            SessionEvent::Release(packet_id) => self.outgoing.release(packet_id, link)?,
+            SessionEvent::Published | SessionEvent::Unmatched => self.incoming.complete(None, link),
+            SessionEvent::Refused(reason) => self.incoming.complete(Some(&reason), link),
+            SessionEvent::End(reason) => return Err(self.fail_locally(reason)),
+            // Only reserved topics have these.
+            SessionEvent::Message(_) | SessionEvent::Packets(_) => {}
+        }
+        Ok(())
+    }
+
+    fn handle_packets(&mut self) -> Result<(), PushFailure> {
+        let link = &mut self.link;
+        while let Some(packet) = link.client.decoder.next_packet()? {
+            match packet {
+                RemotePacket::Message(message) | RemotePacket::Unusable(message, _)
+                    if self.pause.is_some() && message.qos > 0 => {}
+                RemotePacket::Message(message) => self.incoming.add_message(&message, link),
+                RemotePacket::Unusable(message, reason) => self.incoming.add_unusable(&message, &reason, link),
+                RemotePacket::Ack(ack, _) if ack.kind == AckKind::Released => self.incoming.add_release(ack.packet_id),
+                RemotePacket::Ack(ack, result) => self.outgoing.acknowledge(ack, result, link)?,
+                RemotePacket::Subscribed(packet_id, result) => {
+                    let is_two_way = self.catch_up.record_answer(packet_id, result, link);
+                    if is_two_way {
+                        self.incoming.expect_echoes();
+                    }
+                }
+                RemotePacket::Closed(refusal) => return Err(refusal.failure),
+                RemotePacket::Connected { .. } | RemotePacket::Other => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn update_status(&self) {
+        let mut status = self.link.status.lock();
+        status.subscribed = self.catch_up.is_complete();
+        let pause_cause = self.pause.as_ref().map(|pause| pause.cause.to_string());
+        status.error = pause_cause
+            .or_else(|| self.incoming.problem())
+            .or_else(|| self.outgoing.problem())
+            .or_else(|| self.catch_up.refusal.clone());
+    }
+}

@@ -1,0 +1,210 @@
+//! The fields of a bridge, and their validation.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, LazyLock};
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::spec;
+use tidegate_client::endpoint::PushEndpoint;
+use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, parse_broker_url};
+use tidegate_client::mqtt::login_options::LoginFields;
+use tidegate_client::target_secrets;
+
+use super::routes::{RouteFields, Routes};
+
+const MAX_NAME_BYTES: usize = 64;
+const MAX_BRIDGES_PER_TENANT: usize = 32;
+const DEFAULT_QUEUE_BYTES: usize = 64 << 20;
+
+/// Forwards MQTT topics to and from another broker.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("additionalProperties" = false, "x-suggest" = true))]
+struct BridgeSpec {
+    /// `mqtts://HOST[:PORT]` or `mqtt://HOST[:PORT]`. The same addresses are allowed as for outputs.
+    uri: String,
+    /// The user at the other broker.
+    user: Option<String>,
+    /// The password at the other broker. Responses show it as `***`.
+    #[schemars(extend("writeOnly" = true))]
+    password: Option<String>,
+    #[serde(flatten)]
+    routes: RouteFields,
+    /// Whether outgoing QoS 0 messages also wait on disk. They are then sent with QoS 1. Default: `false`.
+    queue_qos0: Option<bool>,
+    /// The size of the outgoing queue, above which the oldest messages are dropped. Default: 64 MiB.
+    #[schemars(range(min = 1024, max = 2_147_483_648_u32))]
+    queue_bytes: Option<usize>,
+    /// With `false`, the bridge does not connect, and outgoing messages wait in its queue. Default: `true`.
+    enabled: Option<bool>,
+    /// Whether the other broker discards the bridge's session, and so incoming messages, while the bridge is
+    /// disconnected. Default: `false`.
+    clean_session: Option<bool>,
+    /// The protocol version. Default: the highest that the other broker accepts, or `mqtt3.1.1` with `sasKey`.
+    mqtt_version: Option<BrokerProtocolVersion>,
+    /// Whether to try Mosquitto's bridge flag with MQTT 3.1.1. Default: `true`, except with `sasKey`.
+    bridge_flag: Option<bool>,
+    #[serde(flatten)]
+    login: LoginFields,
+}
+
+/// How a bridge logs in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    V5,
+    V3WithBridgeFlag,
+    /// The other broker sends the bridge's messages back, and clears the retain flag of live messages.
+    V3,
+}
+
+impl Dialect {
+    pub(super) fn version(self) -> BrokerProtocolVersion {
+        if self == Self::V5 { BrokerProtocolVersion::V5 } else { BrokerProtocolVersion::V3 }
+    }
+
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Self::V5 => "MQTT 5",
+            Self::V3WithBridgeFlag => "MQTT 3.1.1 with the bridge flag",
+            Self::V3 => "MQTT 3.1.1",
+        }
+    }
+}
+
+impl BridgeSpec {
+    fn dialects(&self, is_azure: bool) -> Vec<Dialect> {
+        let version = self.mqtt_version.or(is_azure.then_some(BrokerProtocolVersion::V3));
+        let tries_flag = self.bridge_flag.unwrap_or(!is_azure);
+        let mut dialects = vec![Dialect::V5, Dialect::V3WithBridgeFlag, Dialect::V3];
+        dialects.retain(|dialect| version.is_none_or(|version| dialect.version() == version));
+        dialects.retain(|dialect| tries_flag || *dialect != Dialect::V3WithBridgeFlag);
+        dialects
+    }
+
+    fn to_login(&self) -> Result<BrokerLogin, InvalidInput> {
+        let endpoint = parse_broker_url(&self.uri, "use the fields 'user', 'password' and 'remotePrefix'");
+        let endpoint = endpoint.map_err(|reason| InvalidInput::new("uri", reason))?;
+        let mut login = BrokerLogin::new(endpoint, self.mqtt_version.unwrap_or(BrokerProtocolVersion::V5), None, None);
+        login.complete(&self.uri, self.user.as_deref(), self.password.as_deref(), &self.login)?;
+        Ok(login)
+    }
+}
+
+/// A valid bridge.
+pub struct BridgeDefinition {
+    pub name: String,
+    /// As the user gave them, with their secrets.
+    pub fields: Value,
+    pub queue_bytes: usize,
+    pub(super) login: BrokerLogin,
+    /// In the order in which to try them. Never empty.
+    pub(super) dialects: Vec<Dialect>,
+    pub(super) routes: Routes,
+    pub(super) queues_qos_0: bool,
+    pub is_enabled: bool,
+    pub(super) has_clean_session: bool,
+}
+
+impl BridgeDefinition {
+    pub fn schema() -> &'static Value {
+        static SCHEMA: LazyLock<Value> = LazyLock::new(spec::schema::<BridgeSpec>);
+        &SCHEMA
+    }
+
+    /// A secret that is given as `***` is taken from `previous`.
+    pub fn parse(name: &str, mut fields: Value, previous: Option<&Self>) -> Result<Self, InvalidInput> {
+        check_name(name)?;
+        let stored = previous.map_or(&Value::Null, |previous| &previous.fields);
+        let restored_field = target_secrets::restore(&mut fields, stored, Self::schema())?;
+        let spec: BridgeSpec = spec::parse(&fields.to_string())?;
+        remove_nulls(&mut fields);
+        let login = spec.to_login()?;
+        let has_same_endpoint = previous.is_some_and(|previous| *previous.endpoint() == login.endpoint);
+        target_secrets::check_same_peer(restored_field.as_deref(), has_same_endpoint, &fields, stored)?;
+        // Azure IoT Hub has neither MQTT 5 nor QoS 2.
+        let is_azure = login.has_sas_key();
+        let routes = Routes::new(&spec.routes, if is_azure { 1 } else { 2 })?;
+        let dialects = spec.dialects(is_azure);
+        if dialects == [Dialect::V3] {
+            routes.check_one_way().map_err(|reason| InvalidInput::new("in", reason))?;
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            fields,
+            queue_bytes: spec.queue_bytes.unwrap_or(DEFAULT_QUEUE_BYTES),
+            login,
+            dialects,
+            routes,
+            queues_qos_0: spec.queue_qos0.unwrap_or(false),
+            is_enabled: spec.enabled.unwrap_or(true),
+            has_clean_session: spec.clean_session.unwrap_or(false),
+        })
+    }
+
+    pub(crate) fn endpoint(&self) -> &PushEndpoint {
+        &self.login.endpoint
+    }
+
+    pub fn redacted_fields(&self) -> Value {
+        target_secrets::redact(self.fields.clone(), Self::schema())
+    }
+
+    /// Checks that the bridge fits with the tenant's `bridges`, where it replaces the one of its name.
+    pub fn check_among(&self, bridges: &[Arc<Self>]) -> Result<(), InvalidInput> {
+        let others = || bridges.iter().filter(|other| other.name != self.name);
+        if others().count() >= MAX_BRIDGES_PER_TENANT {
+            let reason = format!("a tenant can have at most {MAX_BRIDGES_PER_TENANT} bridges; delete one first");
+            return Err(InvalidInput::new("name", reason));
+        }
+        for other in others().filter(|other| is_same_broker(other.endpoint(), self.endpoint())) {
+            let name = &other.name;
+            if self.login.client_id().is_some() && self.login.client_id() == other.login.client_id() {
+                return Err(InvalidInput::new("clientId", format!("is in use by the bridge '{name}'; choose another")));
+            }
+            if self.routes.loop_through(&other.routes) || other.routes.loop_through(&self.routes) {
+                let reason =
+                    format!("messages would loop through the bridge '{name}'; use one bridge for both directions");
+                return Err(InvalidInput::new("uri", reason));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Resolves no names, because different brokers can share an address, and the network may be down.
+fn is_same_broker(one: &PushEndpoint, other: &PushEndpoint) -> bool {
+    one.port == other.port && canonical_host(&one.host) == canonical_host(&other.host)
+}
+
+fn canonical_host(host: &str) -> String {
+    match host.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(address) if address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST => "localhost".to_owned(),
+        Ok(address) => address.to_string(),
+        Err(_) => host.trim_end_matches('.').to_ascii_lowercase(),
+    }
+}
+
+fn check_name(name: &str) -> Result<(), InvalidInput> {
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_' | '.');
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.starts_with('.') || !name.chars().all(is_allowed) {
+        let reason =
+            format!("must have 1 to {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and no '.' at its start");
+        return Err(InvalidInput::new("name", reason));
+    }
+    Ok(())
+}
+
+/// A null field counts as absent, and a site file could not express it.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(elements) => elements.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}

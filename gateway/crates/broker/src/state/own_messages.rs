@@ -1,0 +1,74 @@
+//! Routes and withdraws the messages that the gateway itself publishes: commands, and the publications of rules.
+//!
+//! They enter the session queues at once and never get a row, because their sender has stored them. So a restart
+//! withdraws them all, and the sender decides which to publish again. Inputs do not receive them: a command must not
+//! confirm itself, and a rule must not trigger itself.
+
+use std::sync::Arc;
+
+use tidegate_base::message::Tenant;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::transmission::{Outbound, Ticket};
+
+use super::BrokerState;
+use crate::limits::drops::DropReason;
+use crate::permissions::TopicAccess;
+use crate::topics::subscriptions::SessionId;
+
+/// The publisher that the list of recent messages shows.
+pub const OWN_CLIENT_ID: &str = "(gateway)";
+/// The ids of real sessions start at 1.
+pub(super) const NO_SESSION: SessionId = SessionId(0);
+
+impl BrokerState {
+    /// Queues a message with QoS 1, and returns its ticket and its receivers.
+    pub(crate) fn publish_own(
+        &mut self,
+        tenant: &Tenant,
+        outbound: &Outbound,
+        now_ms: i64,
+    ) -> (Arc<Ticket>, Vec<SessionId>) {
+        let ticket = Ticket::new(outbound, &self.wall_clock);
+        let message = Arc::new(ApplicationMessage {
+            topic: outbound.topic.clone(),
+            payload: outbound.payload.to_vec(),
+            qos: 1,
+            time_ms: now_ms,
+            expiry_seconds: Some(ticket.expiry_seconds()),
+            ..ApplicationMessage::default()
+        });
+        let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
+        let Some(tenant) = self.tenants.get_mut(tenant) else { return (ticket, Vec::new()) };
+        if let Some(limits) = recent_limits {
+            tenant.recent.record(&message, &OWN_CLIENT_ID.into(), limits);
+        }
+        let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
+        let (mut receivers, _) = tenant.subscriptions.receivers_of(&message, NO_SESSION, availability);
+        let mut entry_bytes = 0;
+        for receiver in &mut receivers {
+            receiver.options.ticket = Some(ticket.clone());
+            entry_bytes += self.enqueue(&message, receiver, None);
+        }
+        self.charge_entries(&message, entry_bytes);
+        (ticket, receivers.iter().map(|receiver| receiver.session).collect())
+    }
+
+    pub(crate) fn withdraw_own(&mut self, ticket: &Arc<Ticket>, receivers: &[SessionId]) {
+        for id in receivers {
+            let Some(session) = self.sessions.get_mut(id) else { continue };
+            let was_waiting = session.queue.withdraw(ticket);
+            if was_waiting && ticket.is_expired() {
+                session.count_drops(&mut self.drops, DropReason::MessageExpired, 1);
+            }
+            self.memory.charge(session);
+            // The message may have held up others.
+            session.wake();
+        }
+    }
+
+    /// What the user may do without an MQTT client.
+    pub(crate) fn access_without_client(&self, tenant: &Tenant, user: &str) -> TopicAccess {
+        let permissions = self.tenants.get(tenant).and_then(|tenant| tenant.permissions.get(user));
+        permissions.map(|permissions| permissions.for_user(user)).unwrap_or_default()
+    }
+}

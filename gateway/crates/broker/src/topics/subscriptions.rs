@@ -1,0 +1,221 @@
+//! A tenant's subscriptions to ordinary topics, and the choice of a message's receivers.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use tidegate_server::mqtt::codec::SubscriptionOptions;
+use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions};
+use tidegate_server::mqtt::topics::check_filter;
+
+use super::filter_tree::FilterTree;
+use crate::permissions::reserved_topics::{SHARE_PREFIX, is_reserved};
+
+/// The memory of a subscription without its text: two nodes of the tree, and its entries there and in the session.
+const SUBSCRIPTION_BYTES: usize = 640;
+/// The additional memory of a shared subscription.
+const GROUP_BYTES: usize = 256;
+/// The tree and the session each have a copy of the filter. The lookup of retained messages has two more.
+const FILTER_COPIES: usize = 4;
+
+/// A bridge's session has this prefix and the bridge's name as its user and client id. No user name has a colon.
+pub(crate) const BRIDGE_USER_PREFIX: &str = "bridge:";
+
+/// The memory that a subscription uses if it shares nothing with others.
+pub(crate) fn subscription_bytes(name: &str) -> usize {
+    let group_bytes = if name.starts_with(SHARE_PREFIX) { GROUP_BYTES } else { 0 };
+    SUBSCRIPTION_BYTES + group_bytes + FILTER_COPIES * name.len()
+}
+
+/// Identifies a session. It is also the row id of a persistent one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SessionId(pub(crate) i64);
+
+/// What a subscription's filter refers to.
+#[derive(Clone, Copy)]
+pub(crate) enum FilterKind<'a> {
+    Reserved,
+    /// `group` is the name of a shared subscription.
+    Ordinary {
+        group: Option<&'a str>,
+        filter: &'a str,
+    },
+}
+
+impl<'a> FilterKind<'a> {
+    pub(crate) fn parse(name: &'a str) -> Result<Self, &'static str> {
+        let Some(shared) = name.strip_prefix(SHARE_PREFIX) else {
+            if is_reserved(name) {
+                return Ok(Self::Reserved);
+            }
+            return check_filter(name).map(|()| Self::Ordinary { group: None, filter: name });
+        };
+        check_filter(name)?;
+        match shared.split_once('/') {
+            Some((_, filter)) if is_reserved(filter) => Err("only ordinary topics can be shared"),
+            Some((group, filter)) if !matches!(group, "" | "+") && !filter.is_empty() => {
+                Ok(Self::Ordinary { group: Some(group), filter })
+            }
+            _ => Err("a shared subscription has the form $share/GROUP/FILTER"),
+        }
+    }
+}
+
+/// The state of a session that may receive a message.
+#[derive(Clone, Copy)]
+pub(crate) struct Availability {
+    pub(crate) is_connected: bool,
+    pub(crate) is_persistent: bool,
+    /// Whether it gets QoS 0 messages with QoS 1.
+    pub(crate) queues_qos_0: bool,
+}
+
+/// A session that gets a message.
+pub(crate) struct Receiver {
+    pub(crate) session: SessionId,
+    pub(crate) options: DeliveryOptions,
+    /// Whether the session needs the message on disk.
+    pub(crate) is_durable: bool,
+    /// How many ids lie between the message's row and the session's previous one. It is set with the id.
+    pub(crate) gap: u32,
+}
+
+type Subscriber = (SessionId, SubscriptionOptions);
+
+/// The subscriptions with one filter.
+#[derive(Default)]
+struct FilterSubscribers {
+    unshared: Vec<Subscriber>,
+    /// By name.
+    groups: BTreeMap<Box<str>, SharedGroup>,
+}
+
+#[derive(Default)]
+struct SharedGroup {
+    members: Vec<Subscriber>,
+    /// The index of the member that is tried first for the next message.
+    next: Cell<usize>,
+}
+
+impl FilterSubscribers {
+    fn list(&mut self, group: Option<&str>) -> &mut Vec<Subscriber> {
+        match group {
+            Some(name) => &mut self.groups.entry(name.into()).or_default().members,
+            None => &mut self.unshared,
+        }
+    }
+}
+
+impl SharedGroup {
+    /// Chooses the next connected member, or else the next offline one.
+    fn choose(&self, availability: impl Fn(SessionId) -> Option<Availability>) -> Option<&Subscriber> {
+        if let [only] = &self.members[..] {
+            return Some(only);
+        }
+        let mut rotation = (0..self.members.len()).map(|step| (self.next.get() + step) % self.members.len());
+        let state = |index: &usize| availability(self.members[*index].0);
+        let connected = rotation.clone().find(|index| state(index).is_some_and(|state| state.is_connected));
+        let index = connected.or_else(|| rotation.find(|index| state(index).is_some()))?;
+        self.next.set(index + 1);
+        Some(&self.members[index])
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct SubscriptionTree(FilterTree<FilterSubscribers>);
+
+impl SubscriptionTree {
+    /// Adds a subscription, or replaces its options. Ignores a reserved filter.
+    pub(crate) fn insert(&mut self, kind: FilterKind<'_>, session: SessionId, options: SubscriptionOptions) {
+        let FilterKind::Ordinary { group, filter } = kind else { return };
+        let subscribers = self.0.entry(filter).get_or_insert_default().list(group);
+        match subscribers.iter_mut().find(|(id, _)| *id == session) {
+            Some(subscriber) => subscriber.1 = options,
+            None => subscribers.push((session, options)),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, name: &str, session: SessionId) {
+        let Ok(FilterKind::Ordinary { group, filter }) = FilterKind::parse(name) else { return };
+        self.0.update(filter, |slot| {
+            slot.take_if(|subscribers| {
+                let list = subscribers.list(group);
+                list.retain(|(id, _)| *id != session);
+                if list.len() < list.capacity() / 4 {
+                    list.shrink_to_fit();
+                }
+                if let Some(name) = group.filter(|_| list.is_empty()) {
+                    subscribers.groups.remove(name);
+                }
+                subscribers.unshared.is_empty() && subscribers.groups.is_empty()
+            });
+        });
+    }
+
+    /// Returns each session that gets the message, once, and the number of subscriptions that were examined.
+    /// `availability` is `None` for a session that may not get it.
+    pub(crate) fn receivers_of(
+        &self,
+        message: &ApplicationMessage,
+        publisher: SessionId,
+        availability: impl Fn(SessionId) -> Option<Availability>,
+    ) -> (Vec<Receiver>, usize) {
+        // Usually only one list matches. It has each session once, so it need not be copied and sorted.
+        let mut first_list: &[Subscriber] = &[];
+        let mut others: Vec<Subscriber> = Vec::new();
+        self.0.for_each_match(&message.topic, &mut |subscribers| {
+            if first_list.is_empty() {
+                first_list = &subscribers.unshared;
+            } else {
+                others.extend_from_slice(&subscribers.unshared);
+            }
+            others.extend(subscribers.groups.values().filter_map(|group| group.choose(&availability)));
+        });
+        let matches = if others.is_empty() {
+            first_list
+        } else {
+            others.extend_from_slice(first_list);
+            others.sort_by_key(|(session, _)| *session);
+            &others[..]
+        };
+        let by_session = || matches.chunk_by(|left, right| left.0 == right.0);
+        let mut receivers = Vec::with_capacity(by_session().count());
+        for subscriptions in by_session() {
+            let session = subscriptions[0].0;
+            let Some(state) = availability(session) else { continue };
+            let Some(mut options) = delivery_options(message, subscriptions, session == publisher) else { continue };
+            options.qos = options.qos.max(state.queues_qos_0.into());
+            let is_durable = state.is_persistent && options.qos > 0;
+            if is_durable || state.is_connected {
+                receivers.push(Receiver { session, options, is_durable, gap: 0 });
+            }
+        }
+        (receivers, matches.len())
+    }
+}
+
+/// Combines the matching subscriptions of one session. Returns `None` if all of them exclude the message.
+fn delivery_options(
+    message: &ApplicationMessage,
+    subscriptions: &[Subscriber],
+    is_own_message: bool,
+) -> Option<DeliveryOptions> {
+    let mut max_qos = None;
+    let mut retain = false;
+    let mut identifiers = Vec::new();
+    for (_, options) in subscriptions {
+        if options.no_local && is_own_message {
+            continue;
+        }
+        max_qos = max_qos.max(Some(options.qos));
+        retain |= message.retain && options.retain_as_published;
+        if let Some(identifier) = options.identifier {
+            identifiers.push(identifier);
+        }
+    }
+    Some(DeliveryOptions {
+        qos: max_qos?.min(message.qos as u8),
+        retain,
+        subscription_ids: identifiers.into(),
+        ticket: None,
+    })
+}
