@@ -26,7 +26,6 @@
 
 pub mod admin;
 pub mod cli;
-pub mod core;
 pub mod cumulocity;
 pub mod dsh;
 mod input;

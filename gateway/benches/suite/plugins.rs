@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use tidegate_base::config::PluginEngine;
 use tidegate_base::message::{Action, Message, Tenant};
-use tidegate::core::api::Api;
+use tidegate_core::api::Api;
 use tidegate_plugin::compiler::Compiler;
 use tidegate_plugin::{PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World};
 use tokio::runtime::Runtime;

@@ -21,7 +21,7 @@ use super::cumulocity_api::{device_registration as devices, messaging_management
 use super::monitoring::{health, metrics, status};
 use super::site::handlers as site;
 use super::{AdminState, console, openapi};
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::routes::route;
 use tidegate_server::http::shared_state::HandlerState;

@@ -13,9 +13,10 @@ use super::client::MAX_RESPONSE_BYTES;
 use super::terminal::{eprint, print};
 use super::users_and_tenants::{OfflineStore, ResolvedTarget, TargetArgs};
 use tidegate_base::clock::Clock;
-use crate::core::history::lock::History;
-use crate::core::history::sealing::compaction::{CompactionProgress, Compactions};
-use crate::core::history::sealing::job::SealingJob;
+use tidegate_core::history::lock::History;
+use tidegate_core::history::sealing::compaction::CompactionProgress;
+use tidegate_core::history::sealing::compaction::Compactions;
+use tidegate_core::history::sealing::job::SealingJob;
 use tidegate_engine::writer::Writer;
 
 /// `tidegate compact`

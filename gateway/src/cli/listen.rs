@@ -17,7 +17,7 @@ use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{eprint, escape_line};
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::random::random;
-use crate::core::fields::parse_id;
+use tidegate_core::fields::parse_id;
 use tidegate_server::http::request::encode_path_segment;
 
 /// How many subscriptions to fetch when checking whether any of them feeds the topic.

@@ -6,9 +6,9 @@ use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
 
-use crate::core::AppState;
-use crate::core::error::ApiError;
-use crate::core::response::read_response;
+use tidegate_core::AppState;
+use tidegate_core::error::ApiError;
+use tidegate_core::response::read_response;
 use tidegate_server::http::caller::BaseUrl;
 use tidegate_server::http::caller::Caller;
 

@@ -1,4 +1,4 @@
-//! Cumulocity's APIs as a view of [`crate::core`]: REST, Notifications 2.0, MQTT with SmartREST, and the uplink.
+//! Cumulocity's APIs as a view of [`tidegate_core`]: REST, Notifications 2.0, MQTT with SmartREST, and the uplink.
 
 pub mod alarms;
 pub(crate) mod binaries;

@@ -12,10 +12,12 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::core::App;
-use crate::core::error::ApiError;
-use crate::core::fields::{missing_fields_error, parse_id};
-use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};
+use tidegate_core::App;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::missing_fields_error;
+use tidegate_core::fields::parse_id;
+use tidegate_core::processing_mode::ProcessingMode;
+use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_server::http::problem::Problem;
 
 /// The id in the third path segment, as in `/inventory/managedObjects/1`. `None` if it is not a valid id.

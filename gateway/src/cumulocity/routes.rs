@@ -18,12 +18,12 @@ use super::notifications::{
     subscription_handlers as subscriptions, token_handlers as tokens, websocket_upgrade as consumer,
 };
 use super::operations::handlers as operations;
-use crate::core::App;
-use crate::core::alarms::alarm::Alarm;
-use crate::core::devices::relation::LinkKind;
-use crate::core::events::event::Event;
-use crate::core::measurements::measurement::Measurement;
-use crate::core::operations::operation::Operation;
+use tidegate_core::App;
+use tidegate_core::alarms::alarm::Alarm;
+use tidegate_core::devices::relation::LinkKind;
+use tidegate_core::events::event::Event;
+use tidegate_core::measurements::measurement::Measurement;
+use tidegate_core::operations::operation::Operation;
 use tidegate_server::http::router_bypass::FastRoute;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::routes::route;

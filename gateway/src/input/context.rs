@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::sources::stream_source::StreamSource;
-use crate::core::App;
+use tidegate_core::App;
 
 /// The parts of the gateway that inputs use.
 pub struct InputContext {

@@ -28,7 +28,7 @@ use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_broker::DurableSubscriber;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;
 use tidegate_plugin::PluginId;

@@ -17,7 +17,7 @@ use tidegate_base::net::allowed_destinations::AllowedDestinations;
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_base::net::outgoing_connections::is_private;
 use tidegate_base::net::outgoing_connections::lookup;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::problem::ProblemKind;

@@ -17,7 +17,7 @@ use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
 use tidegate_server::access::SessionLogin;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::caller::bearer_token;
 use tidegate_server::http::json_response::ok;

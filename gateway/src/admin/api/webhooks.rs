@@ -15,7 +15,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::raw_message::RawProperty;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::client_connection;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::problem::ProblemKind;

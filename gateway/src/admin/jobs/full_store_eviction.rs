@@ -15,7 +15,7 @@ use super::retention::eviction_batch::EvictionBatch;
 use super::retention::old_history::OldHistory;
 use crate::admin::AdminState;
 use tidegate_base::config::FullStorePolicy;
-use crate::core::retention_period::GUARANTEED_DAYS;
+use tidegate_core::retention_period::GUARANTEED_DAYS;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::DatabaseSize;
 use tidegate_store::estimate_table_bytes_without_rowid;

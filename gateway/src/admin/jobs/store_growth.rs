@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sqlx::SqlitePool;
 
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_store::DatabaseSize;
 use tidegate_store::Statement;

@@ -22,7 +22,7 @@ use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::config::FullStorePolicy;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::TenantStatistics;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::dsh::kafka::{ConnectionState, KafkaStatus};
 use tidegate_engine::backlog::ConsumerStatistics;
 use tidegate_engine::backlog::OnFull;

@@ -9,7 +9,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
-use crate::core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::pinned_charts::ChartSpec;
 use tidegate_engine::subscription_extension::PluginRef;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;

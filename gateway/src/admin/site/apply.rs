@@ -13,7 +13,7 @@ use super::{
     subscriptions, topics,
 };
 use crate::admin::AdminState;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 /// How many of the completed changes the error of a failed step lists.

@@ -5,8 +5,10 @@ use serde_json::json;
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, into_fields, to_text};
 use super::plan::Planner;
-use crate::core::devices::pinned_charts::{self, ChartSpec, MAX_CHARTS};
-use crate::core::error::ApiError;
+use tidegate_core::devices::pinned_charts;
+use tidegate_core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::pinned_charts::MAX_CHARTS;
+use tidegate_core::error::ApiError;
 
 const KIND: ItemKind = ItemKind::Chart;
 

@@ -8,8 +8,8 @@ use super::{
     subscriptions, topics,
 };
 use crate::admin::AdminState;
-use crate::core::devices::pinned_charts;
-use crate::core::error::ApiError;
+use tidegate_core::devices::pinned_charts;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 /// Fails if the caller lacks the role of a section that has items, because an export that silently omits them would be

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use tidegate_base::json::InvalidInput;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::input::sources;
 
 /// Further errors are not reported.

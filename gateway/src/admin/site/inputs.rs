@@ -15,7 +15,7 @@ use crate::admin::api::inputs::handlers::check_quota;
 use crate::admin::api::inputs::serial_ports::PortClaims;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::request::json_limits;
 use crate::input::sources::{GeneratedSecret, SpecOrigin};
 use crate::input::{self, Input, InputSpec, replace_secrets};

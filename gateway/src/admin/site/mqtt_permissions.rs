@@ -20,7 +20,7 @@ use crate::admin::api::mqtt::broker::{parse_permissions, store_permissions};
 use crate::admin::cumulocity_api::users::{add_users, check_guest_right, user_table};
 use tidegate_base::message::Tenant;
 use tidegate_broker::TopicPermissions;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::MqttPermissions;

@@ -16,7 +16,7 @@ use crate::admin::api::outputs::queues::changes::OwnQueue;
 use crate::admin::api::outputs::queues::limits::queue_settings;
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::message::Tenant;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicSettings;
 use tidegate_engine::subscription_extension::PluginRef;

@@ -13,7 +13,7 @@ use crate::admin::api::rules::validation::PlannedCommands;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::allowed_destinations::Destination;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
 use tidegate_server::http::caller::Caller;

@@ -17,7 +17,7 @@ use tidegate_base::json::compare_numbers;
 use tidegate_base::json::find_numbers;
 use tidegate_base::json::parse_tree;
 use tidegate_base::message::Tenant;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::PluginVersion;
 use tidegate_engine::plugin_registry::RegistryError;
 use tidegate_engine::subscription_extension::PluginRef;

@@ -13,7 +13,7 @@ use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
 use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::api::plugins::handlers::{delete_versions, parse_world};
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::PluginLanguage;
 use tidegate_engine::plugin_registry::PluginUpload;
 use tidegate_engine::plugin_registry::PluginVersion;

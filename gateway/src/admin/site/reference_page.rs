@@ -8,7 +8,7 @@ use tidegate_base::spec;
 use tidegate_base::spec::markdown::rows;
 use tidegate_base::spec::markdown::table;
 use tidegate_broker::bridge::BridgeDefinition;
-use crate::core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
 use crate::input;

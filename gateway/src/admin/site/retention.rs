@@ -8,7 +8,7 @@ use super::plan::Planner;
 use crate::admin::AdminState;
 use crate::admin::api::storage::retention::{RetentionSpec, apply, preview};
 use tidegate_base::spec;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 
 /// `--prune` does not reset the retention time, because all tenants share it. An empty table resets it.
 pub(super) async fn plan(planner: &mut Planner<'_>, item: Option<SiteItem>) -> Result<(), ApiError> {

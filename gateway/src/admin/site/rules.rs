@@ -17,7 +17,7 @@ use super::settings;
 use crate::admin::AdminState;
 use crate::admin::api::rules::validation::{Candidate, RuleValidator, parse_rule};
 use tidegate_base::message::Tenant;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_plugin::World;
 use crate::rules::spec::{Name, Rule, RuleSpec, check_name};
 

@@ -12,7 +12,7 @@ use crate::admin::api::storage::retention::RetentionSpec;
 use crate::admin::openapi;
 use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
-use crate::core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
 use crate::input;

@@ -11,7 +11,7 @@ use super::plan::Planner;
 use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::api::tenants::tenant_table;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::dsh::streams::StreamSettings;
 use crate::dsh::streams::handlers::{check_name, check_update, remove_if_exists, store};
 use tidegate_server::http::request::json_limits;

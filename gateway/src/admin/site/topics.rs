@@ -11,7 +11,7 @@ use crate::admin::AdminState;
 use crate::admin::api::topics::{apply_settings, render_policy, store_settings};
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
-use crate::core::subscriptions::subscription::check_name;
+use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicSettings;
 use tidegate_server::http::request::json_limits;

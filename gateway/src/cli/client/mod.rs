@@ -41,7 +41,7 @@ use tidegate_base::net::outgoing_connections::AddressPolicy;
 use tidegate_base::net::outgoing_connections::OutgoingStream;
 use tidegate_base::net::outgoing_connections::RemoteHost;
 use tidegate_base::tls;
-use crate::core::paging::MAX_PAGE_SIZE;
+use tidegate_core::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;
 pub(crate) mod mqtt;

@@ -20,8 +20,8 @@ use self::register::RegisterArgs;
 use self::send::SendArgs;
 use self::watch::WatchArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
-use crate::core::devices::external_id::ExternalId;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 
 /// `tidegate device`
 #[derive(Args, Debug)]

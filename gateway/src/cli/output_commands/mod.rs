@@ -24,9 +24,9 @@ use super::terminal::{eprint, print, print_result, text};
 use crate::admin::api::devices::DEVICES_PATH;
 use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::telemetry::escape_controls;
-use crate::core::paging::MAX_PAGE_SIZE;
-use crate::core::subscriptions::errors::DISCARD_STATE_HINT;
-use crate::core::subscriptions::subscription::check_name;
+use tidegate_core::paging::MAX_PAGE_SIZE;
+use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
+use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_server::http::request::encode_path_segment;
 
 const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";

@@ -14,7 +14,7 @@ use tidegate_base::json;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::text::text_encoding::decode;
-use crate::core::api::Api;
+use tidegate_core::api::Api;
 
 /// Size limit for one JSON text.
 const MAX_TEXT_BYTES: usize = 64 << 20;

@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use tidegate_base::telemetry::escape_controls;
-use crate::core::fields::parse_id;
+use tidegate_core::fields::parse_id;
 
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
 #[derive(Debug, thiserror::Error)]

@@ -3,11 +3,13 @@
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::core::alarms::alarm::parse_status_value;
-use crate::core::device_data::filter::ObjectFilter;
-use crate::core::error::ApiError;
-use crate::core::fields::missing_fields_error;
-use crate::core::parameters::{QueryParameters, flag_or, parameter};
+use tidegate_core::alarms::alarm::parse_status_value;
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::missing_fields_error;
+use tidegate_core::parameters::QueryParameters;
+use tidegate_core::parameters::flag_or;
+use tidegate_core::parameters::parameter;
 use crate::cumulocity::device_data::list_parameters::{list_parameter, parse_object_filter_with_children, text_parameter};
 
 /// The query parameters that filter alarms.

@@ -13,8 +13,8 @@ use hyper::{HeaderMap, StatusCode};
 
 use super::header_parameters::content_disposition;
 use super::upload::DEFAULT_MEDIA_TYPE;
-use crate::core::blob_store::BlobReader;
-use crate::core::error::ApiError;
+use tidegate_core::blob_store::BlobReader;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::response_budget::CHUNK_BYTES;
 
 /// Builds the response to a GET with these headers. `name` and `media_type` may be arbitrary text.

@@ -11,9 +11,10 @@ use tokio::time::Instant;
 
 use super::header_parameters::{file_name, parameter};
 use super::multipart::{MultipartError, MultipartEvent, MultipartParser};
-use crate::core::App;
-use crate::core::blob_store::{BlobWriter, CHUNK_BYTES};
-use crate::core::error::ApiError;
+use tidegate_core::App;
+use tidegate_core::blob_store::BlobWriter;
+use tidegate_core::blob_store::CHUNK_BYTES;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::BodyLimit;
 use tidegate_server::http::request::body_timeout;

@@ -6,9 +6,9 @@ use hyper::http::Extensions;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::object_api::ApiObject;
-use crate::core::AppState;
-use crate::core::device_data::deletion::DeletableObject;
-use crate::core::error::ApiError;
+use tidegate_core::AppState;
+use tidegate_core::device_data::deletion::DeletableObject;
+use tidegate_core::error::ApiError;
 use crate::cumulocity::request::PathId;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::query;

@@ -2,11 +2,15 @@
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
-use crate::core::device_data::filter::{NO_OBJECT, ObjectFilter, TimeRange};
-use crate::core::devices::relation::LinkKind;
-use crate::core::error::ApiError;
-use crate::core::fields::parse_id;
-use crate::core::parameters::{QueryParameters, flag, parameter};
+use tidegate_core::device_data::filter::NO_OBJECT;
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::device_data::filter::TimeRange;
+use tidegate_core::devices::relation::LinkKind;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::parameters::QueryParameters;
+use tidegate_core::parameters::flag;
+use tidegate_core::parameters::parameter;
 
 /// The parameters that include descendants of `source`, each with the kinds of links that it follows.
 const DESCENDANT_PARAMETERS: [(&str, &[LinkKind]); 4] = [

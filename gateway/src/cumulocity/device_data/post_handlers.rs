@@ -4,11 +4,11 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 
 use super::object_api::{ApiObject, WriteRequest};
-use crate::core::AppState;
-use crate::core::device_data::ingest::prepare;
-use crate::core::device_data::ingestible::Ingestible;
-use crate::core::device_data::submission::submit;
-use crate::core::error::ApiError;
+use tidegate_core::AppState;
+use tidegate_core::device_data::ingest::prepare;
+use tidegate_core::device_data::ingestible::Ingestible;
+use tidegate_core::device_data::submission::submit;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 /// POST: creates one object or many.

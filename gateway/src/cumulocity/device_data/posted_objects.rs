@@ -3,8 +3,8 @@
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::core::device_data::object::ApiNames;
-use crate::core::error::ApiError;
+use tidegate_core::device_data::object::ApiNames;
+use tidegate_core::error::ApiError;
 use crate::cumulocity::request::parse_elements;
 
 /// The body of a POST: one object or a collection.
@@ -71,8 +71,9 @@ fn is_bulk(content_type: Option<&str>, fields: &JsonFields<'_>, names: &ApiNames
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::core::device_data::object::NewObject;
-    use crate::core::measurements::measurement::{NAMES, parse};
+    use tidegate_core::device_data::object::NewObject;
+    use tidegate_core::measurements::measurement::NAMES;
+    use tidegate_core::measurements::measurement::parse;
 
     fn body_with(field: &str) -> String {
         format!(r#"{{"source":{{"id":"7"}},"type":"t","time":"2021-09-03T12:29:01.664Z",{field}}}"#)

@@ -5,12 +5,12 @@ use axum::response::Response;
 use hyper::StatusCode;
 
 use super::parameters;
-use crate::core::AppState;
-use crate::core::device_data::object_kind::DeviceObject;
-use crate::core::error::ApiError;
-use crate::core::events::event::Event;
-use crate::core::events::updates::submit_update;
-use crate::core::response::WriteResponse;
+use tidegate_core::AppState;
+use tidegate_core::device_data::object_kind::DeviceObject;
+use tidegate_core::error::ApiError;
+use tidegate_core::events::event::Event;
+use tidegate_core::events::updates::submit_update;
+use tidegate_core::response::WriteResponse;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
 use crate::cumulocity::request::PathId;
 use tidegate_engine::writer::Change;

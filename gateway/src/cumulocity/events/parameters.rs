@@ -1,9 +1,9 @@
 //! The query parameters that select events.
 
 use tidegate_base::json::InvalidInput;
-use crate::core::device_data::filter::ObjectFilter;
-use crate::core::error::ApiError;
-use crate::core::parameters::QueryParameters;
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::QueryParameters;
 use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse_object_filter_with_children};
 
 /// The query parameters that filter events.

@@ -4,12 +4,20 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::core::devices::hierarchy::{Ancestor, InventoryIndex, RelatedObjects};
-use crate::core::devices::relation::{LinkSide, Relation};
-use crate::core::fields::{
-    MANAGED_OBJECT_PATH, missing_fields_error, parse_id, parse_id_value, push_decimal, push_self,
-};
-use crate::core::parameters::{QueryParameters, flag, flag_or};
+use tidegate_core::devices::hierarchy::Ancestor;
+use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::devices::hierarchy::RelatedObjects;
+use tidegate_core::devices::relation::LinkSide;
+use tidegate_core::devices::relation::Relation;
+use tidegate_core::fields::MANAGED_OBJECT_PATH;
+use tidegate_core::fields::missing_fields_error;
+use tidegate_core::fields::parse_id;
+use tidegate_core::fields::parse_id_value;
+use tidegate_core::fields::push_decimal;
+use tidegate_core::fields::push_self;
+use tidegate_core::parameters::QueryParameters;
+use tidegate_core::parameters::flag;
+use tidegate_core::parameters::flag_or;
 
 /// Maximum number of references of one kind that are inlined in an object. The rest are in the collection that `self`
 /// links to.
@@ -230,7 +238,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::core::devices::relation::LinkKind;
+    use tidegate_core::devices::relation::LinkKind;
 
     fn parse(content_type: Option<&str>, body: &str) -> Result<ChildPost, InvalidInput> {
         parse_posted(content_type, body.as_bytes(), &JsonLimits::default())

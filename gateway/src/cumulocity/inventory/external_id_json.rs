@@ -4,8 +4,12 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
-use crate::core::devices::external_id::{ExternalId, parse_list};
-use crate::core::fields::{MANAGED_OBJECT_PATH, missing_fields_error, push_decimal, push_self};
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id::parse_list;
+use tidegate_core::fields::MANAGED_OBJECT_PATH;
+use tidegate_core::fields::missing_fields_error;
+use tidegate_core::fields::push_decimal;
+use tidegate_core::fields::push_self;
 
 /// Parses the body of a search, `{"externalIds":[…]}`.
 ///
@@ -59,7 +63,7 @@ pub(crate) fn push_array<'i>(ids: impl Iterator<Item = (&'i ExternalId, u64)>, b
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::core::devices::external_id::parse;
+    use tidegate_core::devices::external_id::parse;
 
     #[test]
     fn links_are_percent_encoded() {

@@ -14,18 +14,27 @@ use tidegate_server::access::Role;
 use tidegate_server::access::accounts::AccountError;
 use tidegate_server::access::accounts::UserTable;
 use tidegate_base::json::InvalidInput;
-use crate::core::device_data::list::ListResult;
-use crate::core::device_data::object::stored_text;
-use crate::core::devices::deletion::{CascadeOptions, delete_with_descendants};
-use crate::core::devices::external_id;
-use crate::core::devices::managed_object::ManagedObject;
-use crate::core::devices::storage::{load, not_found, render};
-use crate::core::devices::update::{UpdateOutcome, update_object};
-use crate::core::error::ApiError;
-use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
-use crate::core::parameters::flag;
-use crate::core::response::{WriteResponse, read_response};
-use crate::core::{App, AppState, ownership};
+use tidegate_core::device_data::list::ListResult;
+use tidegate_core::device_data::object::stored_text;
+use tidegate_core::devices::deletion::CascadeOptions;
+use tidegate_core::devices::deletion::delete_with_descendants;
+use tidegate_core::devices::external_id;
+use tidegate_core::devices::managed_object::ManagedObject;
+use tidegate_core::devices::storage::load;
+use tidegate_core::devices::storage::not_found;
+use tidegate_core::devices::storage::render;
+use tidegate_core::devices::update::UpdateOutcome;
+use tidegate_core::devices::update::update_object;
+use tidegate_core::error::ApiError;
+use tidegate_core::paging::MAX_PAGE_BYTES;
+use tidegate_core::paging::PageEnvelope;
+use tidegate_core::paging::PageRequest;
+use tidegate_core::parameters::flag;
+use tidegate_core::response::WriteResponse;
+use tidegate_core::response::read_response;
+use tidegate_core::App;
+use tidegate_core::AppState;
+use tidegate_core::ownership;
 use crate::cumulocity::request::{PathId, parse_processing_options};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::query;
@@ -221,7 +230,7 @@ mod tests {
 
     use super::*;
     use tidegate_base::json::JsonLimits;
-    use crate::core::devices::managed_object;
+    use tidegate_core::devices::managed_object;
 
     #[test]
     fn page_limit_includes_references() {

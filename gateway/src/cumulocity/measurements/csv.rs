@@ -7,7 +7,7 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::reading::for_each_value;
 use tidegate_base::text::csv::push_field;
-use crate::core::measurements::measurement::Measurement;
+use tidegate_core::measurements::measurement::Measurement;
 
 const HEADER_ROW: &str = "time,source,device_name,fragment.series,value,unit\n";
 

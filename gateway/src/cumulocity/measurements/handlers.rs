@@ -6,12 +6,13 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, LINK};
 
 use super::{csv, parameters};
 use tidegate_base::json::InvalidInput;
-use crate::core::App;
-use crate::core::device_data::object_kind::DeviceObject;
-use crate::core::error::ApiError;
-use crate::core::measurements::measurement::Measurement;
-use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope};
-use crate::core::parameters::parameter;
+use tidegate_core::App;
+use tidegate_core::device_data::object_kind::DeviceObject;
+use tidegate_core::error::ApiError;
+use tidegate_core::measurements::measurement::Measurement;
+use tidegate_core::paging::MAX_PAGE_BYTES;
+use tidegate_core::paging::PageEnvelope;
+use tidegate_core::parameters::parameter;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi};
 use tidegate_store::chunk::Position;
 

@@ -1,10 +1,12 @@
 //! The query parameters that select measurements.
 
 use tidegate_base::json::InvalidInput;
-use crate::core::device_data::filter::ObjectFilter;
-use crate::core::error::ApiError;
-use crate::core::fields::parse_id;
-use crate::core::parameters::{QueryParameters, flag_or, parameter};
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::parameters::QueryParameters;
+use tidegate_core::parameters::flag_or;
+use tidegate_core::parameters::parameter;
 use crate::cumulocity::device_data::list_parameters::{non_empty_parameter, parse_time_range};
 use tidegate_store::chunk::Position;
 
@@ -55,7 +57,7 @@ mod tests {
     use std::borrow::Cow;
 
     use super::*;
-    use crate::core::device_data::filter::TimeRange;
+    use tidegate_core::device_data::filter::TimeRange;
 
     const TIME_MS: i64 = 1_630_672_141_664;
 

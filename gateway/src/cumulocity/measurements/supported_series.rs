@@ -5,9 +5,10 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 
-use crate::core::AppState;
-use crate::core::error::ApiError;
-use crate::core::measurements::known_series::{SeriesEntry, load_series};
+use tidegate_core::AppState;
+use tidegate_core::error::ApiError;
+use tidegate_core::measurements::known_series::SeriesEntry;
+use tidegate_core::measurements::known_series::load_series;
 use crate::cumulocity::request::PathId;
 use tidegate_server::http::caller::Caller;
 

@@ -10,10 +10,10 @@ use super::rest_client::{RequestFailure, RestClient};
 use super::topic_names::PERSISTENT;
 use tidegate_server::access::accounts::device_user_name;
 use tidegate_base::message::Tenant;
-use crate::core::App;
-use crate::core::devices::connections::DeviceConnectionGuard;
-use crate::core::devices::external_id::ExternalId;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::App;
+use tidegate_core::devices::connections::DeviceConnectionGuard;
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 
 /// The type of a device that specifies none.
 pub(super) const DEFAULT_DEVICE_TYPE: &str = "c8y_MQTTDevice";

@@ -15,7 +15,7 @@ use super::rest_client::RequestFailure;
 use super::smartrest::{DOWNSTREAM_TOPIC, ERROR_TOPIC as ROW_ERRORS};
 use super::topic_consumer::UNTRACKED;
 use tidegate_base::telemetry::LogThrottle;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_server::mqtt::codec::IncomingPublication;
 use tidegate_server::mqtt::codec::SubscriptionOptions;
 use tidegate_server::mqtt::session::OutgoingPublication;

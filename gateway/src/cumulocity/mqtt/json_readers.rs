@@ -16,7 +16,7 @@ use tracing::Instrument as _;
 use super::temporary_consumer::is_temporary;
 use super::topic_consumer::{TopicConsumer, UNTRACKED};
 use tidegate_base::telemetry::messages_dropped;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::mqtt::codec::Reason;

@@ -15,8 +15,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::for_each_element;
-use crate::core::App;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::App;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_server::http::request::encode_path_segment;
 use tidegate_server::http::request::json_limits;
 

@@ -9,16 +9,17 @@ use futures_util::future::BoxFuture;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
-use crate::core::App;
-use crate::core::alarms::alarm::NewAlarm;
-use crate::core::alarms::{alarm, raising};
-use crate::core::device_data::ingestible::Ingestible as _;
-use crate::core::device_data::object::NewObject;
-use crate::core::device_data::submission;
-use crate::core::error::ApiError;
-use crate::core::events::event::Event;
-use crate::core::measurements::measurement::Measurement;
-use crate::core::processing_mode::ProcessingOptions;
+use tidegate_core::App;
+use tidegate_core::alarms::alarm::NewAlarm;
+use tidegate_core::alarms::alarm;
+use tidegate_core::alarms::raising;
+use tidegate_core::device_data::ingestible::Ingestible as _;
+use tidegate_core::device_data::object::NewObject;
+use tidegate_core::device_data::submission;
+use tidegate_core::error::ApiError;
+use tidegate_core::events::event::Event;
+use tidegate_core::measurements::measurement::Measurement;
+use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_server::http::caller::Caller;
 
 /// Parsed objects of one API that have not been ingested yet.

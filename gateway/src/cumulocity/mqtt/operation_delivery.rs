@@ -17,8 +17,8 @@ use super::rest_client::{MAX_OBJECT_NODES, MAX_PAGE_SIZE, RequestFailure};
 use super::smartrest::{DOWNSTREAM_TOPIC, operation_row};
 use super::topic_names::PERSISTENT;
 use tidegate_base::json;
-use crate::core::App;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::App;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_server::mqtt::codec::SubscriptionOptions;
 
 /// The topics on which devices get operations as JSON.

@@ -29,7 +29,7 @@ use tidegate_base::telemetry::EXAMPLE_BYTES;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::text::text_encoding::decode;
 use tidegate_broker::is_reserved;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_server::mqtt::codec::IncomingPublication;
 use tidegate_server::mqtt::codec::Reason;
 

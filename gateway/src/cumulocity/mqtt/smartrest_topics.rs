@@ -6,7 +6,7 @@ use super::smartrest::{
     RowPublisher, RowReply, RowResults, TargetDevice, child_row, declared_name_and_type, error_reply, execute,
 };
 use super::topic_names::{PERSISTENT, RowTopic};
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_server::mqtt::codec::Reason;
 
 impl RowTopic {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use tidegate_base::random::random;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::writer::WriteError;
 use tidegate_engine::writer::Writer;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::delivery::Delivery;
 use tidegate_engine::writer::AttachError;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_server::access::ConsumerClaims;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::backlog::AttachRequest;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::consumer::ConsumerKind;

@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use crate::core::App;
-use crate::core::device_data::filter::ObjectFilter;
-use crate::core::device_data::list::ListError;
-use crate::core::device_data::table_mapping::id_list;
-use crate::core::devices::external_id;
-use crate::core::devices::relation::LinkKind;
-use crate::core::error::ApiError;
-use crate::core::operations::operation::Operation;
-use crate::core::paging::MAX_PAGE_BYTES;
-use crate::core::parameters::QueryParameters;
+use tidegate_core::App;
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::device_data::list::ListError;
+use tidegate_core::device_data::table_mapping::id_list;
+use tidegate_core::devices::external_id;
+use tidegate_core::devices::relation::LinkKind;
+use tidegate_core::error::ApiError;
+use tidegate_core::operations::operation::Operation;
+use tidegate_core::paging::MAX_PAGE_BYTES;
+use tidegate_core::parameters::QueryParameters;
 use crate::cumulocity::device_data::list_parameters::id_parameter;
 use crate::cumulocity::inventory::external_id_json;
 use tidegate_server::http::caller::Caller;

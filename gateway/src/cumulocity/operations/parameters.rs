@@ -1,10 +1,10 @@
 //! The query parameters that select operations.
 
 use tidegate_base::json::InvalidInput;
-use crate::core::device_data::filter::ObjectFilter;
-use crate::core::error::ApiError;
-use crate::core::operations::operation::STATUSES;
-use crate::core::parameters::QueryParameters;
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::error::ApiError;
+use tidegate_core::operations::operation::STATUSES;
+use tidegate_core::parameters::QueryParameters;
 use crate::cumulocity::device_data::list_parameters::{list_parameter, non_empty_parameter, parse_object_filter};
 
 /// The query parameters that filter operations.

@@ -10,7 +10,7 @@ use super::cloud_client::{CloudClient, CloudId, UplinkResult, if_found};
 use super::events::IMMUTABLE_FIELDS;
 use super::item::{Item, Marker, RequestBody};
 use super::mappings::{FieldHashes, Mapping, MappingKind, MappingStore, SentState};
-use crate::core::alarms::alarm::CLEARED;
+use tidegate_core::alarms::alarm::CLEARED;
 
 const PATH: &str = "/alarm/alarms";
 const ACTIVE: &str = "ACTIVE";

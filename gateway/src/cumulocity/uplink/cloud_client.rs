@@ -20,8 +20,8 @@ use tidegate_client::failure::PushFailureKind;
 use tidegate_client::failure::Suspicion;
 use tidegate_client::http::EndpointClient;
 use tidegate_client::http::SplittableRequest;
-use crate::core::devices::external_id::ExternalId;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_engine::writer::WriteError;
 
 pub(super) const MANAGED_OBJECTS: &str = "/inventory/managedObjects";

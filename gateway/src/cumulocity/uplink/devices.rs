@@ -20,11 +20,11 @@ use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_base::random;
-use crate::core::api::Api;
-use crate::core::device_data::object::raw_field;
-use crate::core::devices::hierarchy::InventoryIndex;
-use crate::core::devices::managed_object;
-use crate::core::devices::managed_object::ManagedObject;
+use tidegate_core::api::Api;
+use tidegate_core::device_data::object::raw_field;
+use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::devices::managed_object;
+use tidegate_core::devices::managed_object::ManagedObject;
 use tidegate_plugin::SourceDirectory as _;
 
 /// How long after its creation a device may still get its external id. Most clients add it in a second request.

@@ -16,7 +16,7 @@ use super::mappings::MappingStore;
 use super::operations::OperationRelay;
 use tidegate_base::process::fault_points;
 use tidegate_client::failure::PushFailure;
-use crate::core::api::Api;
+use tidegate_core::api::Api;
 use tidegate_engine::output::transport::BatchTransport;
 use tidegate_engine::output::transport::OutgoingMessage;
 

@@ -10,10 +10,11 @@ use tidegate_base::json::JsonField;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::time::timestamps;
-use crate::core::api::Api;
-use crate::core::device_data::message::id_text;
-use crate::core::device_data::object::{raw_field, with_braces};
-use crate::core::devices::relation::Relation;
+use tidegate_core::api::Api;
+use tidegate_core::device_data::message::id_text;
+use tidegate_core::device_data::object::raw_field;
+use tidegate_core::device_data::object::with_braces;
+use tidegate_core::devices::relation::Relation;
 
 /// The fragment that names the gateway and the message, so that repeats can be recognized.
 const MARKER: &str = "tidegate_Uplink";

@@ -8,7 +8,7 @@ use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::raw_message::RawMessage;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::dsh::live::{PublicationKey, for_each_match};
 use crate::dsh::log::envelope::{KeyEnvelope, PublisherIdentity};
 use crate::dsh::log::{LogMark, LogRecord, ReadPosition, SearchQuery, SearchResult};

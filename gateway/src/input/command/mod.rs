@@ -61,7 +61,7 @@ pub use self::record::CommandView;
 pub use self::staging::StagedCommands;
 pub use self::staging::convert_value;
 use tidegate_base::message::Tenant;
-use crate::core::App;
+use tidegate_core::App;
 use crate::input::Inputs;
 use tidegate_plugin::DeviceValue;
 

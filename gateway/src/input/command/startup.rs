@@ -14,10 +14,10 @@ use super::model::{Command, CommandOutcome, CommandState, delete_statements};
 use super::outbox::PendingCommand;
 use super::record::CommandView;
 use tidegate_base::message::Tenant;
-use crate::core::App;
-use crate::core::device_data::table_mapping::StoredObject as _;
-use crate::core::operations::executor::CommandExecutor;
-use crate::core::operations::operation::Operation;
+use tidegate_core::App;
+use tidegate_core::device_data::table_mapping::StoredObject as _;
+use tidegate_core::operations::executor::CommandExecutor;
+use tidegate_core::operations::operation::Operation;
 use crate::input::Inputs;
 use tidegate_store::StoreError;
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 use sqlx::SqlitePool;
 
 use super::entry::{CatalogEntry, EntryState};
-use crate::core::devices::object_shares::is_within_share;
+use tidegate_core::devices::object_shares::is_within_share;
 use crate::input::queue::rows::InputRows;
 use tidegate_plugin::Announcement;
 use tidegate_plugin::Binding;

@@ -7,7 +7,7 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_broker::Broker;
 use tidegate_broker::LastMessage;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_extension::PluginSettings;
 

@@ -19,7 +19,7 @@ use super::entry::{CatalogEntry, EntryState};
 use super::format::DiscoveryFormat;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::StatefulEvent;
 use tidegate_store::StoreError;

@@ -6,7 +6,7 @@ use super::catalog::{Catalog, DiscoveryCounts};
 use super::edit::value_names;
 use super::entry::EntryState::{Active, Refused, Waiting};
 use super::entry::{Announcer, CatalogEntry};
-use crate::core::devices::descriptions::MAX_DESCRIBED_VALUES;
+use tidegate_core::devices::descriptions::MAX_DESCRIBED_VALUES;
 use tidegate_plugin::AnnouncedDevice;
 use tidegate_plugin::AnnouncedEntity;
 use tidegate_plugin::AnnouncedValue;

@@ -13,7 +13,7 @@ use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
 use super::shared::Discovery;
 use tidegate_broker::Outbound;
 use tidegate_broker::Transmission;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::input::spec::ActiveInput;
 use crate::input::worker::commit::BatchCommitter;
 use crate::input::worker::descriptions::StoredDescriptions;

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::commands::DriverCommands;
 use super::frames::RecentFrames;
 use super::queries::DriverQueries;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_plugin::ExchangeEntry;
 use tidegate_plugin::ExchangeLine;
 use tidegate_plugin::PluginInstance;

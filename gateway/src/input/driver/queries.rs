@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::problem::ProblemKind;
 

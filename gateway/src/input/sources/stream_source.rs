@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use tidegate_server::access::Principal;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::mqtt::topics::TopicTree;
 use tidegate_store::StoreError;

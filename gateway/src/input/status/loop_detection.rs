@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidegate_base::raw_message::RawMessage;
-use crate::core::mixed_batch::ParsedObject;
+use tidegate_core::mixed_batch::ParsedObject;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
 use crate::input::spec::ActiveInput;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use super::commit::BatchCommitter;
 use tidegate_base::raw_message::RawMessage;
-use crate::core::devices::descriptions::{ValueDescription, describe_statement};
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::devices::descriptions::ValueDescription;
+use tidegate_core::devices::descriptions::describe_statement;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_engine::writer::WriteError;
 use tidegate_plugin::AnnouncedValue;
 use tidegate_plugin::StatefulOutcome;

@@ -11,10 +11,10 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use tidegate_base::json::write_field;
 use tidegate_base::message::Tenant;
-use crate::core::App;
-use crate::core::devices::storage;
-use crate::core::error::ApiError;
-use crate::core::mixed_batch::ParsedObject;
+use tidegate_core::App;
+use tidegate_core::devices::storage;
+use tidegate_core::error::ApiError;
+use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_server::http::request::json_limits;
 
 /// A decoded message that had been set aside.

@@ -43,7 +43,7 @@ use super::queue::retries::{ReleasePass, RetrySchedule};
 use super::queue::rows::DELETE_HELD;
 use super::spec::ActiveInput;
 use super::status::loop_detection;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_state::StateTable;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::http::caller::Caller;

@@ -10,10 +10,11 @@ use tidegate_base::message::Action;
 use tidegate_base::message::Message;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
-use crate::core::App;
-use crate::core::api::Api;
-use crate::core::discrete::cache::DiscreteReport;
-use crate::core::mixed_batch::{ParsedObject, has_waiting_observer};
+use tidegate_core::App;
+use tidegate_core::api::Api;
+use tidegate_core::discrete::cache::DiscreteReport;
+use tidegate_core::mixed_batch::ParsedObject;
+use tidegate_core::mixed_batch::has_waiting_observer;
 use crate::input::queue::held::HoldCause;
 use tidegate_plugin::StatefulOutcome;
 

@@ -5,7 +5,7 @@
 
 use tidegate_base::config::Config;
 use tidegate_base::fast_hash::FastHashMap;
-use crate::core::devices::object_shares::reserve_of;
+use tidegate_core::devices::object_shares::reserve_of;
 use tidegate_engine::plugin_state::StateUsage;
 use crate::input::queue::fair_share::Origin;
 

@@ -16,7 +16,7 @@ use super::commit::BatchCommitter;
 use super::results::DecodedResults;
 use super::state_shares::StateShares;
 use tidegate_base::process::supervisor::supervised;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_state::PreparedStates;
 use tidegate_engine::plugin_state::StateChanges;
 use tidegate_engine::plugin_state::StateTable;

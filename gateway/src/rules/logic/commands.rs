@@ -5,7 +5,7 @@ use super::input::{CommandResult, Freshness, Report};
 use super::state::{InstanceState, LastCommand, RetryScope, RetryState};
 use super::step::InstanceStep;
 use super::values::MINUTE_MS;
-use crate::core::discrete::ONLINE;
+use tidegate_core::discrete::ONLINE;
 use tidegate_plugin::DeviceValue;
 use crate::rules::spec::{Rule, Severity, Trigger, ValueRef, is_off};
 

@@ -8,8 +8,8 @@ use super::rule_set::RuleSet;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use crate::core::App;
-use crate::core::error::ApiError;
+use tidegate_core::App;
+use tidegate_core::error::ApiError;
 use crate::input::Inputs;
 use crate::input::command::Commands;
 

@@ -5,11 +5,15 @@ use std::collections::BTreeSet;
 
 use super::watched::WatchedValues;
 use tidegate_base::message::Tenant;
-use crate::core::App;
-use crate::core::devices::{status, value_names};
-use crate::core::error::ApiError;
-use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
-use crate::core::reported::{Arrival, ValueReport};
+use tidegate_core::App;
+use tidegate_core::devices::status;
+use tidegate_core::devices::value_names;
+use tidegate_core::error::ApiError;
+use tidegate_core::measurements::value_search::CurrentValue;
+use tidegate_core::measurements::value_search::DeviceValues;
+use tidegate_core::measurements::value_search::ValueData;
+use tidegate_core::reported::Arrival;
+use tidegate_core::reported::ValueReport;
 use tidegate_plugin::DeviceValue;
 
 /// Few enough for the limit on the values of one read.

@@ -7,8 +7,8 @@ use futures_util::TryStreamExt as _;
 use sqlx::SqlitePool;
 
 use tidegate_base::message::Tenant;
-use crate::core::App;
-use crate::core::error::ApiError;
+use tidegate_core::App;
+use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::subscription_plugin_loader::SubscriptionPluginLoader;

@@ -14,7 +14,7 @@ use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
 use tidegate_base::message::Tenant;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 use crate::rules::logic::RuleState;
 use crate::rules::spec::{ActionKind, Name, Rule, Trigger};

@@ -8,8 +8,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
-use crate::core::devices::hierarchy::InventoryIndex;
-use crate::core::fields::parse_id;
+use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::fields::parse_id;
 use crate::rules::spec::{Name, Rule, ValueRef, Write};
 
 #[derive(Default)]

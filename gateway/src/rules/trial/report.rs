@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::chart::ChartSeries;
 use super::sample::{Period, SampleSource};
 use tidegate_base::time::timestamps::format_ms;
-use crate::core::csv_readings::Sample;
+use tidegate_core::csv_readings::Sample;
 use crate::rules::logic::{Effect, Firing};
 use crate::rules::runtime::firings::FiringRecord;
 use crate::rules::spec::{Branch, Rule, ValueRef};

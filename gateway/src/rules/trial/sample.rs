@@ -1,6 +1,6 @@
 //! The timed values that a trial runs on.
 
-use crate::core::csv_readings::Sample;
+use tidegate_core::csv_readings::Sample;
 use crate::rules::spec::ValueRef;
 use tidegate_store::StoreError;
 

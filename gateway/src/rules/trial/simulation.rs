@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::report::RuleTrialReport;
 use super::sample::SampleSource;
-use crate::core::csv_readings::Sample;
-use crate::core::error::ApiError;
+use tidegate_core::csv_readings::Sample;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 use crate::rules::logic::{Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::rules::spec::{Rule, Trigger};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use tidegate_base::time::timestamps::format_ms;
-use crate::core::devices::descriptions::DeviceDescription;
-use crate::core::devices::status::DeviceStatus;
-use crate::core::measurements::value_search::CurrentValue;
+use tidegate_core::devices::descriptions::DeviceDescription;
+use tidegate_core::devices::status::DeviceStatus;
+use tidegate_core::measurements::value_search::CurrentValue;
 use crate::input::CommandRoute;
 use tidegate_plugin::SettableKind;
 

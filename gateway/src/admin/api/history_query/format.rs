@@ -11,8 +11,9 @@ use tidegate_base::json;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::csv;
 use tidegate_base::time::timestamps::write_local;
-use crate::core::history_query::aggregate::{Aggregate, TableCell};
-use crate::core::history_query::table::HistoryTable;
+use tidegate_core::history_query::aggregate::Aggregate;
+use tidegate_core::history_query::aggregate::TableCell;
+use tidegate_core::history_query::table::HistoryTable;
 use tidegate_plugin::DeviceValue;
 
 struct TableColumn {

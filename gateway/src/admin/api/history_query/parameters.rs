@@ -12,10 +12,12 @@ use tidegate_base::time::time_input::parse_relative;
 use tidegate_base::time::time_zones;
 use tidegate_base::time::timestamps::END_MS;
 use tidegate_base::time::timestamps::format_ms;
-use crate::core::devices::address::split_value_address;
-use crate::core::history_query::aggregate::Aggregate;
-use crate::core::history_query::steps::Steps;
-use crate::core::parameters::{QueryParameters, parse_flag, reject_unknown_parameters};
+use tidegate_core::devices::address::split_value_address;
+use tidegate_core::history_query::aggregate::Aggregate;
+use tidegate_core::history_query::steps::Steps;
+use tidegate_core::parameters::QueryParameters;
+use tidegate_core::parameters::parse_flag;
+use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_server::http::request::parameter;
 
 const MAX_VALUES: usize = 200;

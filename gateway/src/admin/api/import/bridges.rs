@@ -5,7 +5,7 @@ use crate::admin::AdminState;
 use crate::admin::api::destinations;
 use crate::admin::api::mqtt::bridges;
 use tidegate_broker::bridge::BridgeDefinition;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 pub(super) async fn import(

@@ -7,7 +7,7 @@ use super::document::{ImportOutcome, ImportedMessage, ItemResult};
 use crate::admin::AdminState;
 use tidegate_base::message::Tenant;
 use tidegate_broker::RetainedImport;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::mqtt::codec::forwarded_properties;
 use tidegate_server::mqtt::message::ApplicationMessage;
 

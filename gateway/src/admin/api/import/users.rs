@@ -12,7 +12,7 @@ use crate::admin::AdminState;
 use crate::admin::cumulocity_api::users::{add_users, user_table};
 use tidegate_base::json::InvalidInput;
 use tidegate_broker::TopicPermissions;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 pub(super) async fn import(

@@ -11,7 +11,7 @@ use super::{ROLE, find_input};
 use tidegate_server::access::Role;
 use crate::admin::api::support::request_body::read_object;
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;

@@ -16,9 +16,9 @@ use crate::admin::api::support::pagination::{page_response, paginate, parse_limi
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
-use crate::core::error::ApiError;
-use crate::core::paging::PageRequest;
-use crate::core::parameters::reject_unknown_parameters;
+use tidegate_core::error::ApiError;
+use tidegate_core::paging::PageRequest;
+use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tidegate_server::access::Role;
 use crate::admin::AdminState;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use crate::input::Input;
 

@@ -16,7 +16,7 @@ use super::ROLE;
 use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use tidegate_base::json::InvalidInput;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use crate::input::{Input, InputSpec};

@@ -19,7 +19,7 @@ use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_broker::bridge::BridgeState;
 use tidegate_broker::bridge::BridgeSummary;
 use tidegate_broker::bridge::Bridges;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;

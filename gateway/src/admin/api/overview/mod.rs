@@ -35,7 +35,7 @@ use crate::admin::monitoring::status;
 use crate::admin::monitoring::store_forecast::StoreUsage;
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::time::timestamps::format_ms;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;

@@ -13,7 +13,7 @@ use crate::admin::api::inputs::{INPUTS_PATH, find_input};
 use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::telemetry::canaries_rolled_back;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::canary::StartCanaryRequest;
 use tidegate_engine::canary::check_shared_state;
 use tidegate_engine::subscription_extension::CanaryRollback;

@@ -22,11 +22,12 @@ use tidegate_base::message::Action;
 use tidegate_base::message::Message;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::DiscreteValue;
-use crate::core::api::Api;
-use crate::core::device_data::message::{id_text, message_from_fields};
-use crate::core::device_data::object::raw_field;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
-use crate::core::fields::parse_id;
+use tidegate_core::api::Api;
+use tidegate_core::device_data::message::id_text;
+use tidegate_core::device_data::message::message_from_fields;
+use tidegate_core::device_data::object::raw_field;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::fields::parse_id;
 use tidegate_plugin::CommandAcknowledgement;
 use tidegate_plugin::DecodedObject;
 use tidegate_plugin::LogLine;
@@ -427,7 +428,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::core::device_data::message::message_from_body;
+    use tidegate_core::device_data::message::message_from_body;
 
     fn read(text: &str) -> Result<Message, InvalidInput> {
         parse_message_or_body(&"t".into(), text.as_bytes(), &JsonLimits::default())

@@ -13,7 +13,7 @@ use crate::admin::{AdminState, AdminStateExtractor};
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::json::JsonFields;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::script_world;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;

@@ -11,7 +11,7 @@ pub(crate) mod validation;
 use serde_json::Value;
 
 use tidegate_server::access::Role;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 
 pub const RULES_PATH: &str = "/tidegate/v1/rules";
 pub const TRIALS_PATH: &str = "/tidegate/v1/rule-trials";

@@ -4,7 +4,7 @@
 
 use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::problem::ProblemKind;
 use crate::rules::spec::{Rule, Write};

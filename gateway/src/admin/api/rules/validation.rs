@@ -17,7 +17,7 @@ use crate::admin::site::field_errors::{FieldErrors, SitePath};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::rules::calendar::{Calendar, SiteSettings};
 use crate::rules::spec::{Rule, RuleSpec, Write, find_loop};
 

@@ -13,7 +13,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_
 use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
 use tidegate_base::time::timestamps;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 /// The backup is streamed in chunks of this size.

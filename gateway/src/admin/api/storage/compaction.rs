@@ -8,7 +8,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 
 use tidegate_server::access::Role;
 use crate::admin::AdminStateExtractor;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 /// POST: streams the progress as lines of JSON. The last line is the result, unless the gateway stops first.

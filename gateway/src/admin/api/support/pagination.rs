@@ -4,8 +4,9 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::header::CONTENT_TYPE;
 
 use tidegate_base::json::InvalidInput;
-use crate::core::paging::{PageEnvelope, PageRequest};
-use crate::core::parameters::QueryParameters;
+use tidegate_core::paging::PageEnvelope;
+use tidegate_core::paging::PageRequest;
+use tidegate_core::parameters::QueryParameters;
 
 const DEFAULT_LIMIT: u32 = 100;
 const MAX_LIMIT: u32 = 1_000;

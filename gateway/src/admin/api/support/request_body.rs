@@ -6,7 +6,7 @@ use hyper::http::request::Parts;
 use crate::admin::AdminState;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::write_field;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::request::json_limits;
 use tidegate_server::http::request::read_body;
 

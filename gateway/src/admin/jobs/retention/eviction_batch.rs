@@ -7,9 +7,9 @@ use std::ops::Range;
 use rusqlite::{Connection, ToSql, params};
 
 use tidegate_base::telemetry::counters;
-use crate::core::device_data::table_mapping::id_list;
-use crate::core::history::lock::HistoryLock;
-use crate::core::history::removal::RemovalScope;
+use tidegate_core::device_data::table_mapping::id_list;
+use tidegate_core::history::lock::HistoryLock;
+use tidegate_core::history::removal::RemovalScope;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_engine::writer::Change;
 use tidegate_store::Statement;

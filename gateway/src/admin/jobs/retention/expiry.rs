@@ -15,11 +15,13 @@ use tokio_util::sync::CancellationToken;
 use super::history_size::{HISTORY_TENANTS, tenants};
 use tidegate_base::clock::Clock;
 use tidegate_base::config;
-use crate::core::App;
-use crate::core::device_data::table_mapping::id_list;
-use crate::core::history::lock::{History, HistoryLock};
-use crate::core::history::removal::RemovalScope;
-use crate::core::retention_period::{RetentionSetting, days_to_ms};
+use tidegate_core::App;
+use tidegate_core::device_data::table_mapping::id_list;
+use tidegate_core::history::lock::History;
+use tidegate_core::history::lock::HistoryLock;
+use tidegate_core::history::removal::RemovalScope;
+use tidegate_core::retention_period::RetentionSetting;
+use tidegate_core::retention_period::days_to_ms;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_engine::writer::Change;
 use tidegate_engine::writer::Writer;
@@ -339,7 +341,7 @@ mod tests {
 
     use super::*;
     use tidegate_base::time::timestamps::DAY_MS;
-    use crate::core::history::sealing::seal_for_test;
+    use tidegate_core::history::sealing::seal_for_test;
     use tidegate_engine::backlog::BacklogLimits;
     use tidegate_engine::backlog::Ledger;
     use tidegate_engine::consumer::GroupLimits;

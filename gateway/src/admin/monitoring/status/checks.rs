@@ -37,7 +37,7 @@ use tidegate_base::telemetry::refusal_summaries;
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_broker::TenantStatistics;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::dsh::live::LatestUsage;
 use tidegate_engine::backlog::ConsumerStatistics;
 use tidegate_engine::backlog::OnFull;

@@ -16,10 +16,12 @@ use super::list_parameters::InventoryFilter;
 use super::property::{ObjectView, PropertyValue};
 use super::query_language::{Expression, SortOrder};
 use super::query_sql::{column, push_condition, push_order, split};
-use crate::core::device_data::list::{ListError, ListResult};
-use crate::core::device_data::table_mapping::{id_column, id_list};
-use crate::core::devices::managed_object::ManagedObject;
-use crate::core::paging::PageRequest;
+use tidegate_core::device_data::list::ListError;
+use tidegate_core::device_data::list::ListResult;
+use tidegate_core::device_data::table_mapping::id_column;
+use tidegate_core::device_data::table_mapping::id_list;
+use tidegate_core::devices::managed_object::ManagedObject;
+use tidegate_core::paging::PageRequest;
 use tidegate_store::LongReads;
 
 /// Objects per step, which is a few milliseconds of work.
@@ -240,8 +242,8 @@ mod tests {
 
     use super::*;
     use tidegate_base::config;
-    use crate::core::devices::hierarchy::InventoryIndex;
-    use crate::core::devices::relation::LinkKind;
+    use tidegate_core::devices::hierarchy::InventoryIndex;
+    use tidegate_core::devices::relation::LinkKind;
     use crate::cumulocity::inventory::search::query_language::InventoryQuery;
     use tidegate_store::Store;
 

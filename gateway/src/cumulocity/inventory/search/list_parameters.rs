@@ -7,10 +7,14 @@ use super::full_text::SearchTerms;
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
 use tidegate_base::json::InvalidInput;
-use crate::core::devices::hierarchy::InventoryIndex;
-use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
-use crate::core::fields::parse_id;
-use crate::core::parameters::{QueryParameters, flag, parameter};
+use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::devices::relation::LinkKind;
+use tidegate_core::devices::relation::LinkSide;
+use tidegate_core::devices::relation::Relation;
+use tidegate_core::fields::parse_id;
+use tidegate_core::parameters::QueryParameters;
+use tidegate_core::parameters::flag;
+use tidegate_core::parameters::parameter;
 use crate::cumulocity::device_data::list_parameters::text_parameter;
 
 /// Maximum number of ids in the `ids` parameter.

@@ -19,9 +19,11 @@ use super::full_text::SearchTerms;
 use super::property::{ObjectView, Property, PropertyValue, has_path};
 use super::wildcard::Wildcard;
 use tidegate_base::json::InvalidInput;
-use crate::core::devices::hierarchy::InventoryIndex;
-use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
-use crate::core::fields::parse_id;
+use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::devices::relation::LinkKind;
+use tidegate_core::devices::relation::LinkSide;
+use tidegate_core::devices::relation::Relation;
+use tidegate_core::fields::parse_id;
 
 const MAX_QUERY_BYTES: usize = 8192;
 /// Maximum number of comparisons and sort keys in a query.

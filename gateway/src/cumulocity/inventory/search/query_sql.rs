@@ -8,7 +8,7 @@ use sqlx::{QueryBuilder, Sqlite};
 
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, SortOrder};
-use crate::core::device_data::table_mapping::id_list;
+use tidegate_core::device_data::table_mapping::id_list;
 
 /// An expression split into two parts whose conjunction is equivalent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use super::{control_characters, template_table};
 use tidegate_base::json::JsonFields;
 use tidegate_base::telemetry::RefusalReason;
 use tidegate_base::time::timestamps;
-use crate::core::fields::MANAGED_OBJECT_PATH;
+use tidegate_core::fields::MANAGED_OBJECT_PATH;
 use crate::cumulocity::mqtt::device_identity::{DEFAULT_DEVICE_TYPE, DeviceIdentity, default_name};
 use crate::cumulocity::mqtt::limits::MAX_PAYLOAD_BYTES;
 use crate::cumulocity::mqtt::object_batch::ObjectBatch;

@@ -12,8 +12,8 @@ use super::task::{ApiCall, RowTask};
 use super::telemetry_templates::superseding_times;
 use super::{TargetDevice, object_path};
 use tidegate_base::time::timestamps;
-use crate::core::devices::external_id::ExternalId;
-use crate::core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use crate::cumulocity::mqtt::device_identity::default_name;
 use crate::cumulocity::mqtt::rest_client::MAX_PAGE_SIZE;
 

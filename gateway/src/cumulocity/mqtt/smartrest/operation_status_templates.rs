@@ -9,7 +9,7 @@ use super::json_builder::JsonBuilder;
 use super::outgoing_operations::operation_row;
 use super::parameters::RowParameters;
 use super::task::{ApiCall, RowTask};
-use crate::core::fields::parse_id;
+use tidegate_core::fields::parse_id;
 use crate::cumulocity::mqtt::rest_client::MAX_PAGE_SIZE;
 
 const PATH: &str = "/devicecontrol/operations";

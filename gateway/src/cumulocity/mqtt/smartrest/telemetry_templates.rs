@@ -11,7 +11,7 @@ use super::parameters::RowParameters;
 use super::task::{ApiCall, IngestCollection, RowTask};
 use tidegate_base::json::JsonLimits;
 use tidegate_base::time::timestamps;
-use crate::core::device_data::object::SERVER_FIELDS;
+use tidegate_core::device_data::object::SERVER_FIELDS;
 
 /// How far a device's clock may be ahead. A time further in the future comes from a wrong clock, and must not keep
 /// later reports from being stored.

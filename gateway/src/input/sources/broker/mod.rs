@@ -17,7 +17,7 @@ use tidegate_client::mqtt::broker_uri::BrokerProtocolVersion;
 use tidegate_client::mqtt::broker_uri::MAX_STRING_BYTES;
 use tidegate_client::mqtt::broker_uri::parse_broker_url;
 use tidegate_client::mqtt::random_client_id;
-use crate::core::App;
+use tidegate_core::App;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<RemoteBrokerSpec>("broker", "mqtt");
 

@@ -8,11 +8,11 @@ use tokio::time::sleep;
 
 use tidegate_base::reading::DiscreteValue;
 use tidegate_broker::DurableSubscriber as _;
-use crate::core::discrete::ONLINE;
-use crate::core::discrete::cache::DiscreteReport;
-use crate::core::error::ApiError;
-use crate::core::mixed_batch::store_objects;
-use crate::core::reported::Arrival;
+use tidegate_core::discrete::ONLINE;
+use tidegate_core::discrete::cache::DiscreteReport;
+use tidegate_core::error::ApiError;
+use tidegate_core::mixed_batch::store_objects;
+use tidegate_core::reported::Arrival;
 use tidegate_engine::writer::Change;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::http::caller::Caller;

@@ -26,7 +26,7 @@ use tidegate_client::http::credentials::basic_auth;
 use tidegate_client::http::credentials::uri_with_token;
 use tidegate_client::http::uri::parse_uri;
 use tidegate_client::target_secrets::sent_secrets;
-use crate::core::App;
+use tidegate_core::App;
 use tidegate_engine::subscription_extension::PluginRef;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<PollSpec>("poll", "poll");

@@ -10,7 +10,7 @@ use self::reader::StreamReader;
 use super::{InputSource, ReaderContext, SourceKind};
 use tidegate_server::access::Principal;
 use tidegate_base::json::MAX_NAME_CHARS;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use crate::input::context::InputContext;
 
 pub(super) static KIND: SourceKind = SourceKind::new::<NamedStream>("stream", "stream");

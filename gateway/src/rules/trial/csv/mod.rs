@@ -5,8 +5,10 @@ mod tests;
 
 use jiff::tz::TimeZone;
 
-use crate::core::csv_readings::{self, ColumnSelection, CsvTable};
-use crate::core::devices::address::split_value_address;
+use tidegate_core::csv_readings;
+use tidegate_core::csv_readings::ColumnSelection;
+use tidegate_core::csv_readings::CsvTable;
+use tidegate_core::devices::address::split_value_address;
 use crate::rules::spec::{Rule, ValueRef};
 
 /// The device that stands for `*` in a column that names none.

@@ -4,7 +4,7 @@ use super::*;
 use tidegate_base::spec;
 use tidegate_base::time::time_zones;
 use tidegate_base::time::timestamps::format_ms;
-use crate::core::csv_readings::Sample;
+use tidegate_core::csv_readings::Sample;
 
 fn read(text: &str) -> Result<CsvTable<ValueRef>, String> {
     let rule = r#"{"values":{"t":"inside/temperature","b":"*/battery"},"when":"t > b","then":[{"alarm":"x"}]}"#;

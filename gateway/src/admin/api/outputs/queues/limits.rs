@@ -5,7 +5,7 @@ use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::site::queue_policy::{defaults_key, site_defaults};
 use tidegate_base::message::Tenant;
-use crate::core::error::ApiError;
+use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::backlog::TopicSettings;
 use tidegate_server::http::caller::Caller;

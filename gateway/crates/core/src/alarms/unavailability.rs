@@ -1,0 +1,64 @@
+//! The alarm for a device that has been silent for longer than its `c8y_RequiredAvailability` allows. The alarm and the
+//! device's status change in one commit, so a crash cannot leave them inconsistent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use tidegate_server::http::caller::Caller;
+
+use super::transaction::AlarmTransaction;
+use crate::App;
+use crate::error::ApiError;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval after a failure is longer, because a full store stays full for a while.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Concurrent updates share commits. The limit leaves capacity for producers.
+const MAX_CONCURRENT_UPDATES: usize = 32;
+const ALARM_TYPE: &str = "c8y_UnavailabilityAlarm";
+const ALARM_TEXT: &str = "The device has been silent for longer than its c8y_RequiredAvailability allows.";
+
+/// Monitors device availability until the gateway stops. Links in the resulting objects start with `base_url`.
+pub async fn monitor_availability(app: Arc<App>, base_url: String) {
+    let stopping = app.stopping.clone();
+    let checks = async {
+        let mut interval = CHECK_INTERVAL;
+        loop {
+            tokio::time::sleep(interval).await;
+            let outdated = stream::iter(app.availability.outdated_devices(&app.clock));
+            let updates = outdated.map(|(tenant, id)| update(app.clone(), Caller::internal(&tenant, &base_url), id));
+            let failure = updates
+                .buffer_unordered(MAX_CONCURRENT_UPDATES)
+                .fold(None, async |last_error, result| result.err().or(last_error))
+                .await;
+            interval = if failure.is_some() { RETRY_INTERVAL } else { CHECK_INTERVAL };
+            if let Some(error) = failure {
+                tracing::warn!(?error, "failed to store the availability of some devices");
+            }
+        }
+    };
+    stopping.run_until_cancelled(checks).await;
+}
+
+/// Updates the managed object and the alarm of a device to match its availability.
+async fn update(app: Arc<App>, caller: Caller, id: u64) -> Result<(), ApiError> {
+    let _lock = app.object_locks.lock(id).await;
+    if !app.inventory.exists(&caller.principal.tenant, id) {
+        app.availability.forget(id);
+        return Ok(());
+    }
+    let Some((before, after)) = app.availability.pending_change(id, &app.clock) else { return Ok(()) };
+    let mut transaction = AlarmTransaction::internal(&app, &caller);
+    match [before, after].map(|state| state.is_some_and(|state| state.is_unavailable())) {
+        [false, true] => transaction.raise_internal(id, ALARM_TYPE, ALARM_TEXT).await?,
+        [true, false] => transaction.clear(id, ALARM_TYPE).await?,
+        _ => {}
+    }
+    if let Some(after) = after {
+        transaction.set_availability(id, after);
+    }
+    transaction.submit().await?;
+    app.availability.set_stored_state(id, after);
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Turns new measurements and events into requests for the engine, for all protocols.
+
+use std::{mem, slice};
+
+use bytes::Bytes;
+use tidegate_base::message::{Action, Message};
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_server::http::caller::Caller;
+use tidegate_store::ObjectRow;
+
+use super::ingestible::Ingestible;
+use super::object::{Arrival, NewObject};
+use crate::error::ApiError;
+use crate::processing_mode::ProcessingOptions;
+use crate::reported::{ReportedValues, ValueReport};
+use crate::{App, ownership};
+
+/// A request for the engine, with those of its values that rules must see first.
+pub struct IngestRequest {
+    pub(super) engine_request: PipelineRequest,
+    pub(super) observed: Vec<ValueReport>,
+}
+
+/// Returns a request for each valid object, and the result of each object's checks.
+pub(super) async fn prepare_each<T: Ingestible>(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    new: Vec<NewObject>,
+) -> (Vec<IngestRequest>, Vec<Result<(), ApiError>>) {
+    // Check all at once first. They usually all pass, and for a device without a role each check queries the database.
+    let all_valid = authorize::<T>(app, caller, &new).await.is_ok();
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
+    let now_ms = app.clock.now_ms();
+    let (mut requests, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
+    for (index, mut object) in new.into_iter().enumerate() {
+        let authorized = if all_valid { Ok(()) } else { authorize::<T>(app, caller, slice::from_ref(&object)).await };
+        outcomes.push(authorized.and_then(|()| {
+            let mut engine_request =
+                PipelineRequest { messages: Vec::with_capacity(1), ..mode.for_object(index).into_request() };
+            let observed = observe(app, caller, slice::from_mut(&mut object), now_ms);
+            add_to_request::<T>(
+                app,
+                caller,
+                &mode,
+                (first_id.clone()? + index as u64, now_ms),
+                object,
+                &mut engine_request,
+            );
+            requests.push(IngestRequest { engine_request, observed });
+            Ok(())
+        }));
+    }
+    (requests, outcomes)
+}
+
+/// Builds the engine request for new objects, and returns it with their ids and bodies. Leaves default values in `new`.
+pub async fn prepare<T: Ingestible>(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    new: &mut [NewObject],
+) -> Result<(IngestRequest, Vec<(u64, Bytes)>), ApiError> {
+    authorize::<T>(app, caller, new).await?;
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
+    let now_ms = app.clock.now_ms();
+    let mut engine_request = PipelineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
+    let observed = observe(app, caller, new, now_ms);
+    let created_objects = (first_id..).zip(new).map(|(id, object)| {
+        let message = add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request);
+        (id, message.body.clone())
+    });
+    let created_objects = created_objects.collect();
+    Ok((IngestRequest { engine_request, observed }, created_objects))
+}
+
+/// Shows the objects that have series to the value observer.
+fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
+    let Some(observer) = app.observer() else { return Vec::new() };
+    let measurements = new.iter_mut().filter(|object| object.series_hash != 0);
+    let mut reported = measurements.zip(0..).map(|(object, sequence)| {
+        object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
+        (object.source, ReportedValues::Measurement(object))
+    });
+    observer.observe(&caller.principal.tenant, &mut reported)
+}
+
+/// Checks that the caller may create these objects and that their devices exist. If so, records activity for the
+/// devices, even if the messages are later rejected for lack of space.
+async fn authorize<T: Ingestible>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
+    let sources = || new.iter().map(|object| object.source);
+    let principal = ownership::require(app, caller, T::KIND.admin_role, sources()).await?;
+    T::KIND.check_sources(app, principal, sources())?;
+    app.availability.record_activity(sources(), &app.clock);
+    Ok(())
+}
+
+/// Adds a new object's message to a request, and its row if the processing mode stores it.
+pub(crate) fn add_to_request<'a, T: Ingestible>(
+    app: &App,
+    caller: &Caller,
+    mode: &ProcessingOptions,
+    (id, now_ms): (u64, i64),
+    mut new: NewObject,
+    engine_request: &'a mut PipelineRequest,
+) -> &'a Message {
+    // These can be moved out, because the body also contains the type and the time.
+    let (kind, time) = (mem::take(&mut new.kind), mem::take(&mut new.time));
+    let (tenant, source) = (&caller.principal.tenant, new.source);
+    if mode.stores() {
+        T::rows(&mut engine_request.change).push(ObjectRow {
+            id,
+            tenant: tenant.clone(),
+            source,
+            kind: kind.clone(),
+            time_ms: new.time_ms,
+            created_ms: now_ms,
+            body: new.body.clone(),
+            series: new.series_hash,
+        });
+    }
+    let body = T::from_new(id, new, now_ms).to_json(app, caller);
+    engine_request.messages.push_mut(T::KIND.build_message(tenant, Action::Create, source, Some(kind), time, body))
+}

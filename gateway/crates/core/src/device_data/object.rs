@@ -1,0 +1,216 @@
+//! The fields common to measurements, events and alarms: source, type, time, and all other client fields, which are
+//! kept as text.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use tidegate_base::json;
+use tidegate_base::json::{InvalidInput, JsonField, JsonFields, MAX_NAME_CHARS};
+use tidegate_base::time::timestamps;
+use tidegate_base::time::timestamps::TimeError;
+
+use crate::fields::{missing_fields_error, parse_id_value, push_decimal, push_self, push_text, scalar_text};
+
+/// Fields that the gateway sets. Values from clients are ignored.
+pub const SERVER_FIELDS: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
+
+/// The names that an API uses for its objects.
+#[derive(Clone, Copy, Debug)]
+pub struct ApiNames {
+    /// The singular name, used in the media type and in errors.
+    pub singular: &'static str,
+    /// The name of the collection in its media type.
+    pub collection: &'static str,
+    /// The name of the array in a collection.
+    pub plural: &'static str,
+}
+
+/// An object as a client sent it.
+#[derive(Clone, Debug, Default)]
+pub struct NewObject {
+    /// The device id. The caller must check that the device exists.
+    pub source: u64,
+    /// `type`.
+    pub kind: Box<str>,
+    /// `time` with milliseconds, in the client's UTC offset.
+    pub time: Box<str>,
+    /// `time` in milliseconds since 1970, for queries.
+    pub time_ms: i64,
+    /// All fields except `source` and those that the gateway sets: one line of JSON in the client's order, without the
+    /// braces.
+    pub body: Bytes,
+    /// A hash of a measurement's series names. 0 if the object has no series.
+    pub series_hash: u64,
+    /// Set for the measurements that commands and rules see.
+    pub(crate) arrival: Arrival,
+}
+
+/// How a message with values has reached the gateway.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Arrival {
+    /// By the gateway's clock, in milliseconds since 1970.
+    pub received_ms: i64,
+    /// Identifies and orders the messages of one commit.
+    pub sequence: u64,
+    /// Whether a broker has repeated it from its retained messages.
+    pub is_retained: bool,
+    /// Whether it has been held or set aside.
+    pub is_late: bool,
+    /// Whether its values are only kept as retained values, and not stored as readings.
+    pub skips_history: bool,
+}
+
+/// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,
+/// time and those that the gateway sets. JSON null counts as absent.
+pub(crate) fn parse<'a>(
+    fields: &JsonFields<'a>,
+    required: &[&'static str],
+    mut check: impl FnMut(&str, &'a str) -> Result<(), InvalidInput>,
+) -> Result<NewObject, InvalidInput> {
+    let (mut source, mut kind, mut time) = (None, None, None);
+    let mut rest = Vec::with_capacity(fields.iter().map(|field| field.name.len() + field.raw.len() + 4).sum());
+    for JsonField { name, raw } in fields.iter().filter(|field| !json::is_null(field.raw)) {
+        match &**name {
+            name if SERVER_FIELDS.contains(&name) => continue,
+            "source" => {
+                source = Some(parse_source_id(raw).map_err(|error| error.within("source"))?);
+                continue;
+            }
+            "type" => {
+                let text = parse_short_text(raw, "type")?;
+                push_text("type", raw, &text, &mut rest);
+                kind = Some(text);
+                continue;
+            }
+            "text" if required.contains(&"text") => {
+                push_text("text", raw, &scalar_text(raw, "text")?, &mut rest);
+                continue;
+            }
+            "time" => {
+                let parsed = parse_time(raw, "time")?;
+                json::write_string_field("time", &parsed.0, &mut rest);
+                time = Some(parsed);
+                continue;
+            }
+            name => check(name, raw)?,
+        }
+        json::write_field(name, raw, &mut rest);
+    }
+    let present = || required.iter().map(|name| (*name, fields.get(name).is_some()));
+    match (source, kind, time) {
+        (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
+            // With spare capacity, `Bytes` would allocate again.
+            let body = rest.into_boxed_slice().into();
+            Ok(NewObject {
+                source,
+                kind: kind.into(),
+                time,
+                time_ms,
+                body,
+                series_hash: 0,
+                arrival: Arrival::default(),
+            })
+        }
+        _ => Err(missing_fields_error(&present().collect::<Vec<_>>())),
+    }
+}
+
+pub(crate) fn parse_source_id(raw: &str) -> Result<u64, InvalidInput> {
+    let mut id = None;
+    json::for_each_field(raw, |name, raw| {
+        if name == "id" && !json::is_null(raw) {
+            id = Some(parse_id_value(raw, "id")?);
+        }
+        Ok(())
+    })
+    .map_err(|error| InvalidInput { is_unreadable: error.field.is_empty(), ..error })?;
+    id.ok_or_else(|| InvalidInput::new("id", "is missing"))
+}
+
+fn parse_short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
+    let text = scalar_text(raw, field)?;
+    if json::is_too_long(&text) {
+        return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
+    }
+    Ok(text)
+}
+
+/// Parses a time, and returns it as text and in milliseconds. A JSON number is read as a year.
+pub(crate) fn parse_time(raw: &str, field: &str) -> Result<(Box<str>, i64), InvalidInput> {
+    let text = scalar_text(raw, field)?;
+    let (ms, normalized) = timestamps::parse_partial(&text).map_err(|error| match error {
+        TimeError::Syntax if text.is_empty() => InvalidInput::new(field, "must not be empty"),
+        TimeError::Syntax => InvalidInput::unreadable(field, error.to_string()),
+        TimeError::Range => InvalidInput::new(field, error.to_string()),
+    })?;
+    Ok((normalized.into(), ms))
+}
+
+/// Returns `time` of a stored object as the client wrote it, or an empty string if it has none.
+pub(crate) fn stored_time(body: &[u8]) -> Box<str> {
+    stored_text(body, "time").unwrap_or_default()
+}
+
+/// Returns a string field of a stored object.
+pub fn stored_text(body: &[u8], key: &str) -> Option<Box<str>> {
+    let object = with_braces(body);
+    let raw = raw_field(std::str::from_utf8(&object).ok()?, key)?;
+    json::string(raw, key).ok().map(Box::from)
+}
+
+/// Returns the raw value of a field in JSON that was already validated.
+pub fn raw_field<'a>(object: &'a str, key: &str) -> Option<&'a str> {
+    let mut found = None;
+    let result = json::for_each_field(object, |name, raw| {
+        if name == key {
+            found = Some(raw);
+        }
+        Ok(())
+    });
+    result.ok().and(found)
+}
+
+/// Appends `{"id":"…","self":"…"`, the start of every object.
+pub fn push_object_start(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"{\"id\":\"");
+    push_decimal(id, out);
+    out.extend_from_slice(b"\",");
+    push_self(base_url, path, id, "", out);
+}
+
+/// Appends `,"source":{"id":"…","name":"…","self":"…"}`. The name is optional.
+pub(crate) fn push_source(source: u64, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(b",\"source\":{\"id\":\"");
+    push_decimal(source, out);
+    out.extend_from_slice(b"\",");
+    if let Some(name) = name {
+        out.extend_from_slice(b"\"name\":");
+        json::write_string(name, out);
+        out.push(b',');
+    }
+    push_self(base_url, "/inventory/managedObjects/", source, "", out);
+    out.push(b'}');
+}
+
+/// Appends `,"NAME":"2021-09-03T12:29:01.664Z"`.
+pub fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":\"");
+    timestamps::write(ms, out);
+    out.push(b'"');
+}
+
+/// Appends the fields in `rest` and the closing brace.
+pub fn push_object_end(rest: &[u8], out: &mut Vec<u8>) {
+    if !rest.is_empty() {
+        out.push(b',');
+        out.extend_from_slice(rest);
+    }
+    out.push(b'}');
+}
+
+/// Wraps JSON fields in braces.
+pub fn with_braces(fields: &[u8]) -> Vec<u8> {
+    [b"{", fields, b"}"].concat()
+}

@@ -1,0 +1,62 @@
+//! Binds external ids to existing managed objects, and unbinds them.
+
+use std::collections::BTreeSet;
+
+use tidegate_base::message::Tenant;
+use tidegate_store::Statement;
+
+use super::external_id;
+use super::external_id::ExternalId;
+use crate::App;
+use crate::error::ApiError;
+
+/// Binds an external id to an object. Idempotent.
+pub async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
+    let _object_lock = app.object_locks.lock(object_id).await;
+    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    if !app.inventory.exists(tenant, object_id) {
+        let message = format!("Global id not found: there is no managed object '{object_id}'");
+        return Err(ApiError::not_found("identity", message));
+    }
+    match external_id::find(&app.store, tenant.as_str(), id).await? {
+        Some(bound) if bound == object_id => return Ok(()),
+        Some(_) => return Err(id.conflict_error()),
+        None => {}
+    }
+    let limit = app.config.limits.external_ids_per_object;
+    if external_id::list_for_object(&app.store, object_id).await?.len() >= limit {
+        return Err(external_id::limit_error(limit));
+    }
+    let statements = vec![id.bind_statement(tenant, object_id)];
+    app.writer.commit_rows(statements).await?;
+    app.inventory.bind_external_id(tenant, &id.kind, &id.value, object_id);
+    Ok(())
+}
+
+/// Waits until these objects are in the in-memory index, which other requests consult. A new object is stored slightly
+/// before it is indexed. The request that creates it holds the locks of its external ids until then.
+pub async fn wait_until_indexed(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
+    let unindexed = found.into_iter().filter(|(_, object_id)| !app.inventory.exists(tenant, *object_id));
+    let pending: BTreeSet<_> = unindexed.map(|(id, _)| (tenant.clone(), id.clone())).collect();
+    for id in pending {
+        drop(app.external_id_locks.lock(id).await);
+    }
+}
+
+/// The 404 error for an external id that is not bound.
+pub fn not_found() -> ApiError {
+    ApiError::not_found("identity", "External ID not found")
+}
+
+/// Unbinds an external id but keeps the object.
+pub async fn unbind(app: &App, tenant: &Tenant, id: &ExternalId) -> Result<(), ApiError> {
+    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    external_id::find(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)?;
+    let statement = Statement {
+        sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
+        values: id.key_values(tenant),
+    };
+    app.writer.delete_rows(vec![statement]).await?;
+    app.inventory.unbind_external_id(tenant, &id.kind, &id.value);
+    Ok(())
+}

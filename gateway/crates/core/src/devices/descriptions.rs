@@ -1,0 +1,96 @@
+//! What is known about a device apart from its readings: its model, and how its values are labelled and shown.
+//!
+//! Descriptions are not in the managed object, because its subscribers would get all of them with each update. They are
+//! read only to show a device, so they have no cache. Like the values, they outlive the input that wrote them.
+
+use std::collections::BTreeMap;
+
+use futures_util::TryStreamExt as _;
+use serde::{Deserialize, Serialize};
+use sqlx::SqlitePool;
+use tidegate_store::{Statement, Value};
+
+use crate::device_data::table_mapping::id_list;
+use crate::error::ApiError;
+use crate::paging::check_value_bytes;
+
+/// For each device.
+pub const MAX_DESCRIBED_VALUES: usize = 1000;
+
+/// How a value is shown. This is also its JSON, in the store and in the API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValueDescription {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unit: Option<String>,
+    /// Whether the value is about the device itself, such as its link quality or one of its settings.
+    #[serde(rename = "diagnostic")]
+    pub is_diagnostic: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decimals: Option<u8>,
+}
+
+#[derive(Default)]
+pub struct DeviceDescription {
+    pub model: Option<String>,
+    pub manufacturer: Option<String>,
+    /// By the displayed name of the value.
+    pub values: BTreeMap<String, ValueDescription>,
+}
+
+/// Sets the description of a value. It writes nothing if that is unchanged, or if the device has been deleted or has
+/// [`MAX_DESCRIBED_VALUES`] others.
+pub fn describe_statement(device: u64, name: &str, description: &ValueDescription) -> Statement {
+    let sql = "INSERT INTO value_description(device, name, body)
+               SELECT * FROM (SELECT id, ? AS name, ? FROM managed_object WHERE id = ?) AS added
+               WHERE (SELECT count(*) FROM value_description WHERE device = added.id AND name != added.name) < ?
+               ON CONFLICT DO UPDATE SET body = excluded.body WHERE body != excluded.body";
+    let body = serde_json::to_string(description).expect("invariant: a description serializes");
+    let values = vec![
+        Value::Text(name.to_owned()),
+        Value::Text(body),
+        Value::Int(device.cast_signed()),
+        Value::Int(MAX_DESCRIBED_VALUES as i64),
+    ];
+    Statement { sql, values }
+}
+
+/// Deletes the description of a value. A trigger deletes its retained value.
+pub fn forget_statement(device: u64, name: &str) -> Statement {
+    let sql = "DELETE FROM value_description WHERE device = ? AND name = ?";
+    Statement { sql, values: vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())] }
+}
+
+/// Loads the descriptions of those devices that have one.
+pub(super) async fn load(store: &SqlitePool, devices: &[u64]) -> Result<BTreeMap<u64, DeviceDescription>, ApiError> {
+    let mut described = load_hardware(store, devices).await?;
+    let sql = "SELECT device, name, body FROM value_description WHERE device IN (SELECT value FROM json_each(?))";
+    let mut rows = sqlx::query_as::<_, (u64, String, String)>(sql).bind(id_list(devices)).fetch(store);
+    let mut bytes = 0;
+    while let Some((device, name, body)) = rows.try_next().await? {
+        bytes += size_of::<(String, ValueDescription)>() + name.len() + body.len();
+        check_value_bytes(bytes)?;
+        // A damaged row only costs the label.
+        if let Ok(description) = serde_json::from_str(&body) {
+            described.entry(device).or_default().values.insert(name, description);
+        }
+    }
+    Ok(described)
+}
+
+/// Reads the fragment `c8y_Hardware`, into which clients can write any JSON of any length.
+async fn load_hardware(store: &SqlitePool, devices: &[u64]) -> sqlx::Result<BTreeMap<u64, DeviceDescription>> {
+    let sql = "SELECT object.id, field.key, substr(field.atom, 1, 200)
+               FROM managed_object AS object, json_each('{' || CAST(body AS TEXT) || '}', '$.c8y_Hardware') AS field
+               WHERE object.id IN (SELECT value FROM json_each(?)) AND instr(CAST(body AS TEXT), 'c8y_Hardware')
+                 AND field.key IN ('model', 'manufacturer') AND field.type = 'text'";
+    let rows: Vec<(u64, String, String)> = sqlx::query_as(sql).bind(id_list(devices)).fetch_all(store).await?;
+    let mut described = BTreeMap::<u64, DeviceDescription>::new();
+    for (device, key, text) in rows {
+        let description = described.entry(device).or_default();
+        let field = if key == "model" { &mut description.model } else { &mut description.manufacturer };
+        *field = Some(text);
+    }
+    Ok(described)
+}

@@ -1,0 +1,161 @@
+//! A device as users see it: its address, its name, whether it is online, and its current values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+
+use super::address::address_of;
+use super::availability::AvailabilityStatus;
+use super::descriptions::{self, DeviceDescription};
+use super::listing::DeviceEntry;
+use super::{retained_values, value_names};
+use crate::App;
+use crate::device_data::table_mapping::id_list;
+use crate::discrete::ONLINE;
+use crate::discrete::device_state::DiscreteState;
+use crate::error::ApiError;
+use crate::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
+
+/// Keeps each read short.
+const DEVICES_PER_READ: usize = 2000;
+
+pub struct DeviceStatus {
+    pub id: u64,
+    pub address: String,
+    pub name: Option<String>,
+    pub description: DeviceDescription,
+    /// Only known for a device that is connected, or whose availability is reported or monitored.
+    pub online: Option<bool>,
+    pub last_seen_ms: Option<i64>,
+    /// `None` if the caller may not read the device's measurements.
+    pub values: Option<DeviceValues>,
+}
+
+/// Returns the status of each device, from the data that the caller may read.
+pub async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) -> Result<Vec<DeviceStatus>, ApiError> {
+    let principal = &caller.principal;
+    let may_read =
+        |entry: &DeviceEntry, role: Role| principal.allows(role) || entry.owner.as_deref() == Some(&*principal.user);
+    let readable: Vec<u64> =
+        entries.iter().filter(|entry| may_read(entry, Role::MeasurementRead)).map(|entry| entry.id).collect();
+    let ids: Vec<u64> = entries.iter().map(|entry| entry.id).collect();
+    // In this order, a device that has just come online also has the values of that message.
+    let all_online = reported_online(app, &ids).await?;
+    let mut all_values = current_values(app, &readable).await?.into_iter();
+    let mut all_descriptions = descriptions::load(&app.store, &ids).await?;
+    let mut devices = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let id = entry.id;
+        let values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
+        // The monitor uses the gateway's clock, so it is more reliable than the times in the data.
+        let mut last_seen_ms = app.availability.state(id, &app.clock).map(|state| state.last_message_ms);
+        if last_seen_ms.is_none() {
+            let sent = values.iter().flat_map(|found| &found.values).filter(|value| is_sign_of_life(value));
+            last_seen_ms = sent.map(|value| value.time_ms).max();
+            if may_read(&entry, Role::EventRead) {
+                last_seen_ms = last_seen_ms.max(newest_event_time(app, id).await?);
+            }
+        }
+        devices.push(DeviceStatus {
+            id,
+            address: address_of(app, &principal.tenant, id).await?,
+            name: entry.name,
+            description: all_descriptions.remove(&id).unwrap_or_default(),
+            online: is_online(app, id, all_online.get(&id).copied()),
+            last_seen_ms,
+            values,
+        });
+    }
+    Ok(devices)
+}
+
+/// Returns the managed objects of a tenant that are known to be offline.
+pub async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u64>> {
+    let query = sqlx::query_scalar("SELECT id FROM managed_object_key WHERE tenant = ?").bind(tenant.as_str());
+    let ids: Vec<u64> = query.fetch_all(&mut *app.long_reads.begin_step().await?).await?;
+    let mut offline = BTreeSet::new();
+    for ids in ids.chunks(DEVICES_PER_READ) {
+        let reported = reported_online(app, ids).await?;
+        offline.extend(ids.iter().copied().filter(|id| is_online(app, *id, reported.get(id).copied()) == Some(false)));
+    }
+    Ok(offline)
+}
+
+/// The value `online` of those devices that have it.
+async fn reported_online(app: &App, devices: &[u64]) -> sqlx::Result<BTreeMap<u64, bool>> {
+    let sql = "SELECT id, state = 'true' FROM (
+                 SELECT wanted.value AS id, coalesce(
+                   (SELECT own.json FROM discrete_value AS own WHERE source = wanted.value AND name = ?2),
+                   (SELECT own.json FROM retained_value AS own WHERE device = wanted.value AND name = ?2)) AS state
+                 FROM json_each(?1) AS wanted)
+               WHERE state IN ('true', 'false')";
+    let rows: Vec<(u64, bool)> = sqlx::query_as(sql).bind(id_list(devices)).bind(ONLINE).fetch_all(&app.store).await?;
+    Ok(rows.into_iter().collect())
+}
+
+fn is_online(app: &App, id: u64, reported: Option<bool>) -> Option<bool> {
+    if app.device_connections.is_connected(id) {
+        return Some(true);
+    }
+    match app.availability.state(id, &app.clock).map(|state| state.status) {
+        Some(AvailabilityStatus::Available) => reported.or(Some(true)),
+        Some(AvailabilityStatus::Unavailable) => Some(false),
+        Some(AvailabilityStatus::Maintenance) | None => reported,
+    }
+}
+
+fn is_sign_of_life(value: &CurrentValue) -> bool {
+    // It is not the device that says that it is offline.
+    let is_off = value.data == ValueData::Discrete(DiscreteValue::OnOff(false));
+    let is_offline_report = is_off && value.name().is_displayed_as(ONLINE);
+    !value.is_retained && !is_offline_report
+}
+
+/// Returns the values of all types of distinct devices, in the same order. The caller must check access to them.
+pub async fn current_values(app: &App, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
+    let mut all_values = app.current_values.read(app, devices).await?;
+    let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
+    let mut all_retained = retained_values::load(&app.store, devices).await?;
+    let on_off = value_names::announced_on_off(&app.store, devices).await?;
+    for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
+        add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+        restore_on_off(*device, &on_off, values);
+        let mut retained = all_retained.remove(device).unwrap_or_default();
+        retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
+        values.append(&mut retained);
+    }
+    Ok(all_values)
+}
+
+/// Of a number and a discrete value with the same name, the newer one is current.
+fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
+    for state in discrete.values {
+        let has_same_name = |other: &CurrentValue| other.name().is_displayed_as(&state.name);
+        if !values.iter().any(|other| has_same_name(other) && other.time_ms > state.time_ms) {
+            values.retain(|other| !has_same_name(other));
+            values.push(CurrentValue::from_discrete(state.name, state.value, state.time_ms));
+        }
+    }
+}
+
+/// Only the changes of an on/off value are stored, so after a restart its number can be newer.
+fn restore_on_off(device: u64, on_off: &BTreeSet<(u64, String)>, values: &mut [CurrentValue]) {
+    for value in values {
+        let is_on = match &value.data {
+            ValueData::Number(number) if number.as_u64() == Some(0) => false,
+            ValueData::Number(number) if number.as_u64() == Some(1) => true,
+            _ => continue,
+        };
+        if on_off.contains(&(device, value.name().to_string())) {
+            value.data = ValueData::Discrete(DiscreteValue::OnOff(is_on));
+        }
+    }
+}
+
+async fn newest_event_time(app: &App, id: u64) -> sqlx::Result<Option<i64>> {
+    let query = sqlx::query_scalar("SELECT max(time) FROM event WHERE source = ?");
+    query.bind(id.cast_signed()).fetch_one(&app.store).await
+}

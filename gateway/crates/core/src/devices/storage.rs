@@ -1,0 +1,113 @@
+//! Loads managed objects, and stores and publishes changes to them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_base::message::{Action, Message, Tenant};
+use tidegate_base::time::timestamps;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::writer::{Change, WriteError};
+use tidegate_server::http::caller::Caller;
+use tidegate_store::{Statement, Value};
+
+use super::managed_object;
+use super::managed_object::ManagedObject;
+use crate::App;
+use crate::api::Api;
+use crate::error::ApiError;
+use crate::processing_mode::ProcessingOptions;
+
+/// Updates the in-memory index and the availability monitor after an object was stored.
+pub fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {
+    app.inventory.insert(tenant, object.id, object.name().as_deref());
+    app.inventory.set_group(object.id, object.is_group_by_type());
+    app.availability.on_stored(tenant, object.id, &object.body, &app.clock);
+}
+
+pub fn not_found() -> ApiError {
+    ApiError::not_found("inventory", "Finding device data from database failed")
+}
+
+pub async fn load(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<ManagedObject, ApiError> {
+    let id = id.ok_or_else(not_found)?;
+    managed_object::get(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)
+}
+
+/// Renders the object for notifications.
+pub fn render(object: &ManagedObject, caller: &Caller) -> Bytes {
+    let mut body = Vec::new();
+    object.render(&caller.base_url, &mut body);
+    body.into()
+}
+
+fn type_value(object: &ManagedObject) -> Value {
+    object.kind.as_deref().map_or(Value::Null, |kind| Value::Text(kind.to_owned()))
+}
+
+/// Builds the notification message for an object.
+pub fn build_message(tenant: &Tenant, object: &ManagedObject, action: Action, body: Bytes) -> Arc<Message> {
+    Arc::new(Message {
+        tenant: tenant.clone(),
+        api: Api::ManagedObjects.into(),
+        action,
+        source: object.id.to_string().as_str().into(),
+        kind: object.kind.clone(),
+        time: timestamps::format_ms(object.updated_ms).into(),
+        body,
+    })
+}
+
+pub fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> Statement {
+    Statement {
+        sql: "INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (?, ?, ?, ?, ?, ?)",
+        values: vec![
+            Value::Int(object.id.cast_signed()),
+            Value::Text(tenant.to_string()),
+            type_value(object),
+            Value::Int(object.created_ms),
+            Value::Int(object.updated_ms),
+            Value::Blob(object.body.clone()),
+        ],
+    }
+}
+
+pub fn update_statement(object: &ManagedObject) -> Statement {
+    Statement {
+        sql: "UPDATE managed_object SET type = ?, updated = ?, body = ? WHERE id = ?",
+        values: vec![
+            type_value(object),
+            Value::Int(object.updated_ms),
+            Value::Blob(object.body.clone()),
+            Value::Int(object.id.cast_signed()),
+        ],
+    }
+}
+
+/// The outcome of a request that was not rejected entirely.
+pub struct SubmitOutcome {
+    /// The change is stored, so the in-memory state must be updated whatever the response is.
+    pub stored: bool,
+    /// Whether the messages were published. As in Cumulocity, a full backlog rejects the messages but not the stored
+    /// change.
+    pub published: Result<(), ApiError>,
+}
+
+/// Stores and publishes changed objects according to `mode`.
+pub async fn submit(
+    app: &App,
+    tenant: &Tenant,
+    mode: ProcessingOptions,
+    messages: Vec<Arc<Message>>,
+    change: Change,
+) -> Result<SubmitOutcome, ApiError> {
+    let stored = mode.stores();
+    let mut request = PipelineRequest { messages, ..mode.into_request() };
+    if stored {
+        request.change = change;
+    }
+    match app.pipeline.submit(tenant, request).await {
+        Ok(()) => Ok(SubmitOutcome { stored, published: Ok(()) }),
+        Err(error @ WriteError::Rejected(_)) => Ok(SubmitOutcome { stored, published: Err(error.into()) }),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,222 @@
+//! The discrete values of recently active devices, and the steps that take a batch of reports to its commit.
+//!
+//! 1. [`DiscreteCache::begin`] applies the reports that need no write. This is the usual case, and needs neither a
+//!    device's lock nor a query. Applying them again after a failed commit is harmless.
+//! 2. The caller locks the other devices. [`DiscreteBatch::stage`] applies their reports to copies of their states, and
+//!    marks the cached states. Other inputs do not compare with a marked state, and so wait for the lock.
+//! 3. After the commit, [`DiscreteBatch::finish`] replaces the cached states. If the commit fails, the marks stay, and
+//!    the next batch loads those states again.
+
+use std::collections::BTreeSet;
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::{DiscreteValue, NamedDiscreteValues};
+use tidegate_server::http::shared_state::SharedState;
+use tidegate_store::Statement;
+
+use super::device_state::{DiscreteState, DiscreteStates, UpdateKind, ValueUpdate};
+use super::{ONLINE, rows};
+use crate::device_data::object::{Arrival, NewObject};
+use crate::error::ApiError;
+
+/// Limit for the states of all tenants.
+const MAX_CACHE_BYTES: usize = 12 << 20;
+
+/// The discrete values that one message has for one device and time.
+pub struct DiscreteReport {
+    pub time_ms: i64,
+    pub values: NamedDiscreteValues,
+    /// Whether the message also gave measurements or other objects.
+    pub has_objects: bool,
+    pub arrival: Arrival,
+}
+
+impl DiscreteReport {
+    /// Whether it says only that the device is offline. Such a message comes from a broker or a bridge.
+    pub fn is_offline_report(&self) -> bool {
+        matches!(&*self.values, [(name, DiscreteValue::OnOff(false))] if name == ONLINE)
+    }
+}
+
+/// For each reason, the name of a value whose change a batch has not written.
+#[derive(Default)]
+pub struct UnwrittenValues<'a> {
+    pub volatile: Option<&'a str>,
+    pub refused: Option<&'a str>,
+}
+
+impl<'a> UnwrittenValues<'a> {
+    /// Keeps only the names that occur in `reports`.
+    pub(crate) fn among<'b>(&self, reports: &'b [(u64, DiscreteReport)]) -> UnwrittenValues<'b> {
+        let names = || reports.iter().flat_map(|(_, report)| report.values.iter()).map(|(name, _)| name.as_str());
+        let find = |wanted: &str| names().find(|name| *name == wanted);
+        UnwrittenValues { volatile: self.volatile.and_then(find), refused: self.refused.and_then(find) }
+    }
+
+    fn record(&mut self, name: &'a str, kind: &UpdateKind) {
+        match kind {
+            UpdateKind::Volatile => self.volatile = Some(name),
+            UpdateKind::Refused => self.refused = Some(name),
+            _ => {}
+        }
+    }
+}
+
+pub(crate) struct DiscreteCache(Mutex<CachedStates>);
+
+struct CachedStates {
+    by_device: LruCache<u64, CachedState>,
+    bytes: usize,
+}
+
+struct CachedState {
+    state: DiscreteState,
+    /// The size at the time of insertion.
+    bytes: usize,
+    is_being_written: bool,
+}
+
+impl DiscreteCache {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(CachedStates { by_device: LruCache::unbounded(), bytes: 0 }))
+    }
+
+    /// Returns the states of those devices that have discrete values. The caller must check access to them.
+    pub(crate) async fn read(&self, app: &SharedState, devices: &[u64]) -> Result<DiscreteStates, ApiError> {
+        self.copy_or_load(app, devices, |_| true).await
+    }
+
+    /// Copies the cached states that `accept` returns true for, and loads the others.
+    async fn copy_or_load(
+        &self,
+        app: &SharedState,
+        devices: &[u64],
+        accept: fn(&mut CachedState) -> bool,
+    ) -> Result<DiscreteStates, ApiError> {
+        let mut states = DiscreteStates::new();
+        let mut missing = Vec::new();
+        for &device in devices {
+            if let Some(cached) = self.0.lock().by_device.peek_mut(&device)
+                && accept(cached)
+            {
+                states.insert(device, cached.state.clone());
+            } else {
+                missing.push(device);
+            }
+        }
+        states.extend(rows::load_states(app, &missing).await?);
+        Ok(states)
+    }
+
+    /// Records when a number supersedes a text of the same name. The next text is then a change, even if it repeats.
+    pub(crate) fn note_measurements<'a>(&self, measurements: impl Iterator<Item = (u64, &'a NewObject)>) {
+        let mut states = self.0.lock();
+        for (device, measurement) in measurements {
+            if let Some(cached) = states.by_device.peek_mut(&device) {
+                cached.state.note_numbers(measurement);
+            }
+        }
+    }
+
+    /// Starts a batch of reports, each with the id of its device.
+    pub(crate) fn begin<'a>(
+        &'a self,
+        reports: impl Iterator<Item = &'a (u64, DiscreteReport)>,
+        now_ms: i64,
+    ) -> DiscreteBatch<'a> {
+        let mut batch = DiscreteBatch {
+            cache: self,
+            devices: BTreeSet::new(),
+            pending: Vec::new(),
+            staged: DiscreteStates::new(),
+            unwritten: UnwrittenValues::default(),
+        };
+        let mut states = self.0.lock();
+        for &(device, DiscreteReport { time_ms, ref values, has_objects, .. }) in reports {
+            let cached = states.by_device.get_mut(&device);
+            let mut usable = cached.filter(|cached| !cached.is_being_written && !batch.devices.contains(&device));
+            for (name, value) in values.iter() {
+                let update = ValueUpdate { device, name, value, time_ms, has_objects };
+                if let Some(cached) = &mut usable {
+                    let kind = cached.state.classify(update, now_ms);
+                    if !kind.is_written() {
+                        cached.state.apply(update, &kind, now_ms);
+                        batch.unwritten.record(name, &kind);
+                        continue;
+                    }
+                }
+                // The device's further updates must follow this one.
+                usable = None;
+                batch.devices.insert(device);
+                batch.pending.push(update);
+            }
+        }
+        batch
+    }
+}
+
+impl CachedStates {
+    fn insert(&mut self, device: u64, mut state: DiscreteState) {
+        state.values.shrink_to_fit();
+        let bytes = state.bytes();
+        self.bytes += bytes;
+        if let Some(replaced) = self.by_device.put(device, CachedState { state, bytes, is_being_written: false }) {
+            self.bytes -= replaced.bytes;
+        }
+        while self.bytes > MAX_CACHE_BYTES
+            && let Some((_, evicted)) = self.by_device.pop_lru()
+        {
+            self.bytes -= evicted.bytes;
+        }
+    }
+}
+
+/// The updates of one commit that may have to be written.
+pub(crate) struct DiscreteBatch<'a> {
+    cache: &'a DiscreteCache,
+    /// The devices of `pending`. The caller locks them from before `stage` until after `finish`.
+    pub(crate) devices: BTreeSet<u64>,
+    pending: Vec<ValueUpdate<'a>>,
+    staged: DiscreteStates,
+    unwritten: UnwrittenValues<'a>,
+}
+
+impl<'a> DiscreteBatch<'a> {
+    /// Returns the statements that write the changes.
+    pub(crate) async fn stage(&mut self, app: &SharedState, tenant: &Tenant) -> Result<Vec<Statement>, ApiError> {
+        let mut statements = Vec::new();
+        if self.pending.is_empty() {
+            return Ok(statements);
+        }
+        let devices: Vec<u64> = self.devices.iter().copied().collect();
+        let mark = |cached: &mut CachedState| {
+            let has_failed = cached.is_being_written;
+            cached.is_being_written = true;
+            !has_failed
+        };
+        self.staged = self.cache.copy_or_load(app, &devices, mark).await?;
+        let first_id = app.ids.allocate(self.pending.len() as u64, &app.writer).await?;
+        let now_ms = app.clock.now_ms();
+        for (id, &update) in (first_id..).zip(&self.pending) {
+            let state = self.staged.entry(update.device).or_default();
+            let kind = state.classify(update, now_ms);
+            state.apply(update, &kind, now_ms);
+            self.unwritten.record(update.name, &kind);
+            if kind.is_written() {
+                rows::write(tenant, id, update, kind, &mut statements);
+            }
+        }
+        Ok(statements)
+    }
+
+    /// Call this after the statements have been committed.
+    pub(crate) fn finish(self) -> UnwrittenValues<'a> {
+        let mut states = self.cache.0.lock();
+        for (device, state) in self.staged {
+            states.insert(device, state);
+        }
+        self.unwritten
+    }
+}

@@ -1,0 +1,230 @@
+//! Decides which reports of one device's discrete values must be written. It does no I/O.
+//!
+//! A text that is new in every message, such as a clock or an uptime, would double what a message writes. The built-in
+//! decoders skip those that they recognize. Any other is detected here as *volatile*, and written once an hour. This
+//! does not apply to a message without other results, such as a barcode scan, because the text is its only data.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::BuildHasher as _;
+
+use tidegate_base::reading::{DiscreteValue, for_each_value};
+use tidegate_base::time::timestamps::DAY_MS;
+
+use crate::device_data::object::NewObject;
+
+pub const MAX_VALUES_PER_DEVICE: usize = 100;
+/// At `MAX_VALUES_PER_DEVICE`, a new value replaces one that has not been reported for this long.
+const ABANDONED_AFTER_MS: i64 = 7 * DAY_MS;
+/// A text is volatile once it has changed this many times in a row, and never to the same text.
+const VOLATILE_AFTER_CHANGES: usize = 32;
+const VOLATILE_WRITE_INTERVAL_MS: u64 = 3_600_000;
+/// Estimated memory of a device and of a value, without their text.
+const DEVICE_BYTES: usize = 150;
+const VALUE_BYTES: usize = 200;
+
+/// One reported value.
+#[derive(Clone, Copy)]
+pub(super) struct ValueUpdate<'a> {
+    pub(super) device: u64,
+    pub(super) name: &'a str,
+    pub(super) value: &'a DiscreteValue,
+    pub(super) time_ms: i64,
+    /// Whether its message also gave measurements or other objects.
+    pub(super) has_objects: bool,
+}
+
+/// What an update means for the stored data.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum UpdateKind {
+    /// It has the current value.
+    Repeat,
+    /// It changes only the value in memory.
+    Volatile,
+    /// The device has too many values to take a new one.
+    Refused,
+    /// It is older than the current value, and only enters the history.
+    BackDated,
+    Change,
+    /// A new value, for which the named one is deleted.
+    Replacement(String),
+}
+
+impl UpdateKind {
+    pub(super) fn is_written(&self) -> bool {
+        matches!(self, Self::BackDated | Self::Change | Self::Replacement(_))
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct ValueState {
+    pub(crate) name: String,
+    pub(crate) value: DiscreteValue,
+    /// The time of the last report, or of the last change if the state has been loaded since.
+    pub(crate) time_ms: i64,
+    /// The time in the stored row.
+    written_ms: i64,
+    /// False if the stored row has an earlier text.
+    is_written: bool,
+    /// The time of the newest number with the same name, as when a cover's state is `OPEN` (1) and then `STOP`.
+    number_ms: i64,
+    /// Hashes of the latest changes, since the last report of a value that was already among them.
+    unrepeated: VecDeque<u32>,
+}
+
+impl ValueState {
+    pub(super) fn written(name: String, value: DiscreteValue, time_ms: i64) -> Self {
+        let unrepeated = VecDeque::new();
+        Self { name, value, time_ms, written_ms: time_ms, is_written: true, number_ms: i64::MIN, unrepeated }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        VALUE_BYTES + self.name.len() + self.value.text_bytes()
+    }
+
+    /// A time in the future comes from a wrong clock, and must not freeze the value.
+    fn is_newer_than(&self, update: ValueUpdate<'_>, now_ms: i64) -> bool {
+        update.time_ms < self.time_ms && self.time_ms <= now_ms
+    }
+
+    fn classify(&self, update: ValueUpdate<'_>, now_ms: i64) -> UpdateKind {
+        let is_same = self.value == *update.value;
+        if self.is_newer_than(update, now_ms) {
+            return if is_same { UpdateKind::Repeat } else { UpdateKind::BackDated };
+        }
+        if is_same {
+            // An on/off value can come with its own number, which does not supersede it.
+            let is_own_number = matches!(self.value, DiscreteValue::OnOff(_)) && self.number_ms == update.time_ms;
+            let follows_number = self.written_ms < self.number_ms && self.number_ms <= update.time_ms && !is_own_number;
+            return if self.is_written && !follows_number { UpdateKind::Repeat } else { UpdateKind::Change };
+        }
+        let is_volatile = update.has_objects
+            && self.unrepeated.len() == VOLATILE_AFTER_CHANGES
+            && !self.unrepeated.contains(&hash(update.value));
+        let is_due = update.time_ms.abs_diff(self.written_ms) >= VOLATILE_WRITE_INTERVAL_MS;
+        if is_volatile && !is_due { UpdateKind::Volatile } else { UpdateKind::Change }
+    }
+
+    fn set_value(&mut self, value: &DiscreteValue) {
+        if self.value == *value {
+            self.unrepeated.clear();
+            return;
+        }
+        let hash = hash(value);
+        if self.unrepeated.contains(&hash) {
+            self.unrepeated.clear();
+        } else if self.unrepeated.len() == VOLATILE_AFTER_CHANGES {
+            self.unrepeated.pop_front();
+        }
+        self.unrepeated.push_back(hash);
+        self.value = value.clone();
+    }
+}
+
+fn hash(value: &DiscreteValue) -> u32 {
+    foldhash::quality::FixedState::default().hash_one(value) as u32
+}
+
+/// The discrete values of one device.
+#[derive(Clone, Default)]
+pub(crate) struct DiscreteState {
+    pub(crate) values: Vec<ValueState>,
+    /// The [`NewObject::series_hash`] of the last measurement in which no number had the name of one of `values`.
+    unrelated_series: Option<u64>,
+}
+
+/// States by the id of their device.
+pub(crate) type DiscreteStates = BTreeMap<u64, DiscreteState>;
+
+impl DiscreteState {
+    pub(crate) fn get(&self, name: &str) -> Option<&ValueState> {
+        self.values.iter().find(|state| state.name == name)
+    }
+
+    fn get_mut(&mut self, name: &str) -> Option<&mut ValueState> {
+        self.values.iter_mut().find(|state| state.name == name)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        DEVICE_BYTES + self.values.iter().map(ValueState::bytes).sum::<usize>()
+    }
+
+    pub(super) fn classify(&self, update: ValueUpdate<'_>, now_ms: i64) -> UpdateKind {
+        if let Some(state) = self.get(update.name) {
+            return state.classify(update, now_ms);
+        }
+        if self.values.len() < MAX_VALUES_PER_DEVICE {
+            return UpdateKind::Change;
+        }
+        let abandoned = self.values.iter().filter(|state| state.time_ms < update.time_ms - ABANDONED_AFTER_MS);
+        match abandoned.min_by_key(|state| state.time_ms) {
+            Some(oldest) => UpdateKind::Replacement(oldest.name.clone()),
+            None => UpdateKind::Refused,
+        }
+    }
+
+    /// Applies an update, for which [`Self::classify`] has returned `kind`.
+    pub(super) fn apply(&mut self, update: ValueUpdate<'_>, kind: &UpdateKind, now_ms: i64) {
+        match kind {
+            UpdateKind::Refused => return,
+            UpdateKind::Replacement(name) => self.values.retain(|state| state.name != *name),
+            _ => {}
+        }
+        let Some(state) = self.get_mut(update.name) else {
+            self.values.push(ValueState::written(update.name.to_owned(), update.value.clone(), update.time_ms));
+            self.unrelated_series = None;
+            return;
+        };
+        if state.is_newer_than(update, now_ms) {
+            return;
+        }
+        state.set_value(update.value);
+        state.time_ms = update.time_ms;
+        state.is_written = *kind != UpdateKind::Volatile;
+        if kind.is_written() {
+            state.written_ms = update.time_ms;
+        }
+    }
+
+    /// Notes the numbers in a measurement that have the name of a discrete value.
+    pub(super) fn note_numbers(&mut self, measurement: &NewObject) {
+        // Such numbers are rare, and most devices always send the same series.
+        if self.unrelated_series == Some(measurement.series_hash) {
+            return;
+        }
+        self.unrelated_series = Some(measurement.series_hash);
+        let Ok(fields) = str::from_utf8(&measurement.body) else { return };
+        // Searching for the series name is faster than parsing.
+        let may_contain = |state: &ValueState| fields.contains(state.name.rsplit('.').next().unwrap_or_default());
+        if !self.values.iter().any(may_contain) {
+            return;
+        }
+        let noted = for_each_value(&format!("{{{fields}}}"), |number| {
+            if let Some(state) = self.values.iter_mut().find(|state| number.name.is_displayed_as(&state.name)) {
+                state.number_ms = measurement.time_ms;
+                self.unrelated_series = None;
+            }
+            Ok(())
+        });
+        noted.expect("invariant: the measurement has been validated");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_series_supersede_a_text_that_appeared_after_them() {
+        let stop = DiscreteValue::Text("STOP".to_owned());
+        let mut state = DiscreteState::default();
+        for time_ms in [10, 20, 30] {
+            let body = r#""state":{"state":{"value":1}}"#.into();
+            state.note_numbers(&NewObject { time_ms, body, series_hash: 7, ..NewObject::default() });
+            let update =
+                ValueUpdate { device: 1, name: "state", value: &stop, time_ms: time_ms + 1, has_objects: true };
+            assert_eq!(state.classify(update, 100), UpdateKind::Change, "at {time_ms}");
+            state.apply(update, &UpdateKind::Change, 100);
+            assert_eq!(state.classify(update, 100), UpdateKind::Repeat, "at {time_ms}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Reads and writes the tables `discrete_value` and `value_change`.
+
+use std::ops::Range;
+
+use futures_util::TryStreamExt as _;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::DiscreteValue;
+use tidegate_server::http::shared_state::SharedState;
+use tidegate_store::{Statement, Value};
+
+use super::device_state::{DiscreteStates, UpdateKind, ValueState, ValueUpdate};
+use crate::device_data::list::ListResult;
+use crate::device_data::table_mapping::id_list;
+use crate::error::ApiError;
+use crate::paging::{PageRequest, check_value_bytes};
+
+/// Loads the states of those devices that have discrete values.
+pub(super) async fn load_states(app: &SharedState, devices: &[u64]) -> Result<DiscreteStates, ApiError> {
+    let mut states = DiscreteStates::new();
+    if devices.is_empty() {
+        return Ok(states);
+    }
+    let sql = "SELECT source, name, time, json FROM discrete_value WHERE source IN (SELECT value FROM json_each(?))";
+    let mut rows = sqlx::query_as::<_, (i64, String, i64, String)>(sql).bind(id_list(devices)).fetch(&app.store);
+    let mut bytes = 0;
+    while let Some((device, name, time_ms, json)) = rows.try_next().await? {
+        // The next report replaces a damaged row.
+        let Ok(value) = serde_json::from_str(&json) else { continue };
+        let state = ValueState::written(name, value, time_ms);
+        bytes += state.bytes();
+        check_value_bytes(bytes)?;
+        states.entry(device.cast_unsigned()).or_default().values.push(state);
+    }
+    Ok(states)
+}
+
+/// Adds the statements for an update that is written. `id` is for its row in the history.
+pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: UpdateKind, out: &mut Vec<Statement>) {
+    let source = Value::Int(update.device.cast_signed());
+    let json = serde_json::to_string(update.value).expect("invariant: booleans and strings serialize");
+    let mut values =
+        vec![source.clone(), Value::Text(update.name.to_owned()), Value::Int(update.time_ms), Value::Text(json)];
+    if kind != UpdateKind::BackDated {
+        let sql = "INSERT INTO discrete_value(source, name, time, json) VALUES (?, ?, ?, ?)
+                   ON CONFLICT DO UPDATE SET time = excluded.time, json = excluded.json";
+        out.push(Statement { sql, values: values.clone() });
+    }
+    if let UpdateKind::Replacement(name) = kind {
+        let sql = "DELETE FROM discrete_value WHERE source = ? AND name = ?";
+        out.push(Statement { sql, values: vec![source, Value::Text(name)] });
+    }
+    values.extend([Value::Int(id.cast_signed()), Value::Text(tenant.as_str().to_owned())]);
+    let sql = "INSERT INTO value_change(source, name, time, json, id, tenant) VALUES (?, ?, ?, ?, ?, ?)";
+    out.push(Statement { sql, values });
+}
+
+/// Returns the times and values on one page of a value's history, newest first.
+pub async fn list_changes(
+    app: &SharedState,
+    device: u64,
+    name: &str,
+    times: Range<i64>,
+    page: PageRequest,
+) -> sqlx::Result<ListResult<(i64, DiscreteValue)>> {
+    let sql = "SELECT time, json FROM value_change WHERE source = ? AND name = ? AND time >= ? AND time < ?
+               ORDER BY time DESC, id DESC LIMIT ? OFFSET ?";
+    let mut connection = app.long_reads.begin().await?;
+    let mut rows: Vec<(i64, String)> = sqlx::query_as(sql)
+        .bind(device.cast_signed())
+        .bind(name)
+        .bind(times.start)
+        .bind(times.end)
+        .bind(i64::from(page.size) + 1)
+        .bind(page.offset().cast_signed())
+        .fetch_all(&mut *connection)
+        .await?;
+    let has_more = rows.len() > page.size as usize;
+    rows.truncate(page.size as usize);
+    let mut total = None;
+    if page.wants_total() {
+        let sql = "SELECT count(*) FROM value_change WHERE source = ? AND name = ? AND time >= ? AND time < ?";
+        let query = sqlx::query_scalar(sql).bind(device.cast_signed()).bind(name).bind(times.start).bind(times.end);
+        let count: i64 = query.fetch_one(&mut *connection).await?;
+        total = Some(count.cast_unsigned());
+    }
+    let changes = rows.into_iter().filter_map(|(time_ms, json)| Some((time_ms, serde_json::from_str(&json).ok()?)));
+    Ok(ListResult { objects: changes.collect(), has_more, total })
+}

@@ -1,0 +1,152 @@
+//! Finds the last reading of some series before a time, however long ago that was.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use tidegate_store::chunk::{Chunk, ChunkError, Position, Summary};
+use tidegate_store::{Snapshot, StoreError};
+
+use super::series_set::SeriesSet;
+use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
+use crate::history::rows::for_each_row;
+use crate::history::selection::Selection;
+
+pub struct LatestReading {
+    pub(super) position: Position,
+    pub(super) number: f64,
+    pub unit: String,
+}
+
+/// The best readings that a search has seen.
+#[derive(Default)]
+pub struct LatestReadings {
+    /// By the index of the value.
+    pub by_value: BTreeMap<usize, LatestReading>,
+    /// Whether a 0 is kept only if the series has no other number.
+    avoids_zero: bool,
+}
+
+impl LatestReadings {
+    fn is_preferred(&self, number: f64) -> bool {
+        !self.avoids_zero || number != 0.0
+    }
+
+    /// Whether no reading up to `position` can replace the one that has been found.
+    fn is_settled(&self, value: usize, position: Position) -> bool {
+        self.by_value.get(&value).is_some_and(|known| self.is_preferred(known.number) && known.position >= position)
+    }
+
+    fn are_settled(&self, series: &SeriesSet, position: Position) -> bool {
+        series.entries().iter().all(|(_, value)| self.is_settled(*value, position))
+    }
+
+    fn offer(&mut self, value: usize, position: Position, number: f64, unit: &str) {
+        let rank = (self.is_preferred(number), position);
+        if self.by_value.get(&value).is_none_or(|known| (self.is_preferred(known.number), known.position) <= rank) {
+            self.by_value.insert(value, LatestReading { position, number, unit: unit.to_owned() });
+        }
+    }
+}
+
+/// A search that can continue in another snapshot. Measurements only move from rows to chunks, so searching all rows
+/// first misses none.
+pub struct LatestSearch {
+    series: SeriesSet,
+    end_ms: i64,
+    /// `None` once the rows have been searched.
+    rows: Option<Selection>,
+    chunks: Selection,
+    pub found: LatestReadings,
+    /// The newest damaged chunk that may hide a later reading.
+    pub(super) damaged: Option<ChunkEntry>,
+}
+
+impl LatestSearch {
+    pub fn new(device: u64, series: SeriesSet, end_ms: i64) -> Self {
+        let chunks = Selection::of_source(device).between(0, end_ms - 1).newest_first();
+        Self { series, end_ms, rows: Some(chunks.clone()), chunks, found: LatestReadings::default(), damaged: None }
+    }
+
+    /// Looks past readings of 0, as the increase of a counter does.
+    pub(super) fn for_counters(device: u64, series: SeriesSet, end_ms: i64) -> Self {
+        let mut search = Self::new(device, series, end_ms);
+        search.found.avoids_zero = true;
+        search
+    }
+
+    /// Returns whether the search has finished.
+    pub fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
+        Ok(self.search_rows(snapshot, deadline)? && self.search_chunks(snapshot, deadline)?)
+    }
+
+    fn search_rows(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
+        let Some(selection) = &mut self.rows else { return Ok(true) };
+        let mut is_paused = false;
+        for_each_row(snapshot, &selection.clone(), &mut |row| {
+            self.series.for_each_reading(&row, &mut |value, reading| {
+                self.found.offer(value, row.position, reading.number, &reading.unit);
+            });
+            selection.resume_after(row.position);
+            if self.found.are_settled(&self.series, row.position) {
+                return Ok(false);
+            }
+            is_paused = Instant::now() >= deadline;
+            Ok(!is_paused)
+        })?;
+        if !is_paused {
+            self.rows = None;
+        }
+        Ok(!is_paused)
+    }
+
+    fn search_chunks(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
+        let mut chunks = ChunkCursor::new(snapshot, &self.chunks)?;
+        while let Some(chunk) = chunks.next()? {
+            if self.found.are_settled(&self.series, chunk.last) {
+                break;
+            }
+            if chunk.last.time_ms < self.end_ms
+                && let Some(summary) = chunk.summary(snapshot)?
+                && !self.needs_readings(&summary, chunk.last)
+            {
+                for series in &summary.series {
+                    let last = series.statistics.last;
+                    let position = Position { time_ms: last.time_ms, id: series.last_id };
+                    for value in self.series.values_of(series.name()) {
+                        self.found.offer(value, position, last.number, &series.unit);
+                    }
+                }
+            } else if chunk.open(snapshot)?.and_then(|data| chunk.intact(self.search_readings(&data))).is_none() {
+                self.damaged.get_or_insert(chunk);
+            }
+            self.chunks.resume_after(chunk.first);
+            if Instant::now() >= deadline {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// A summary has only the position of a series' last reading, and an earlier one may be preferred.
+    fn needs_readings(&self, summary: &Summary, last: Position) -> bool {
+        summary.series.iter().any(|series| {
+            !self.found.is_preferred(series.statistics.last.number)
+                && self.found.is_preferred(series.statistics.counter_after(None))
+                && self.series.values_of(series.name()).any(|value| !self.found.is_settled(value, last))
+        })
+    }
+
+    fn search_readings(&mut self, chunk: &Chunk) -> Result<(), ChunkError> {
+        for (name, value) in self.series.entries() {
+            let readings = chunk.series(name.borrowed())?;
+            let end = readings.times().partition_point(|time_ms| *time_ms < self.end_ms);
+            let preferred = (0..end).rfind(|index| self.found.is_preferred(readings.point(*index).number));
+            if let Some(index) = preferred.or(end.checked_sub(1)) {
+                let point = readings.point(index);
+                let position = Position { time_ms: point.time_ms, id: chunk.ids()?[readings.row(index)] };
+                self.found.offer(*value, position, point.number, readings.unit(index));
+            }
+        }
+        Ok(())
+    }
+}

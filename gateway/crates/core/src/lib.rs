@@ -1,0 +1,135 @@
+//! The gateway's own model, below the protocol families: devices, their data, and the subscriptions that select it.
+//!
+//! Measurements, events, alarms and operations are stored as their clients wrote them, and a notification has the same
+//! JSON as a response of Cumulocity's API. So the code that validates and renders these bodies is here, while routes,
+//! query parameters and media types of requests belong to the protocol family.
+
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock, Weak};
+
+use axum::extract::State;
+use tidegate_base::json::TreeBudget;
+use tidegate_base::locks::KeyedLocks;
+use tidegate_base::message::Tenant;
+use tidegate_broker::Broker;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_server::access::ConsumerTokens;
+use tidegate_server::http::shared_state::{HandlerState, SharedState};
+use tokio::sync::{SetOnce, broadcast};
+
+use self::blob_store::BlobStore;
+use self::devices::availability::AvailabilityMonitor;
+use self::devices::connections::DeviceConnections;
+use self::devices::deferred_data::DeferredData;
+use self::devices::external_id::ExternalId;
+use self::devices::hierarchy::InventoryIndex;
+use self::error::ApiError;
+use self::history::lock::History;
+use self::measurements::current_values::CurrentValues;
+use self::operations::executor::CommandExecutor;
+use self::reported::ValueObserver;
+use self::retention_period::RetentionSetting;
+use self::subscriptions::subscription::Subscription;
+use self::subscriptions::subscription_index::SubscriptionIndex;
+
+pub mod alarms;
+pub mod api;
+pub mod blob_store;
+pub mod csv_readings;
+pub mod device_data;
+pub mod devices;
+pub mod discrete;
+pub mod error;
+pub mod events;
+pub mod fields;
+pub mod history;
+pub mod history_query;
+pub mod measurements;
+pub mod mixed_batch;
+pub mod operations;
+pub mod ownership;
+pub mod paging;
+pub mod parameters;
+mod parsed_object;
+pub mod processing_mode;
+pub mod reported;
+pub mod response;
+pub mod retention_period;
+pub mod subscriptions;
+
+/// The state of the application. It dereferences to [`SharedState`].
+pub struct App {
+    /// The state that all protocol families share.
+    pub shared: Arc<SharedState>,
+    /// The MQTT broker, which shares the connections of users.
+    pub broker: Arc<Broker>,
+    /// How long measurements are kept.
+    pub retention: Arc<RetentionSetting>,
+    /// The in-memory index of managed objects.
+    pub inventory: Arc<InventoryIndex>,
+    /// The availability of monitored devices.
+    pub availability: AvailabilityMonitor,
+    /// The devices that are connected.
+    pub device_connections: DeviceConnections,
+    /// The current values of devices.
+    pub current_values: CurrentValues,
+    /// Serializes the sealing and the deletion of measurements.
+    pub history: History,
+    /// Device data that waits in memory for a deferred commit.
+    pub deferred_data: DeferredData,
+    /// Shows reported values to commands and rules. Set at startup, before the listeners serve.
+    pub value_observer: SetOnce<Weak<dyn ValueObserver>>,
+    /// Executes the operations that set values. Set at startup.
+    pub commands: OnceLock<Weak<dyn CommandExecutor>>,
+    /// Locks on objects that are being changed. A device's lock also protects its alarms.
+    pub object_locks: KeyedLocks<u64>,
+    /// Locks on external ids that are being bound or unbound. Take them after the object locks.
+    pub external_id_locks: KeyedLocks<(Tenant, ExternalId)>,
+    /// The contents of files.
+    pub binaries: Arc<BlobStore>,
+    /// Finds the subscriptions that match a message.
+    pub subscription_index: Arc<SubscriptionIndex>,
+    /// Announces devices that have a new operation.
+    pub new_operations: broadcast::Sender<u64>,
+    /// Limits the document trees that requests build.
+    pub json_trees: TreeBudget,
+    /// Issues and verifies consumer tokens.
+    pub tokens: ConsumerTokens,
+}
+
+impl App {
+    pub fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
+        self.value_observer.get()?.upgrade()
+    }
+
+    /// Activates a subscription. The engine gets its route before any message can match it.
+    pub(crate) fn activate_subscription(&self, subscription: Subscription, route: SubscriptionRoute) {
+        let tenant = route.topic.tenant.clone();
+        self.routes.insert(route);
+        self.subscription_index.insert(&tenant, subscription);
+    }
+
+    /// Deactivates a subscription, if it is active.
+    pub fn deactivate_subscription(&self, tenant: &Tenant, id: u64) {
+        self.subscription_index.remove(tenant, id);
+        self.routes.remove(tenant, id);
+    }
+}
+
+pub type AppState = State<Arc<App>>;
+
+impl Deref for App {
+    type Target = SharedState;
+
+    fn deref(&self) -> &SharedState {
+        &self.shared
+    }
+}
+
+impl HandlerState for App {
+    type Error = ApiError;
+
+    fn shared(&self) -> &SharedState {
+        &self.shared
+    }
+}

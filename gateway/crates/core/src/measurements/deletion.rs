@@ -1,0 +1,178 @@
+//! Deletes measurements for the APIs, from rows and from chunks.
+//!
+//! Each commit is made under the history's lock. Otherwise sealing could write a chunk with a row that it read before
+//! the deletion.
+
+use rusqlite::OptionalExtension as _;
+use tidegate_base::message::Tenant;
+use tidegate_engine::writer::Change;
+use tidegate_store::chunk::Chunk;
+use tidegate_store::{Snapshot, StoreError};
+
+use super::measurement::Measurement;
+use super::storage;
+use crate::App;
+use crate::device_data::deletion::{DeletableObject, ROWS_PER_DELETE, deletion_request};
+use crate::device_data::filter::ObjectFilter;
+use crate::device_data::object_kind::DeviceObject as _;
+use crate::error::ApiError;
+use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
+use crate::history::removal::RemovalScope;
+use crate::history::selection::Selection;
+use crate::history::{lookup, rows};
+use crate::processing_mode::ProcessingOptions;
+
+const CHUNKS_PER_DELETE: usize = 16;
+/// How many sources and summaries a step examines, which limits how long it holds the lock.
+const MAX_EXAMINED_PER_STEP: usize = 256;
+
+impl DeletableObject for Measurement {
+    async fn delete_one(app: &App, tenant: &Tenant, mode: ProcessingOptions, id: u64) -> Result<(), ApiError> {
+        let _object_lock = app.object_locks.lock(id).await;
+        let found = storage::find(app, tenant.as_str(), id).await?;
+        let (source, row) = found.ok_or_else(|| Self::KIND.not_found(Some(id)))?;
+        let mut request = deletion_request(Self::KIND, tenant, &mode, (id, source, Some(&row.kind)));
+        let position = row.position;
+        let find_chunk = move |snapshot: &Snapshot| lookup::chunk_at(snapshot, source, position);
+        let shared_lock;
+        let lock;
+        if mode.stores() {
+            // The shared lock lets concurrent deletions of rows go into one commit.
+            shared_lock = app.history.lock_shared().await;
+            if app.long_reads.read_step(find_chunk).await?.is_some() {
+                drop(shared_lock);
+                lock = app.history.lock_for_request().await;
+                // The chunk may have been rewritten between the two locks.
+                if let Some(chunk) = app.long_reads.read_step(find_chunk).await? {
+                    let removed = lock.remove_from_chunk(chunk.key, RemovalScope::Ids(vec![id])).await?;
+                    request.change.statements.extend(removed.statements);
+                }
+            }
+        }
+        app.pipeline.submit(tenant, request).await?;
+        Ok(())
+    }
+
+    async fn delete_matching(
+        app: &App,
+        tenant: &Tenant,
+        mode: ProcessingOptions,
+        filter: ObjectFilter,
+    ) -> Result<(), ApiError> {
+        let before_id = app.ids.allocate(1, &app.writer).await?;
+        if !mode.stores() {
+            return Ok(());
+        }
+        let selection = Selection { newest_first: false, ..Selection::from_filter(tenant.as_str(), &filter) };
+        // Measurements only move from rows to chunks, so this order misses none that are sealed in the meantime.
+        delete_rows(app, selection.clone(), before_id).await?;
+        delete_sealed(app, selection, before_id).await
+    }
+}
+
+async fn delete_rows(app: &App, mut remaining: Selection, before_id: u64) -> Result<(), ApiError> {
+    loop {
+        let step = remaining.clone();
+        let limit = ROWS_PER_DELETE as usize;
+        let positions = app.long_reads.read(move |snapshot| rows::row_positions(snapshot, &step, limit)).await?;
+        let ids: Vec<u64> = positions.iter().map(|position| position.id).filter(|id| *id < before_id).collect();
+        if !ids.is_empty() {
+            let lock = app.history.lock_for_request().await;
+            lock.commit(Change::deleting_rows(vec![Measurement::KIND.delete_statement(&ids)])).await?;
+        }
+        let Some(last) = positions.get(limit - 1) else { return Ok(()) };
+        remaining.resume_after(*last);
+    }
+}
+
+async fn delete_sealed(app: &App, selection: Selection, before_id: u64) -> Result<(), ApiError> {
+    let mut search = ChunkSearch::new(selection, before_id);
+    while search.remaining.is_some() {
+        let lock = app.history.lock_for_request().await;
+        let chunks;
+        (chunks, search) = app.long_reads.read_step(move |snapshot| Ok((search.step(snapshot)?, search))).await?;
+        let mut statements = Vec::new();
+        for (key, rows) in chunks {
+            statements.extend(lock.remove_from_chunk(key, rows).await?.statements);
+        }
+        if !statements.is_empty() {
+            lock.commit(Change::deleting_rows(statements)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Finds the chunks that a deletion affects, one source after another. Chunks can be rewritten between two steps, and
+/// only within one source does a position then still separate what is done from what is not.
+struct ChunkSearch {
+    selection: Selection,
+    before_id: u64,
+    /// What is left of the current source. `None` after the last source.
+    remaining: Option<Selection>,
+}
+
+impl ChunkSearch {
+    fn new(selection: Selection, before_id: u64) -> Self {
+        let first_source = Selection { source: selection.source.or(Some(0)), ..selection.clone() };
+        Self { selection, before_id, remaining: Some(first_source) }
+    }
+
+    /// Returns the keys of the next chunks, each with the rows to remove.
+    fn step(&mut self, snapshot: &Snapshot) -> Result<Vec<(i64, RemovalScope)>, StoreError> {
+        let mut found = Vec::new();
+        for _ in 0..MAX_EXAMINED_PER_STEP {
+            let Some(remaining) = &mut self.remaining else { break };
+            let Some(entry) = ChunkCursor::new(snapshot, remaining)?.next()? else {
+                let finished = remaining.source;
+                self.remaining = self.source_after(snapshot, finished)?;
+                continue;
+            };
+            remaining.resume_after(entry.last);
+            if let Some(rows) = self.rows_to_remove(snapshot, &entry)? {
+                found.push((entry.key, rows));
+            }
+            if found.len() == CHUNKS_PER_DELETE {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// The selection within the tenant's next source that has chunks.
+    fn source_after(&self, snapshot: &Snapshot, finished: Option<u64>) -> Result<Option<Selection>, StoreError> {
+        if self.selection.source.is_some() {
+            return Ok(None);
+        }
+        // The tenant is not in the WHERE clause, so that a source of another tenant costs one seek and not a scan.
+        let sql = "SELECT source, tenant = ? FROM measurement_chunk WHERE source > ? ORDER BY source LIMIT 1";
+        let mut statement = snapshot.prepare_cached(sql)?;
+        let mut previous = finished.map(u64::cast_signed);
+        loop {
+            snapshot.check_time()?;
+            let parameters = (self.selection.tenant.as_deref(), previous);
+            let next = statement.query_row(parameters, |row| <(i64, bool)>::try_from(row)).optional()?;
+            let Some((source, is_own)) = next else { return Ok(None) };
+            if is_own {
+                return Ok(Some(Selection { source: Some(source.cast_unsigned()), ..self.selection.clone() }));
+            }
+            previous = Some(source);
+        }
+    }
+
+    fn rows_to_remove(&self, snapshot: &Snapshot, entry: &ChunkEntry) -> Result<Option<RemovalScope>, StoreError> {
+        let before_id = self.before_id;
+        match entry.known_count(snapshot, &self.selection)? {
+            Some(0) => return Ok(None),
+            Some(count) if count == entry.count && entry.max_id < before_id => return Ok(Some(RemovalScope::All)),
+            _ => {}
+        }
+        let selection = self.selection.clone();
+        Ok(Some(RemovalScope::Rows(Box::new(move |chunk: &Chunk| {
+            let mut is_removed = vec![false; chunk.count()];
+            for (row, position) in selection.rows_of(chunk)? {
+                is_removed[row] = position.id < before_id;
+            }
+            Ok(is_removed)
+        }))))
+    }
+}

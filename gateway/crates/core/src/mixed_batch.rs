@@ -1,0 +1,222 @@
+//! Stores measurements, events, alarms, inventory updates and discrete values in one commit, as inputs and rules need.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidegate_base::message::{Action, Tenant};
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::writer::{Change, WriteError};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::json_limits;
+use tidegate_store::{FeedEntry, FeedValues, WriteEffect};
+
+use super::App;
+use super::alarms::transaction::AlarmTransaction;
+use super::device_data::ingest::add_to_request;
+use super::device_data::object::NewObject;
+use super::devices::managed_object::ManagedObject;
+use super::devices::{retained_values, storage};
+use super::discrete::cache::{DiscreteReport, UnwrittenValues};
+use super::error::ApiError;
+use super::events::event::Event;
+use super::measurements::measurement::Measurement;
+pub use super::parsed_object::{ObjectLimits, ParsedObject};
+use super::processing_mode::ProcessingOptions;
+use super::reported::{Reaction, ReportedValues, ValueReport};
+
+/// Stores and publishes pairs of device and object, in order and in one commit with `reports`, `change` and the
+/// reaction of rules. Roles are not checked. A full topic misses the messages.
+///
+/// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
+pub async fn store_objects<'a>(
+    app: &Arc<App>,
+    caller: &Caller,
+    mut objects: Vec<(u64, ParsedObject)>,
+    reports: &'a [(u64, DiscreteReport)],
+    mut change: Change,
+    now_ms: i64,
+) -> Result<UnwrittenValues<'a>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    // Inputs start before rules, which must not miss the messages that were stored raw.
+    let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
+    let observed = observer.observe(tenant, &mut reported(&objects, reports));
+    stage_retained(&mut objects, reports, &mut change);
+    let reporting = with_history(reports).filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
+    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
+    let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
+    let reaction = react(app, tenant, observed, &mut request).await?;
+    commit(app, caller, request, objects, reports, reaction, now_ms).await
+}
+
+/// Adds the values that skip the history to `change`, and removes their measurements from `objects`.
+fn stage_retained(objects: &mut Vec<(u64, ParsedObject)>, reports: &[(u64, DiscreteReport)], change: &mut Change) {
+    let retained = reported(objects, reports).filter(|(_, values)| values.skips_history());
+    let statements = retained_values::statements(retained);
+    if !statements.is_empty() {
+        change.statements.extend(statements);
+        change.effect = WriteEffect::Grows;
+        change.only_appends = false;
+    }
+    objects.retain(|(_, object)| !matches!(object, ParsedObject::Measurement(new) if new.arrival.skips_history));
+}
+
+fn with_history(reports: &[(u64, DiscreteReport)]) -> impl Iterator<Item = &(u64, DiscreteReport)> {
+    reports.iter().filter(|(_, report)| !report.arrival.skips_history)
+}
+
+/// Whether a rule or a pending command waits for one of these values.
+pub fn has_waiting_observer(
+    app: &App,
+    tenant: &Tenant,
+    objects: &[(u64, ParsedObject)],
+    reports: &[(u64, DiscreteReport)],
+) -> bool {
+    app.observer().is_some_and(|observer| observer.awaits(tenant, &mut reported(objects, reports)))
+}
+
+pub(super) async fn react(
+    app: &App,
+    tenant: &Tenant,
+    observed: Vec<ValueReport>,
+    request: &mut PipelineRequest,
+) -> Result<Reaction, ApiError> {
+    match app.observer() {
+        Some(observer) if !observed.is_empty() => observer.react(tenant, observed, request).await,
+        _ => Ok(Reaction::default()),
+    }
+}
+
+/// Commits a request together with a reaction. The future must run to completion.
+pub async fn store_reaction(
+    app: &Arc<App>,
+    caller: &Caller,
+    request: PipelineRequest,
+    reaction: Reaction,
+) -> Result<(), ApiError> {
+    commit(app, caller, request, Vec::new(), &[], reaction, app.clock.now_ms()).await.map(drop)
+}
+
+fn measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {
+    objects.iter().filter_map(|(device, object)| match object {
+        ParsedObject::Measurement(new) => Some((*device, new)),
+        _ => None,
+    })
+}
+
+fn reported<'a>(
+    objects: &'a [(u64, ParsedObject)],
+    reports: &'a [(u64, DiscreteReport)],
+) -> impl Iterator<Item = (u64, ReportedValues<'a>)> {
+    let numbers = measurements(objects).map(|(device, new)| (device, ReportedValues::Measurement(new)));
+    numbers.chain(reports.iter().map(|(device, report)| (*device, ReportedValues::Discrete(report))))
+}
+
+async fn commit<'a>(
+    app: &Arc<App>,
+    caller: &Caller,
+    mut request: PipelineRequest,
+    mut objects: Vec<(u64, ParsedObject)>,
+    reports: &'a [(u64, DiscreteReport)],
+    reaction: Reaction,
+    now_ms: i64,
+) -> Result<UnwrittenValues<'a>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let reaction_start = objects.len();
+    objects.extend(reaction.objects);
+    let all_reports: Vec<_> = with_history(reports).chain(&reaction.reports).collect();
+    app.current_values.discrete.note_measurements(measurements(&objects));
+    let mut discrete = app.current_values.discrete.begin(all_reports.iter().copied(), now_ms);
+    let mut changed: BTreeSet<u64> =
+        objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();
+    changed.extend(&discrete.devices);
+    request.change.only_appends &= changed.is_empty();
+    let _locks = app.object_locks.lock_all(changed).await;
+
+    // From here on, an error drops the request before the guard, so the next reaction sees the failure.
+    let mut transaction = AlarmTransaction::new(app, caller, tenant, ProcessingOptions::persistent());
+    transaction.request = request;
+    transaction.order_guard = reaction.order_guard;
+    let statements = discrete.stage(app, tenant).await?;
+    if !statements.is_empty() {
+        transaction.request.change.effect = WriteEffect::Grows;
+        transaction.request.change.statements.extend(statements);
+    }
+    let updated = stage_objects(app, caller, objects, reaction_start, now_ms, &mut transaction).await?;
+    transaction.submit_after_updates(&updated).await?;
+
+    updated.values().for_each(|device| storage::update_index(app, tenant, device));
+    let unwritten = discrete.finish().among(reports);
+    app.current_values.feed().offer(&all_reports.iter().map(|(source, report)| {
+        let values = FeedValues::Discrete(report.values.clone());
+        (tenant, FeedEntry { source: *source, time_ms: report.time_ms, values })
+    }));
+    Ok(unwritten)
+}
+
+/// Adds the objects to the transaction, and returns the devices that they update. The objects from `reaction_start` on
+/// are those of a [`Reaction`].
+async fn stage_objects(
+    app: &Arc<App>,
+    caller: &Caller,
+    objects: Vec<(u64, ParsedObject)>,
+    reaction_start: usize,
+    now_ms: i64,
+    transaction: &mut AlarmTransaction<'_>,
+) -> Result<BTreeMap<u64, ManagedObject>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let mode = ProcessingOptions::persistent();
+    let first_id = app.ids.allocate(objects.len() as u64, &app.writer).await?;
+    transaction.request.messages.reserve(objects.len());
+    let mut updated = BTreeMap::new();
+    for (index, (source, object)) in objects.into_iter().enumerate() {
+        let id = first_id + index as u64;
+        let is_reaction = index >= reaction_start;
+        let request = &mut transaction.request;
+        match object {
+            // The deletion of a rule's target must not fail the reading.
+            _ if is_reaction && !app.inventory.exists(tenant, source) => {}
+            ParsedObject::Measurement(new) => {
+                add_to_request::<Measurement>(app, caller, &mode, (id, now_ms), NewObject { source, ..new }, request);
+            }
+            ParsedObject::Event(new) => {
+                add_to_request::<Event>(app, caller, &mode, (id, now_ms), NewObject { source, ..new }, request);
+            }
+            ParsedObject::Alarm(new) if new.is_cleared() => transaction.clear(source, &new.object.kind).await?,
+            ParsedObject::Alarm(_) if app.availability.is_in_maintenance(source) => {}
+            ParsedObject::Alarm(mut new) => {
+                new.object.source = source;
+                new.updates_open_alarm = is_reaction;
+                transaction.raise(id, &new).await?;
+            }
+            ParsedObject::Update(patch) => {
+                let device = match updated.entry(source) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => entry.insert(storage::load(app, tenant, Some(source)).await?),
+                };
+                update_device(app, caller, device, &patch, now_ms, transaction)?;
+            }
+        }
+    }
+    transaction.request.change.statements.extend(updated.values().map(storage::update_statement));
+    Ok(updated)
+}
+
+fn update_device(
+    app: &App,
+    caller: &Caller,
+    device: &mut ManagedObject,
+    patch: &str,
+    now_ms: i64,
+    transaction: &mut AlarmTransaction<'_>,
+) -> Result<(), ApiError> {
+    let (limits, max_bytes) = (json_limits(&app.config), app.config.limits.body_bytes);
+    // Another update may have held the device's lock since `now_ms`.
+    let updated_ms = if device.updated_ms > now_ms { app.clock.now_ms() } else { now_ms };
+    let Some(after) = device.merge(patch.as_bytes(), updated_ms, &limits, max_bytes)? else { return Ok(()) };
+    *device = ManagedObject { body: app.availability.prepare_for_store(after.id, &after.body, &app.clock), ..after };
+    let body = storage::render(device, caller);
+    transaction.charge_bytes(body.len())?;
+    transaction.request.messages.push(storage::build_message(&caller.principal.tenant, device, Action::Update, body));
+    Ok(())
+}

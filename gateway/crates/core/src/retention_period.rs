@@ -1,0 +1,131 @@
+//! How long measurements and the changes of on/off and text values are kept.
+//!
+//! A time that an operator has set overrides the configuration, which overrides the default. Only the default gives way
+//! when space runs low. `admin/retention/` does the deleting.
+
+use std::ops::Range;
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use sqlx::SqlitePool;
+use tidegate_base::clock::Clock;
+use tidegate_base::config::allowed_range;
+use tidegate_base::time::timestamps::{DAY_MS, HOUR_MS};
+use tidegate_engine::writer::{WriteError, Writer};
+use tidegate_store::{Statement, StoreError, Value};
+use tokio::sync::Notify;
+
+pub const RETENTION_KEY: &str = "retention.measurements_days";
+pub const DEFAULT_DAYS: u64 = 730;
+/// The part of the default that is kept even if space runs low.
+pub const GUARANTEED_DAYS: u64 = 60;
+
+/// Where a retention time comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RetentionOrigin {
+    Default,
+    Configuration,
+    Operator,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetentionPeriod {
+    pub days: u64,
+    pub origin: RetentionOrigin,
+}
+
+impl RetentionPeriod {
+    /// Whether history beyond [`GUARANTEED_DAYS`] is deleted when space runs low.
+    pub fn yields_space(self) -> bool {
+        self.origin == RetentionOrigin::Default
+    }
+
+    pub fn guaranteed_days(self) -> u64 {
+        if self.yields_space() { GUARANTEED_DAYS } else { self.days }
+    }
+
+    /// The timestamps that have expired.
+    ///
+    /// Each advance of the cutoff rewrites the oldest chunk of every device, which wears flash memory. So it advances
+    /// in steps of at most a thirtieth of the period. One day needs no steps: whatever is sealed has expired entirely.
+    pub fn expired_ranges(self, clock: &Clock) -> Vec<Range<i64>> {
+        let step_ms = match self.days {
+            0..2 => 1,
+            2..30 => HOUR_MS,
+            _ => DAY_MS,
+        };
+        let mut ranges = clock.expired_ranges(days_to_ms(self.days));
+        for range in &mut ranges {
+            range.end = range.end.saturating_sub(range.end.rem_euclid(step_ms));
+        }
+        ranges.retain(|range| !range.is_empty());
+        ranges
+    }
+}
+
+pub fn days_to_ms(days: u64) -> i64 {
+    i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS)
+}
+
+/// The retention time of a running gateway.
+pub struct RetentionSetting {
+    configured_days: Option<u64>,
+    operator_days: Mutex<Option<u64>>,
+    changed: Notify,
+}
+
+impl RetentionSetting {
+    pub async fn load(store: &SqlitePool, configured_days: Option<u64>) -> Result<Self, StoreError> {
+        let query = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'retention_days'");
+        let stored: Option<i64> = query.fetch_optional(store).await?;
+        let operator_days = stored.map(i64::cast_unsigned).filter(|days| allowed_range(RETENTION_KEY).contains(days));
+        if let Some((days, configured)) = operator_days.zip(configured_days)
+            && days != configured
+        {
+            tracing::warn!(
+                "{RETENTION_KEY} = {configured} has no effect, because an operator has set {days} days; \
+                 'tidegate retention reset' returns to the configuration"
+            );
+        }
+        Ok(Self { configured_days, operator_days: Mutex::new(operator_days), changed: Notify::new() })
+    }
+
+    pub fn get(&self) -> RetentionPeriod {
+        self.period_with(self.operator_days())
+    }
+
+    pub fn operator_days(&self) -> Option<u64> {
+        *self.operator_days.lock()
+    }
+
+    /// The period that applies if an operator sets `operator_days`.
+    pub fn period_with(&self, operator_days: Option<u64>) -> RetentionPeriod {
+        match (operator_days, self.configured_days) {
+            (Some(days), _) => RetentionPeriod { days, origin: RetentionOrigin::Operator },
+            (None, Some(days)) => RetentionPeriod { days, origin: RetentionOrigin::Configuration },
+            (None, None) => RetentionPeriod { days: DEFAULT_DAYS, origin: RetentionOrigin::Default },
+        }
+    }
+
+    /// Stores and activates an operator's time, or removes it. Calls must not overlap, and must run to completion.
+    pub async fn set(&self, writer: &Writer, days: Option<u64>) -> Result<(), WriteError> {
+        let statement = match days {
+            Some(days) => Statement {
+                sql: "INSERT OR REPLACE INTO meta(k, v) VALUES ('retention_days', ?)",
+                values: vec![Value::Int(days.cast_signed())],
+            },
+            None => Statement { sql: "DELETE FROM meta WHERE k = 'retention_days'", values: Vec::new() },
+        };
+        // A full store must accept this, because a shorter time is the way to empty it.
+        writer.commit_bookkeeping(vec![statement]).await?;
+        *self.operator_days.lock() = days;
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    /// Resolves once the time has been set since the last call. Supports only one caller.
+    pub async fn wait_for_change(&self) {
+        self.changed.notified().await;
+    }
+}

@@ -1,0 +1,41 @@
+//! Selects a device by its address, whichever object has that address when a message arrives.
+//!
+//! A subscription with a `source` is deleted with that object. An output must instead continue when its device is
+//! deleted and an input creates it again, and users can create it before the device has sent anything.
+
+use serde::{Deserialize, Serialize};
+use tidegate_base::message::{Message, Tenant};
+use tidegate_plugin::SourceDirectory as _;
+
+use crate::devices::external_id_index::SERIAL_TYPE;
+use crate::devices::hierarchy::InventoryIndex;
+use crate::fields::parse_id;
+
+/// The address of a device that may not exist.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DeviceSelector {
+    /// An external id or, without `id_type`, also `id:42`.
+    pub address: String,
+    /// The type of the external id.
+    pub id_type: Option<String>,
+}
+
+impl DeviceSelector {
+    /// Whether the message is from this device.
+    pub fn selects(&self, inventory: &InventoryIndex, message: &Message) -> bool {
+        let source = message.source.as_str();
+        match self.find(inventory, &message.tenant) {
+            Some(id) => parse_id(source) == Some(id),
+            None if self.id_type.is_some() => false,
+            // The device list shows a device without a serial number under another of its external ids.
+            None => inventory.external_id(&message.tenant, source).is_some_and(|id| id == self.address),
+        }
+    }
+
+    /// Resolves the address as an external id of `id_type` or, without a type, as `id:42` or a serial number.
+    pub fn find(&self, inventory: &InventoryIndex, tenant: &Tenant) -> Option<u64> {
+        let number = self.address.strip_prefix("id:").and_then(parse_id).filter(|_| self.id_type.is_none());
+        let id_type = self.id_type.as_deref().unwrap_or(SERIAL_TYPE);
+        number.or_else(|| inventory.find_external_id(tenant, id_type, &self.address))
+    }
+}

@@ -1,0 +1,212 @@
+//! Creates, updates and deletes subscriptions, for the REST API and for site files.
+//!
+//! These functions take the subscription lock, and update memory after their commit, so their futures must run to
+//! completion. Plugins are loaded before the lock is taken, so that other requests do not wait for them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
+use tidegate_engine::subscription_extension::{PluginPosition, SubscriptionExtension};
+use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use tidegate_engine::writer::WriteError;
+use tidegate_store::{Statement, Value};
+
+use super::subscription::{Subscription, SubscriptionContext};
+use super::subscription_plugins::build_route;
+use crate::App;
+
+/// Why a subscription was not created, updated or deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum SubscriptionError {
+    /// A field is invalid, or a limit is reached.
+    #[error(transparent)]
+    Invalid(#[from] InvalidInput),
+    /// A plugin could not be read or run.
+    #[error(transparent)]
+    Plugin(PluginLoadError),
+    #[error("There is no such subscription.")]
+    NotFound,
+    #[error("There is no managed object '{0}'.")]
+    UnknownSource(u64),
+    /// The tenant was removed after the caller authenticated.
+    #[error("The tenant has been removed.")]
+    TenantRemoved,
+    /// Another subscription has the same topic, context and source. The text is Cumulocity's.
+    #[error("{0}")]
+    Duplicate(String),
+    #[error(
+        "A canary is running for the plugin at {0}, which the update would change or move. Promote or delete the \
+         canary first."
+    )]
+    CanaryRunning(PluginPosition),
+    /// The caller adds how to ask for [`OrphanedState::Discard`].
+    #[error("The update removes the processor '{plugin}', which has state such as open windows (sources: {sources}).")]
+    OrphanedState { plugin: String, sources: usize },
+    #[error(transparent)]
+    Refused(#[from] WriteError),
+}
+
+impl From<PluginLoadError> for SubscriptionError {
+    fn from(error: PluginLoadError) -> Self {
+        match error {
+            PluginLoadError::Invalid(invalid) => Self::Invalid(invalid),
+            error => Self::Plugin(error),
+        }
+    }
+}
+
+impl From<RouteChangeError> for SubscriptionError {
+    fn from(error: RouteChangeError) -> Self {
+        match error {
+            RouteChangeError::Deleted => Self::NotFound,
+            RouteChangeError::OrphanedState { plugin, sources } => Self::OrphanedState { plugin, sources },
+            RouteChangeError::Refused(error) => Self::Refused(error),
+        }
+    }
+}
+
+/// Stores and activates a new subscription. Returns it with the versions of its plugins filled in, and with a new id
+/// unless it had one.
+pub async fn create(
+    app: &App,
+    tenant: &Tenant,
+    mut subscription: Subscription,
+    extension: SubscriptionExtension,
+) -> Result<(Subscription, SubscriptionExtension), SubscriptionError> {
+    check_can_create(app, tenant, &subscription)?;
+    if subscription.id == 0 {
+        subscription.id = app.ids.allocate(1, &app.writer).await?;
+    }
+    let loader = strict_loader(app, tenant);
+    let route = build_route(loader, &subscription, extension).await?;
+    let _subscription_guard = app.subscription_lock.lock().await;
+    check_can_create(app, tenant, &subscription)?;
+    loader.ensure_not_deleted(route.extension.plugins()).await?;
+    let statement = Statement {
+        sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
+        values: vec![
+            Value::Int(subscription.id.cast_signed()),
+            Value::Text(tenant.to_string()),
+            subscription.source.map_or(Value::Null, |source| Value::Int(source.cast_signed())),
+            Value::Text(subscription.to_row(&route.extension)),
+        ],
+    };
+    app.writer.commit_rows(vec![statement]).await?;
+    let created = (subscription.clone(), route.extension.clone());
+    app.activate_subscription(subscription, route);
+    Ok(created)
+}
+
+/// Replaces the filter, fragments and extension of the subscription that has the id of `subscription`, between two
+/// messages. Its held messages are then evaluated again. Returns the extension with the versions filled in.
+pub async fn update(
+    app: &App,
+    tenant: &Tenant,
+    subscription: Subscription,
+    extension: SubscriptionExtension,
+    orphaned_state: OrphanedState,
+) -> Result<SubscriptionExtension, SubscriptionError> {
+    check_can_update(app, tenant, &subscription)?;
+    let loader = strict_loader(app, tenant);
+    let route = build_route(loader, &subscription, extension).await?;
+    let _subscription_guard = app.subscription_lock.lock().await;
+    loader.ensure_not_deleted(route.extension.plugins()).await?;
+    let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
+    let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
+    let (id, extension) = (route.id, route.extension.clone());
+    let statement = update_statement(tenant, &subscription, &extension);
+    let (index, owner) = (app.subscription_index.clone(), tenant.clone());
+    let update_selector = Box::new(move || index.replace(&owner, subscription));
+    app.pipeline.change_route(RouteChange { route, statement, orphaned_state, update_selector }).await?;
+    let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
+    tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
+    Ok(extension)
+}
+
+/// Deletes the tenant's subscriptions that `select` accepts, and returns their number. Their topics and consumers
+/// remain.
+pub async fn delete(
+    app: &App,
+    tenant: &Tenant,
+    select: impl Fn(&Subscription) -> bool,
+) -> Result<usize, SubscriptionError> {
+    let _subscription_guard = app.subscription_lock.lock().await;
+    let subscriptions = app.subscription_index.list(tenant, select);
+    if subscriptions.is_empty() {
+        return Ok(0);
+    }
+    let deletion = |subscription: &Arc<Subscription>| Statement {
+        sql: "DELETE FROM subscription WHERE id = ?",
+        values: vec![Value::Int(subscription.id.cast_signed())],
+    };
+    app.writer.delete_rows(subscriptions.iter().map(deletion).collect()).await?;
+    for subscription in &subscriptions {
+        app.deactivate_subscription(tenant, subscription.id);
+    }
+    Ok(subscriptions.len())
+}
+
+/// Returns the statement that stores a changed subscription.
+pub fn update_statement(tenant: &Tenant, subscription: &Subscription, extension: &SubscriptionExtension) -> Statement {
+    Statement {
+        sql: "UPDATE subscription SET body = ? WHERE id = ? AND tenant = ?",
+        values: vec![
+            Value::Text(subscription.to_row(extension)),
+            Value::Int(subscription.id.cast_signed()),
+            Value::Text(tenant.to_string()),
+        ],
+    }
+}
+
+fn strict_loader<'a>(app: &'a App, tenant: &'a Tenant) -> SubscriptionPluginLoader<'a> {
+    SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict }
+}
+
+fn check_can_create(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), SubscriptionError> {
+    if !app.auth.has_tenant(tenant) {
+        return Err(SubscriptionError::TenantRemoved);
+    }
+    if let Some(source) = new.source
+        && !app.inventory.exists(tenant, source)
+    {
+        return Err(SubscriptionError::UnknownSource(source));
+    }
+    if !app.subscription_index.list(tenant, |existing| existing.is_duplicate_of(new)).is_empty() {
+        let source = new.source.map_or_else(String::new, |source| format!("source <'{source}'>, "));
+        let context = if new.context == SubscriptionContext::Mo { "mo" } else { "tenant" };
+        return Err(SubscriptionError::Duplicate(format!(
+            "Subscription with {source}context <'{context}'> & subscription <'{}'> already exists!",
+            new.subscription
+        )));
+    }
+    let limit = app.config.limits.subscriptions_per_tenant;
+    if app.subscription_index.count(tenant) >= limit {
+        return Err(InvalidInput::new("", format!("A tenant may have at most {limit} subscriptions.")).into());
+    }
+    Ok(())
+}
+
+fn check_can_update(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), SubscriptionError> {
+    let old = app.subscription_index.get(tenant, new.id).ok_or(SubscriptionError::NotFound)?;
+    let fixed_fields = [
+        ("subscription", old.subscription == new.subscription),
+        ("context", old.context == new.context),
+        ("source", old.source == new.source),
+        ("nonPersistent", old.non_persistent == new.non_persistent),
+    ];
+    match fixed_fields.into_iter().find(|(_, is_unchanged)| !is_unchanged) {
+        Some((field, _)) => Err(InvalidInput::new(field, "cannot be changed; create another subscription").into()),
+        None => Ok(()),
+    }
+}
+
+/// Deactivates the subscriptions of deleted objects. Their rows were deleted along with the objects.
+pub(crate) fn deactivate_for_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
+    let has_deleted_source = |subscription: &Subscription| subscription.source.is_some_and(|id| sources.contains(&id));
+    for subscription in app.subscription_index.list(tenant, has_deleted_source) {
+        app.deactivate_subscription(tenant, subscription.id);
+    }
+}
