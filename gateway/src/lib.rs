@@ -28,6 +28,5 @@ pub mod admin;
 pub mod cli;
 pub mod cumulocity;
 pub mod dsh;
-mod input;
 pub mod ngsi;
 mod rules;

@@ -24,8 +24,9 @@ use tidegate_server::http::request::PathParams;
 use tidegate_server::http::request::parameter;
 use tidegate_server::http::request::query;
 use tidegate_server::http::request::read_bytes;
-use crate::input::sources::webhook::verify_secret;
-use crate::input::{AppendError, Input};
+use tidegate_input::sources::webhook::verify_secret;
+use tidegate_input::AppendError;
+use tidegate_input::Input;
 use tidegate_server::mqtt::topics::check_name;
 use tidegate_server::mqtt::topics::filters_overlap;
 

@@ -13,7 +13,6 @@ use tidegate_core::devices::pinned_charts::ChartSpec;
 use tidegate_engine::subscription_extension::PluginRef;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
-use crate::input;
 use tidegate_engine::output;
 
 const MAX_LINE_CHARS: usize = 120;
@@ -43,7 +42,7 @@ fn schemas() -> [(&'static str, Value); 8] {
     [
         ("NewBridge", allow_other_fields(BridgeDefinition::schema().clone())),
         ("NewChart", allow_other_fields(spec::schema::<ChartSpec>())),
-        ("NewInput", input::schema()),
+        ("NewInput", tidegate_input::schema()),
         ("NewPluginUse", spec::schema::<PluginRef>()),
         ("NewRule", allow_other_fields(spec::schema::<RuleSpec>())),
         ("SiteSettings", spec::schema::<SiteSettings>()),

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
-use crate::input::sources;
+use tidegate_input::sources;
 
 /// Further errors are not reported.
 const MAX_ERRORS: usize = 200;

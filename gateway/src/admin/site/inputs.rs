@@ -17,8 +17,11 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::request::json_limits;
-use crate::input::sources::{GeneratedSecret, SpecOrigin};
-use crate::input::{self, Input, InputSpec, replace_secrets};
+use tidegate_input::sources::GeneratedSecret;
+use tidegate_input::sources::SpecOrigin;
+use tidegate_input::Input;
+use tidegate_input::InputSpec;
+use tidegate_input::replace_secrets;
 use tidegate_plugin::World;
 
 const KIND: ItemKind = ItemKind::Input;
@@ -171,7 +174,7 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
 }
 
 pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
-    let schema = input::schema();
+    let schema = tidegate_input::schema();
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         let (name, spec) = (&input.queue.name, &input.active().spec);

@@ -11,7 +11,6 @@ use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
-use crate::input;
 use tidegate_engine::output;
 
 const PAGE: &str = "docs/reference/fields.md";
@@ -34,7 +33,7 @@ fn reference_of_charts_is_up_to_date() {
 
 #[test]
 fn reference_of_inputs_is_up_to_date() {
-    let schema = input::schema();
+    let schema = tidegate_input::schema();
     check_section(PAGE, "inputs", &describe(&schema, &rows(&schema, "")));
 }
 

@@ -15,7 +15,6 @@ use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
 use crate::rules::calendar::SiteSettings;
 use crate::rules::spec::RuleSpec;
-use crate::input;
 use tidegate_engine::output;
 
 /// Returns the schema. It keeps to draft 7, which editors support best.
@@ -79,7 +78,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
         }
         ItemKind::Bridge => BridgeDefinition::schema().clone(),
         ItemKind::Chart => spec::schema::<ChartSpec>(),
-        ItemKind::Input => input::schema(),
+        ItemKind::Input => tidegate_input::schema(),
         ItemKind::Retention => spec::schema::<RetentionSpec>(),
         ItemKind::Site => spec::schema::<SiteSettings>(),
         ItemKind::Rule => spec::schema::<RuleSpec>(),

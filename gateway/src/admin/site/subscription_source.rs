@@ -14,7 +14,7 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_core::subscriptions::subscription::Subscription;
 use tidegate_server::http::caller::Caller;
-use crate::input::generated_device;
+use tidegate_input::generated_device;
 
 /// Whose messages a subscription forwards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

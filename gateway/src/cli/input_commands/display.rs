@@ -9,7 +9,8 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, plugin_name, table, text};
-use crate::input::{InputSpec, sources};
+use tidegate_input::InputSpec;
+use tidegate_input::sources;
 
 pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     let row = |input: &Value| {

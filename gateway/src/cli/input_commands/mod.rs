@@ -28,7 +28,7 @@ use crate::admin::api::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
 use crate::admin::api::inputs::input_json::InputJson;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_server::http::request::encode_path_segment;
-use crate::input::sources;
+use tidegate_input::sources;
 
 /// `tidegate input`
 #[derive(Args, Debug)]

@@ -13,7 +13,8 @@ use tidegate_server::access::generate_password;
 use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;
-use crate::input::{DiscoveryFormat, sources};
+use tidegate_input::DiscoveryFormat;
+use tidegate_input::sources;
 use tidegate_plugin::World;
 
 /// The value of an option that resets its field.

@@ -20,7 +20,8 @@ use crate::cli::terminal::{cell, eprint, text};
 use tidegate_engine::plugin_registry::PluginLanguage;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_extension::PluginSettings;
-use crate::input::{InputSpec, sources};
+use tidegate_input::InputSpec;
+use tidegate_input::sources;
 use tidegate_plugin::World;
 
 /// Applies the options to the `current` plugin of an input, or else to the default for its `fields`.

@@ -12,9 +12,11 @@ use tidegate_core::error::ApiError;
 use crate::dsh::live::{PublicationKey, for_each_match};
 use crate::dsh::log::envelope::{KeyEnvelope, PublisherIdentity};
 use crate::dsh::log::{LogMark, LogRecord, ReadPosition, SearchQuery, SearchResult};
-use crate::input::sources::stream_source::{
-    StreamBatch, StreamPosition, StreamReadError, StreamReadRequest, StreamSource,
-};
+use tidegate_input::sources::stream_source::StreamBatch;
+use tidegate_input::sources::stream_source::StreamPosition;
+use tidegate_input::sources::stream_source::StreamReadError;
+use tidegate_input::sources::stream_source::StreamReadRequest;
+use tidegate_input::sources::stream_source::StreamSource;
 
 const MAX_BATCH_RECORDS: usize = 256;
 

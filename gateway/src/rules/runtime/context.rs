@@ -10,8 +10,8 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
-use crate::input::Inputs;
-use crate::input::command::Commands;
+use tidegate_input::Inputs;
+use tidegate_input::command::Commands;
 
 /// A tenant other than the default one gets at most this fraction of a limit.
 const SHARE_DIVISOR: usize = 4;

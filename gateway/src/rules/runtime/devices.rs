@@ -15,7 +15,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_core::reported::ValueReport;
 use tidegate_server::http::caller::Caller;
-use crate::input::generated_device;
+use tidegate_input::generated_device;
 use crate::rules::logic::{Freshness, Report};
 use crate::rules::spec::Name;
 

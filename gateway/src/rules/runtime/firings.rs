@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps;
-use crate::input::command::CommandState;
+use tidegate_input::command::CommandState;
 use tidegate_plugin::DeviceValue;
 use crate::rules::logic::{Cause, Effect, Firing};
 use crate::rules::spec::Branch;

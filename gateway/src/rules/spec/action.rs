@@ -7,7 +7,7 @@ use super::template::TextTemplate;
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part, is_off};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::duration::format_ms;
-use crate::input::command::MAX_TIMEOUT_MS;
+use tidegate_input::command::MAX_TIMEOUT_MS;
 use tidegate_plugin::DeviceValue;
 
 /// Gets the alarms and events that have no other device.

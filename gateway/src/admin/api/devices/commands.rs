@@ -38,7 +38,9 @@ use tidegate_server::http::request::query;
 use tidegate_server::http::request::read_body;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::routes::route;
-use crate::input::command::{CommandIssuer, CommandView, parse_set_request};
+use tidegate_input::command::CommandIssuer;
+use tidegate_input::command::CommandView;
+use tidegate_input::command::parse_set_request;
 
 const MAX_WAIT_SECONDS: u64 = 20;
 

@@ -8,7 +8,7 @@ use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::devices::descriptions::DeviceDescription;
 use tidegate_core::devices::status::DeviceStatus;
 use tidegate_core::measurements::value_search::CurrentValue;
-use crate::input::CommandRoute;
+use tidegate_input::CommandRoute;
 use tidegate_plugin::SettableKind;
 
 pub(super) fn render_device(device: &DeviceStatus, routes: &[CommandRoute]) -> Value {

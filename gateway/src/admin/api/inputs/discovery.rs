@@ -20,7 +20,11 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;
 use tidegate_server::http::request::parameter;
 use tidegate_server::http::request::query;
-use crate::input::{CatalogEntry, Discovery, DiscoveryFormat, EntryState, Input};
+use tidegate_input::CatalogEntry;
+use tidegate_input::Discovery;
+use tidegate_input::DiscoveryFormat;
+use tidegate_input::EntryState;
+use tidegate_input::Input;
 
 pub const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";
 /// In the order of the list: first what needs attention.

@@ -15,7 +15,7 @@ use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;
-use crate::input::Input;
+use tidegate_input::Input;
 
 /// POST `/{name}/query`: passes the body to the driver, and returns its answer. A query can read more of the equipment
 /// than the input's settings do, so it needs the role that changes them.

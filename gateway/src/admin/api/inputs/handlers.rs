@@ -28,8 +28,9 @@ use tidegate_server::http::request::json_limits;
 use tidegate_server::http::request::parameter;
 use tidegate_server::http::request::query;
 use tidegate_server::http::request::read_body;
-use crate::input::sources::SpecOrigin;
-use crate::input::{HeldMessage, InputSpec};
+use tidegate_input::sources::SpecOrigin;
+use tidegate_input::HeldMessage;
+use tidegate_input::InputSpec;
 
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 

@@ -10,8 +10,12 @@ use tidegate_server::access::Principal;
 use crate::admin::api::support::read_only::visible_json;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::subscription_extension::PluginRef;
-use crate::input::sources::{InputAddress, plugin_world};
-use crate::input::{Input, InputFault, InputNotice, InputStatistics};
+use tidegate_input::sources::InputAddress;
+use tidegate_input::sources::plugin_world;
+use tidegate_input::Input;
+use tidegate_input::InputFault;
+use tidegate_input::InputNotice;
+use tidegate_input::InputStatistics;
 
 /// An input as the API renders and accepts it.
 #[derive(Deserialize)]

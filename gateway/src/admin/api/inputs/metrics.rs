@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use metrics::{counter, gauge};
 
 use tidegate_base::telemetry::escape_label;
-use crate::input::{Input, InputStatistics, Inputs};
+use tidegate_input::Input;
+use tidegate_input::InputStatistics;
+use tidegate_input::Inputs;
 
 /// Only `max_inputs` inputs get their own series. Those with problems come first, so that alerts can fire.
 pub(in crate::admin) fn observe_inputs(inputs: &Inputs, max_inputs: usize) {

@@ -14,7 +14,7 @@ use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
-use crate::input::Input;
+use tidegate_input::Input;
 
 pub const INPUTS_PATH: &str = "/tidegate/v1/inputs";
 const ROLE: Role = Role::TidegateInputAdmin;

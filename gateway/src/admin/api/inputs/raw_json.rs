@@ -10,7 +10,7 @@ use tidegate_base::json::JsonFields;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::raw_message::RawProperty;
 use tidegate_base::time::timestamps;
-use crate::input::sources::check_transport;
+use tidegate_input::sources::check_transport;
 
 const FIELDS: [&str; 8] = ["topic", "clientId", "user", "time", "payload", "payloadBase64", "properties", "transport"];
 /// Clients may send back a held message as they have read it.

@@ -19,7 +19,8 @@ use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use crate::input::{Input, InputSpec};
+use tidegate_input::Input;
+use tidegate_input::InputSpec;
 
 pub const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";
 /// The directories of udev's links, best first. Identical adapters without a serial number share one id.

@@ -19,7 +19,8 @@ use tidegate_base::telemetry::objects_evicted;
 use tidegate_base::telemetry::refusal_summaries;
 use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
-use crate::input::{Input, InputStatistics};
+use tidegate_input::Input;
+use tidegate_input::InputStatistics;
 use tidegate_engine::output::PushConsumer;
 
 const MAX_LISTED_LOSSES: usize = 20;

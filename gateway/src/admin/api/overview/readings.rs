@@ -13,7 +13,8 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::objects_stored;
 use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
-use crate::input::{Input, InputStatistics};
+use tidegate_input::Input;
+use tidegate_input::InputStatistics;
 
 /// The statistics of one tenant or of all.
 pub(super) struct Readings {

@@ -25,7 +25,8 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::PathParams;
 use tidegate_server::http::request::json_limits;
 use tidegate_server::http::request::read_body;
-use crate::input::{ActiveInput, Input};
+use tidegate_input::ActiveInput;
+use tidegate_input::Input;
 use tidegate_plugin::World;
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.

@@ -28,7 +28,13 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::PathParams;
 use tidegate_server::http::request::json_limits;
 use tidegate_server::http::request::read_body;
-use crate::input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFault, PlannedDevice, parse_objects};
+use tidegate_input::ActiveInput;
+use tidegate_input::CreatedDevices;
+use tidegate_input::DevicePlan;
+use tidegate_input::Input;
+use tidegate_input::InputOnFault;
+use tidegate_input::PlannedDevice;
+use tidegate_input::parse_objects;
 use tidegate_plugin::PluginFault;
 use tidegate_plugin::Verdict;
 

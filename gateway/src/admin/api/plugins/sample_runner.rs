@@ -13,7 +13,7 @@ use tidegate_base::message::Message;
 use tidegate_base::message::SourceId;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::time::timestamps;
-use crate::input::parse_objects;
+use tidegate_input::parse_objects;
 use tidegate_server::mqtt::topics::check_filter;
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_plugin::PluginError;

@@ -13,7 +13,7 @@ use tidegate_core::devices::address::ambiguous_address;
 use tidegate_core::devices::address::candidates;
 use tidegate_core::devices::value_names;
 use tidegate_core::error::ApiError;
-use crate::input::command::convert_value;
+use tidegate_input::command::convert_value;
 use tidegate_plugin::DeviceValue;
 use tidegate_plugin::Settable;
 use tidegate_plugin::TrialRunner;

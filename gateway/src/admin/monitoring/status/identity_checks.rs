@@ -10,7 +10,8 @@ use super::{StatusProblems, abbreviate_list, tenant_suffix};
 use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
 use crate::admin::AdminState;
-use crate::input::{ActiveInput, Input};
+use tidegate_input::ActiveInput;
+use tidegate_input::Input;
 use tidegate_server::mqtt::topics::filters_overlap;
 
 /// Returns a problem for each input through which a restricted user can write to other devices.

@@ -9,7 +9,8 @@ use tidegate_server::access::Principal;
 use tidegate_server::access::Role;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
-use crate::input::{Input, InputStatistics};
+use tidegate_input::Input;
+use tidegate_input::InputStatistics;
 
 /// Decoders choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 160;
@@ -161,7 +162,7 @@ fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::InputFault;
+    use tidegate_input::InputFault;
 
     const WARNING_MS: i64 = 15 * 60_000;
 

@@ -1,0 +1,148 @@
+//! Commands: setting a value of a device through its input, and the publications of rules.
+//!
+//! ```text
+//! API, operation, ─▶ stage ─▶ commit ─▶ activate ─▶ encode ─▶ send, and repeat ─▶ result ─▶ commit ─▶ rule
+//! uplink or rule
+//! ```
+//!
+//! A command has a row in the table `command`, the only durable copy of what is still to be sent. One that sets a value
+//! also has an operation, which records who asked for it and what became of it.
+//!
+//! # Invariants
+//!
+//! - Nothing is sent before its commit, and nothing is written between that commit and sending. So the row of an
+//!   at-most-once command also marks it as sent: if a start finds one, its result is unknown.
+//! - A command is sent and finished under the lock of the outbox, and finishing withdraws it from all queues. So it has
+//!   one result, and does not leave afterwards.
+//! - A result is shown to users and rules only after its commit.
+//! - A tenant's results are committed in order. So if a start finds a replaced command without a result, it also finds
+//!   the newer one, which replaces it again.
+//! - Deadlines run on the monotonic clock. The wall clock only carries them over a restart, if it can be trusted.
+
+mod batch_queues;
+pub(crate) mod declarations;
+mod dispatcher;
+mod encoding;
+mod lifecycle;
+mod limits;
+mod model;
+mod operations;
+mod outbox;
+mod record;
+pub(crate) mod remote_outbox;
+mod results;
+pub(crate) mod rights;
+pub(crate) mod routes;
+pub(crate) mod served_devices;
+mod staging;
+mod startup;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_plugin::DeviceValue;
+use tokio::sync::{Notify, watch};
+
+use self::limits::CommandLimits;
+use self::model::CommandOutcome;
+pub use self::model::{
+    CommandAction, CommandIssuer, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult, delete_statements,
+};
+pub use self::operations::parse_set_request;
+use self::outbox::Outbox;
+pub use self::record::CommandView;
+pub use self::staging::{StagedCommands, convert_value};
+use crate::Inputs;
+
+const TENANT_DELETED: &str = "the tenant was deleted";
+const RULE_CHANGED: &str = "its rule was changed or deleted";
+
+/// The commands of all tenants.
+pub struct Commands {
+    app: Arc<App>,
+    inputs: Arc<Inputs>,
+    /// The prefix of `self` links in the notifications about operations.
+    base_url: String,
+    limits: CommandLimits,
+    outbox: Arc<SharedOutbox>,
+    /// Changes whenever results have been committed.
+    results_stored: watch::Sender<()>,
+    /// Committed results that the rules have not taken yet.
+    rule_results: Mutex<Vec<RuleResult>>,
+}
+
+#[derive(Default)]
+struct SharedOutbox {
+    state: Mutex<Outbox>,
+    /// Lets the path of a message skip the lock.
+    awaits_reports: AtomicBool,
+    /// Wakes the dispatcher.
+    has_work: Notify,
+}
+
+impl SharedOutbox {
+    /// Changes the outbox without waking the dispatcher.
+    fn update_quietly<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
+        let mut outbox = self.state.lock();
+        let result = change(&mut outbox);
+        self.awaits_reports.store(outbox.awaits_reports(), Ordering::Release);
+        result
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
+        let result = self.update_quietly(change);
+        self.has_work.notify_one();
+        result
+    }
+}
+
+impl Commands {
+    /// Whether any device has a pending command.
+    pub(crate) fn awaits_reports(&self) -> bool {
+        self.outbox.awaits_reports.load(Ordering::Acquire)
+    }
+
+    /// Whether this device has a pending command.
+    pub fn awaits(&self, device: u64) -> bool {
+        self.awaits_reports() && self.outbox.state.lock().awaits(device)
+    }
+
+    /// Confirms the command that waits for this value, if any. The report must not be a retained one. `received_ms` is
+    /// when it arrived at the gateway.
+    pub fn observe(&self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
+        let confirmed = self.outbox.state.lock().find_confirmed(device, name, value, received_ms);
+        if let Some(id) = confirmed {
+            self.outbox.update(|outbox| outbox.finish(id, CommandState::Confirmed.into()));
+        }
+    }
+
+    /// Cancels the pending commands of a rule, except for those that `keep` accepts.
+    pub fn cancel_of_rule(&self, tenant: &Tenant, rule: &str, keep: impl Fn(&CommandAction) -> bool) {
+        self.outbox.update(|outbox| {
+            for id in outbox.pending_ids(tenant) {
+                let Some(pending) = outbox.get_mut(id) else { continue };
+                let body = &pending.command.body;
+                let is_of_rule = matches!(&body.origin, CommandIssuer::Rule { name, .. } if name == rule);
+                if is_of_rule && !keep(&body.action) {
+                    outbox.finish(id, CommandOutcome::new(CommandState::Cancelled, RULE_CHANGED));
+                }
+            }
+        });
+    }
+
+    /// Cancels the commands of a tenant that was deleted.
+    pub fn remove_tenant(&self, tenant: &Tenant) {
+        self.outbox.update(|outbox| {
+            for id in outbox.pending_ids(tenant) {
+                outbox.finish(id, CommandOutcome::new(CommandState::Cancelled, TENANT_DELETED));
+            }
+        });
+        self.limits.remove_tenant(tenant);
+    }
+}

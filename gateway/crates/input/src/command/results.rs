@@ -1,0 +1,170 @@
+//! Commits the results of commands, and passes them to users and rules.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use tidegate_base::message::{Action, Tenant};
+use tidegate_base::process::fault_points;
+use tidegate_base::telemetry::commands_finished;
+use tidegate_core::device_data::filter::ObjectFilter;
+use tidegate_core::device_data::list;
+use tidegate_core::error::ApiError;
+use tidegate_core::operations::operation::Operation;
+use tidegate_core::operations::storage;
+use tidegate_core::processing_mode::ProcessingOptions;
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_engine::writer::WriteError;
+use tidegate_server::http::caller::Caller;
+use tidegate_store::WriteEffect;
+use tokio_util::sync::CancellationToken;
+
+use super::Commands;
+use super::model::{CommandState, RuleResult, delete_statements};
+use super::outbox::FinishedCommand;
+use super::record::{CommandView, notification, to_operation};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Commands {
+    /// Commits results. Retries until that works or the gateway stops, in which case the tenant's later results are not
+    /// committed either.
+    pub(super) async fn store_results(
+        &self,
+        tenant: Tenant,
+        batch: Vec<FinishedCommand>,
+        expedite: CancellationToken,
+        stop: &CancellationToken,
+    ) {
+        fault_points::async_point("command-finished").await;
+        let mut notifies = true;
+        loop {
+            let request = self.build_request(&tenant, &batch, notifies);
+            let has_messages = !request.messages.is_empty();
+            let Err(error) = self.submit_results(&tenant, request, &expedite, stop).await else { break };
+            if has_messages && is_caused_by_messages(&error) {
+                // The pipeline has counted the refusal. The results matter more than the notifications about them.
+                notifies = false;
+            } else if stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await.is_none() {
+                return;
+            }
+        }
+        for same_state in batch.chunk_by(|finished, next| finished.outcome.state == next.outcome.state) {
+            commands_finished(same_state[0].outcome.state.as_str()).increment(same_state.len() as u64);
+        }
+        self.outbox.update_quietly(|outbox| {
+            outbox.results.end_batch(&tenant);
+            for finished in &batch {
+                outbox.uncommitted.remove(&finished.command.id);
+            }
+        });
+        let rule_results = batch.into_iter().filter_map(FinishedCommand::into_rule_result);
+        self.rule_results.lock().extend(rule_results);
+        self.results_stored.send_replace(());
+    }
+
+    fn build_request(&self, tenant: &Tenant, batch: &[FinishedCommand], notifies: bool) -> PipelineRequest {
+        let caller = Caller::internal(tenant, &self.base_url);
+        let mut request = ProcessingOptions::skipping_full_topics().into_request();
+        let mut unreported = Vec::new();
+        for FinishedCommand { command, outcome, .. } in batch {
+            if !command.is_reported_to_rule(outcome.state) {
+                unreported.push(command.id);
+            }
+            let Some(operation) = to_operation(command, outcome) else { continue };
+            request.change.statements.push(storage::update_statement(&operation));
+            if notifies {
+                request.messages.extend(notification(&self.app, &caller, &operation, Action::Update));
+            }
+        }
+        request.change.statements.extend(delete_statements(unreported));
+        request.change.effect = WriteEffect::Bookkeeping;
+        let is_urgent = batch.iter().any(FinishedCommand::is_urgent);
+        request.change.defer_until = (!is_urgent).then(|| self.app.writer.deferred_commit_at());
+        request
+    }
+
+    async fn submit_results(
+        &self,
+        tenant: &Tenant,
+        request: PipelineRequest,
+        expedite: &CancellationToken,
+        stop: &CancellationToken,
+    ) -> Result<(), WriteError> {
+        let app = &self.app;
+        if request.change.statements.is_empty() {
+            return Ok(());
+        }
+        if !app.auth.has_tenant(tenant) {
+            return app.writer.commit_bookkeeping(request.change.statements).await;
+        }
+        let replies = app.pipeline.queue_all(tenant, vec![request]).await;
+        let mut outcomes = pin!(replies.outcomes());
+        let outcomes = tokio::select! {
+            outcomes = &mut outcomes => outcomes,
+            _ = stop.run_until_cancelled(expedite.cancelled()) => {
+                app.pipeline.expedite(tenant).await;
+                outcomes.await
+            }
+        };
+        outcomes.into_iter().collect()
+    }
+
+    /// Waits until `check` returns a value. It is called again after each commit of results.
+    async fn wait_for_commit<T>(&self, check: impl Fn() -> Option<T>) -> T {
+        let mut stored = self.results_stored.subscribe();
+        loop {
+            if let Some(found) = check() {
+                return found;
+            }
+            stored.changed().await.expect("invariant: `self` owns the sender");
+        }
+    }
+
+    /// Waits for results of rules' commands, and takes them. Cancel-safe.
+    pub async fn rule_results(&self) -> Vec<RuleResult> {
+        let take = || {
+            let results = std::mem::take(&mut *self.rule_results.lock());
+            (!results.is_empty()).then_some(results)
+        };
+        self.wait_for_commit(take).await
+    }
+
+    /// Waits until the results of these commands are committed. Returns false if that takes longer than `timeout`.
+    pub async fn wait_for_results(&self, ids: &[u64], timeout: Duration) -> bool {
+        let all_stored = || {
+            let outbox = self.outbox.state.lock();
+            ids.iter().all(|id| !outbox.is_open(*id)).then_some(())
+        };
+        tokio::time::timeout(timeout, self.wait_for_commit(all_stored)).await.is_ok()
+    }
+
+    /// Returns the command that an operation records. The reason of a pending one says what it waits for.
+    pub fn view(&self, operation: &Operation) -> Option<CommandView> {
+        let mut view = CommandView::from_operation(operation)?;
+        if let Some(pending) = self.outbox.state.lock().get_mut(operation.id) {
+            view.reason = Some(pending.progress().waiting_reason().to_owned());
+        }
+        Some(view)
+    }
+
+    /// The state and the reason of those commands that have an operation.
+    pub async fn states(
+        &self,
+        tenant: &Tenant,
+        ids: &[u64],
+    ) -> Result<HashMap<u64, (CommandState, Option<String>)>, ApiError> {
+        let mut store = self.app.store.acquire().await?;
+        let operations: Vec<Operation> =
+            list::load_matching(&mut store, tenant.as_str(), &ObjectFilter::default(), ids, usize::MAX).await?;
+        let states = operations.iter().filter_map(|operation| {
+            let view = self.view(operation)?;
+            Some((operation.id, (view.state(), view.reason)))
+        });
+        Ok(states.collect())
+    }
+}
+
+fn is_caused_by_messages(error: &WriteError) -> bool {
+    !matches!(error, WriteError::Unwritable | WriteError::Locked | WriteError::Failed | WriteError::Stopping)
+}

@@ -1,0 +1,199 @@
+//! The path of a command through an input: finds the input, has its decoder encode the command, and publishes the
+//! result where the input reads. A driver gets the command as it is; see `driver/commands.rs`.
+//!
+//! Nothing here locks an input's worker, because rules send commands while a batch is being committed. A canary only
+//! decodes: commands are encoded by the current version.
+
+use std::sync::Arc;
+
+use tidegate_base::message::Tenant;
+use tidegate_broker::{Outbound, Transmission, check_ordinary_topic};
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::devices::value_names;
+use tidegate_plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, WaitingCommand};
+use tidegate_server::mqtt::topics::filters_overlap;
+use tidegate_store::StoreError;
+
+use super::declarations::is_still_named;
+use super::served_devices::ServedDevice;
+use crate::handle::Input;
+use crate::registry::Inputs;
+
+/// A value that a device can set, and the input that sends its commands.
+#[derive(Clone)]
+pub struct CommandRoute {
+    pub settable: Settable,
+    input: Arc<Input>,
+    device: Arc<ServedDevice>,
+}
+
+impl CommandRoute {
+    pub fn input_name(&self) -> &Arc<str> {
+        &self.input.queue.name
+    }
+}
+
+pub(crate) struct CommandToEncode {
+    pub(crate) route: CommandRoute,
+    pub(crate) id: u64,
+    /// `None` for a button.
+    pub(crate) value: Option<DeviceValue>,
+    /// In wall time.
+    pub(crate) deadline_ms: i64,
+}
+
+impl From<CommandToEncode> for EncodeRequest {
+    fn from(CommandToEncode { route, id, value, deadline_ms }: CommandToEncode) -> Self {
+        Self {
+            id,
+            external_id: route.device.external_id.clone(),
+            external_id_type: route.device.external_id_type.clone(),
+            name: route.settable.name,
+            value,
+            deadline_ms,
+            context: route.device.context.clone(),
+        }
+    }
+}
+
+/// A command in the form in which it leaves.
+pub(crate) enum CommandMessage {
+    Mqtt(EncodedCommand),
+    Driver(WaitingCommand),
+}
+
+impl From<CommandToEncode> for WaitingCommand {
+    fn from(CommandToEncode { route, id, value, .. }: CommandToEncode) -> Self {
+        Self { id, external_id: route.device.external_id.clone(), name: route.settable.name, value }
+    }
+}
+
+impl Inputs {
+    /// What a device can set, sorted by name.
+    pub async fn settables(&self, tenant: &Tenant, device: u64) -> Result<Vec<CommandRoute>, StoreError> {
+        self.find_routes(tenant, device, None).await
+    }
+
+    pub async fn command_route(
+        &self,
+        tenant: &Tenant,
+        device: u64,
+        name: &str,
+    ) -> Result<Option<CommandRoute>, StoreError> {
+        Ok(self.find_routes(tenant, device, Some(name)).await?.pop())
+    }
+
+    /// If several inputs offer a value, the oldest one sends its commands. Those with discovery come last.
+    async fn find_routes(&self, tenant: &Tenant, id: u64, name: Option<&str>) -> Result<Vec<CommandRoute>, StoreError> {
+        let mut routes = Vec::new();
+        let mut stored_names = None;
+        for input_name in self.served.inputs_of(id) {
+            let Some(input) = self.get(tenant, &input_name) else { continue };
+            input.wait_until_loaded().await?;
+            let device = self.served.get(input.queue.id, id);
+            let Some(device) = device.filter(|device| is_still_named(&self.context.app, &input.queue, id, device))
+            else {
+                continue;
+            };
+            let active = input.active();
+            for settable in device.values.as_deref().unwrap_or(active.decoder.default_settables()) {
+                if name.is_some_and(|name| name != settable.name) {
+                    continue;
+                }
+                if let Some(required) = settable.requires.as_ref().filter(|name| !device.has_values.contains(name)) {
+                    if stored_names.is_none() {
+                        stored_names = Some(value_names::of_device(&self.context.app.store, id).await?);
+                    }
+                    if !stored_names.iter().flatten().any(|(stored, _)| stored == required) {
+                        continue;
+                    }
+                    self.served.record_value(input.queue.id, id, required);
+                }
+                routes.push(CommandRoute { settable: settable.clone(), input: input.clone(), device: device.clone() });
+            }
+        }
+        for input in self.list(Some(tenant)) {
+            let announced = announced_routes(&input, id, name);
+            if !announced.is_empty() {
+                input.wait_until_loaded().await?;
+            }
+            routes.extend(announced);
+        }
+        routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
+        routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
+        Ok(routes)
+    }
+
+    /// Returns a result for each command, in order. The commands must belong to one input.
+    pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<CommandMessage, String>> {
+        let Some(input) = commands.first().map(|command| command.route.input.clone()) else { return Vec::new() };
+        let active = input.active();
+        if active.spec.source.has_driver() {
+            return commands.into_iter().map(|command| Ok(CommandMessage::Driver(command.into()))).collect();
+        }
+        let requests = commands.into_iter().map(EncodeRequest::from).collect();
+        let encoded = self.context.app.plugins.encode(&active.decoder, requests).await;
+        let checked = encoded.into_iter().map(|result| {
+            let command = result.map_err(|fault| fault.to_string())?;
+            check_topic(&input, &command.topic).map(|()| CommandMessage::Mqtt(command))
+        });
+        checked.collect()
+    }
+
+    /// Publishes a message where an input reads, or without one at the gateway's own broker. After an error, nothing
+    /// has left, so even a message for at most one delivery can be sent again.
+    pub(crate) fn send(&self, tenant: &Tenant, input: Option<&str>, message: Outbound) -> Result<Transmission, String> {
+        let app = &self.context.app;
+        let Some(name) = input else { return app.broker.publish(tenant, &message) };
+        let input = self.get(tenant, name).ok_or_else(|| format!("the input '{name}' was deleted"))?;
+        let active = input.active();
+        // The input may have changed since the command was encoded.
+        check_topic(&input, &message.topic)?;
+        let Some(broker) = active.spec.source.remote_broker() else { return app.broker.publish(tenant, &message) };
+        let receives_echo = |other: &Arc<Input>| {
+            let spec = &other.active().spec;
+            filters_overlap(&spec.topic, &message.topic) && spec.source.remote_broker().as_ref() == Some(&broker)
+        };
+        let receivers = self.list(Some(tenant)).into_iter().filter(receives_echo);
+        let echoed_to = receivers.map(|other| other.outbox.echoes.clone()).collect();
+        let transmission = input.outbox.push(message, echoed_to, &app.clock);
+        transmission.ok_or_else(|| format!("the input '{name}' is not connected to {broker}"))
+    }
+}
+
+/// What an input with discovery can set on a device.
+fn announced_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<CommandRoute> {
+    let Some(discovery) = &input.queue.discovery else { return Vec::new() };
+    let mut routes = Vec::new();
+    for entry in discovery.entries_of_device(&input.context.app, &input.queue.tenant, id) {
+        for (name, command) in entry.commands() {
+            if wanted.is_some_and(|wanted| wanted != name) || check_topic(input, &command.topic).is_err() {
+                continue;
+            }
+            let device = ServedDevice {
+                external_id: entry.external_id.clone().unwrap_or_default(),
+                external_id_type: SERIAL_TYPE.to_owned(),
+                context: Some(command.data.clone()),
+                ..ServedDevice::default()
+            };
+            let settable = Settable { name: name.to_owned(), ..command.settable.clone() };
+            routes.push(CommandRoute { settable, input: input.clone(), device: Arc::new(device) });
+        }
+    }
+    routes
+}
+
+/// Rights were checked for the declared filters, so a device's name must not take a command elsewhere.
+fn check_topic(input: &Input, topic: &str) -> Result<(), String> {
+    check_ordinary_topic(topic)?;
+    let active = input.active();
+    if input.queue.discovery.as_ref().is_some_and(|discovery| discovery.has_command_topic(topic)) {
+        return active.spec.check_announced_topic(&input.context.app, &input.queue.tenant, topic);
+    }
+    // A wildcard does not match the topics with which a broker is controlled.
+    let matches = |filter: &String| filters_overlap(filter, topic) && filter.starts_with('$') == topic.starts_with('$');
+    if !active.decoder.command_topics().iter().any(matches) {
+        return Err(format!("the input's decoder has not declared the topic '{topic}' for commands"));
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Restores the outbox from the store.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_core::device_data::table_mapping::StoredObject as _;
+use tidegate_core::operations::executor::CommandExecutor;
+use tidegate_core::operations::operation::Operation;
+use tidegate_store::StoreError;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Commands;
+use super::lifecycle::outcome_at_restart;
+use super::limits::CommandLimits;
+use super::model::{Command, CommandOutcome, CommandState, delete_statements};
+use super::outbox::PendingCommand;
+use super::record::CommandView;
+use crate::Inputs;
+
+const FROM_COPY: &str = "the database was restored or recovered, and the command may have finished before that";
+
+impl Commands {
+    /// Loads the stored commands. Nothing is sent before [`Commands::run`].
+    pub async fn load(app: &Arc<App>, inputs: Arc<Inputs>, base_url: &str) -> Result<Arc<Self>, StoreError> {
+        let commands = Arc::new(Self {
+            app: app.clone(),
+            inputs,
+            base_url: base_url.to_owned(),
+            limits: CommandLimits::new(app.config.commands.max_pending, app.config.commands.per_second),
+            outbox: Arc::default(),
+            results_stored: watch::Sender::new(()),
+            rule_results: Mutex::default(),
+        });
+        let stored = load_commands(app).await?;
+        if !stored.is_empty() {
+            commands.restore(stored, load_outcomes(app).await?, first_id_after_copy(app).await?);
+        }
+        let executor: Arc<dyn CommandExecutor> = commands.clone();
+        app.commands.get_or_init(|| Arc::downgrade(&executor));
+        Ok(commands)
+    }
+
+    fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>, first_id_after_copy: u64) {
+        let now = Instant::now();
+        let now_ms = self.app.clock.now_ms();
+        let trusted_now_ms = self.app.clock.is_trusted().then_some(now_ms);
+        let mut ended = Vec::new();
+        for command in stored {
+            let outcome = match recorded.remove(&command.id) {
+                Some(outcome) if outcome.state != CommandState::Pending => {
+                    self.rule_results.lock().extend(command.rule_result(outcome));
+                    continue;
+                }
+                None if command.target().is_some() => {
+                    Some(CommandOutcome::new(CommandState::Cancelled, "its operation was deleted"))
+                }
+                // An at-most-once command becomes unknown instead, so that no rule repeats it.
+                _ if command.id < first_id_after_copy && !command.body.policy.at_most_once => {
+                    Some(CommandOutcome::new(CommandState::Discarded, FROM_COPY))
+                }
+                _ => outcome_at_restart(command.body.policy, trusted_now_ms),
+            };
+            if let Some(outcome) = outcome {
+                ended.push((command.id, outcome));
+            }
+            let permit = self.limits.readmit(&command);
+            self.outbox.update(|outbox| outbox.insert(PendingCommand::new(command, permit, now, now_ms)));
+        }
+        // Replacement comes first, so that a command that was already replaced does not fail and raise an alarm.
+        for (id, outcome) in ended {
+            self.outbox.update(|outbox| outbox.finish(id, outcome));
+        }
+    }
+}
+
+/// Reads the outbox in the order of creation, and deletes damaged rows.
+async fn load_commands(app: &App) -> Result<Vec<Command>, StoreError> {
+    let sql = "SELECT id, tenant, body FROM command ORDER BY id";
+    let rows: Vec<(i64, String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+    let mut commands = Vec::with_capacity(rows.len());
+    for (id, tenant, body) in rows {
+        let id = id.cast_unsigned();
+        match serde_json::from_str(&body) {
+            Ok(body) => commands.push(Command { id, tenant: Tenant::from(tenant.as_str()), body }),
+            Err(error) => {
+                tracing::warn!(id, %error, "a stored command is damaged, and is not sent");
+                // If this fails, the next start tries again.
+                let _ = app.writer.delete_rows(delete_statements(vec![id])).await;
+            }
+        }
+    }
+    Ok(commands)
+}
+
+/// Commands with lower ids come from a backup or a recovery, which may lack their results.
+async fn first_id_after_copy(app: &App) -> Result<u64, StoreError> {
+    let sql = "SELECT v FROM meta WHERE k = 'first_id_after_copy'";
+    let id: Option<i64> = sqlx::query_scalar(sql).fetch_optional(&app.store).await?;
+    Ok(id.map_or(0, i64::cast_unsigned))
+}
+
+/// Reads the states that the operations of the commands in the outbox have recorded.
+async fn load_outcomes(app: &App) -> Result<HashMap<u64, CommandOutcome>, StoreError> {
+    let sql = "SELECT * FROM operation WHERE id IN (SELECT id FROM command)";
+    let mut outcomes = HashMap::new();
+    for row in sqlx::query(sql).fetch_all(&app.store).await? {
+        let operation = Operation::from_row(&row)?;
+        if let Some(view) = CommandView::from_operation(&operation) {
+            outcomes.insert(operation.id, CommandOutcome { state: view.state(), reason: view.reason });
+        }
+    }
+    Ok(outcomes)
+}

@@ -1,0 +1,113 @@
+//! Decides whether an announcement is accepted.
+//!
+//! An announcement chooses the topics that the gateway reads and writes. So its publisher must be able to act as the
+//! device: publish its states, and receive its commands. To change or remove an entity, or to add one to a device, it
+//! needs those rights for all that the device already has. Rights are compared instead of users, so that a device can
+//! get a new login.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tidegate_broker::{TopicAccess, check_ordinary_topic};
+
+use super::catalog::Catalog;
+use super::entry::{CatalogEntry, EntryState};
+
+/// What the publisher of an announcement may do at the broker.
+pub(super) trait TopicRights {
+    fn may_publish(&self, topic: &str) -> bool;
+    fn may_receive(&self, topic: &str) -> bool;
+}
+
+impl TopicRights for TopicAccess {
+    fn may_publish(&self, topic: &str) -> bool {
+        Self::may_publish(self, topic)
+    }
+
+    fn may_receive(&self, topic: &str) -> bool {
+        Self::may_receive(self, topic)
+    }
+}
+
+/// Why an announcement does not become active.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Objection {
+    NeedsApproval(String),
+    Refusal(String),
+}
+
+/// `rights` is `None` if the publisher is unknown.
+pub(super) fn authorize(
+    catalog: &Catalog,
+    entry: &CatalogEntry,
+    rights: Option<&impl TopicRights>,
+) -> Result<(), Objection> {
+    for topic in entry.state_topics().chain(entry.command_topics()) {
+        check_ordinary_topic(topic).map_err(Objection::Refusal)?;
+    }
+    let Some(rights) = rights else { return check_approval(catalog, entry) };
+    let user = entry.user();
+    if let Some(action) = missing_right(entry, rights) {
+        return Err(Objection::Refusal(format!("the user '{user}' may not {action}; see `tidegate mqtt allow`")));
+    }
+    let affected = affected_entries(catalog, entry);
+    let mut of_others = affected.iter().filter(|other| other.publisher != entry.publisher);
+    match of_others.find_map(|other| missing_right(other, rights)) {
+        Some(action) => Err(Objection::Refusal(format!(
+            "it would change a device that another client has announced, and the user '{user}' may not {action}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn missing_right(entry: &CatalogEntry, rights: &impl TopicRights) -> Option<String> {
+    if let Some(topic) = entry.state_topics().find(|topic| !rights.may_publish(topic)) {
+        return Some(format!("publish to '{topic}'"));
+    }
+    entry.command_topics().find(|topic| !rights.may_receive(topic)).map(|topic| format!("subscribe to '{topic}'"))
+}
+
+/// The entries of the device that has this key now, and of the one that would get it. Waiting entries count only where
+/// nothing is active, so that they can neither be taken over nor lock out a device.
+fn affected_entries(catalog: &Catalog, entry: &CatalogEntry) -> Vec<Arc<CatalogEntry>> {
+    let states = [EntryState::Active, EntryState::Waiting];
+    let replaced = states.into_iter().find_map(|state| catalog.get(state, entry.key()));
+    if replaced.is_some_and(|replaced| replaced.publisher == entry.publisher && keeps_device(replaced, entry)) {
+        return Vec::new();
+    }
+    let identities = replaced.and_then(|replaced| replaced.identity()).into_iter().chain(entry.identity());
+    let entries_of = |identity| {
+        states.into_iter().map(|state| catalog.of_device(state, identity)).find(|entries| !entries.is_empty())
+    };
+    identities.filter_map(entries_of).flatten().collect()
+}
+
+/// Whether the entry stays with the device of an active one, or removes that entry.
+fn keeps_device(replaced: &CatalogEntry, entry: &CatalogEntry) -> bool {
+    let is_active = replaced.reason.is_none();
+    is_active && entry.identity().is_none_or(|identity| replaced.identity() == Some(identity))
+}
+
+/// An unknown publisher can change or remove an approved entry, but cannot give it another topic or device.
+fn check_approval(catalog: &Catalog, entry: &CatalogEntry) -> Result<(), Objection> {
+    let is_covered = match catalog.get(EntryState::Active, entry.key()).filter(|active| active.identity().is_some()) {
+        None => entry.identity().is_none(),
+        Some(active) => {
+            (active.publisher.is_none() || active.announcement == entry.announcement)
+                && keeps_device(active, entry)
+                && is_subset(entry.state_topics(), active.state_topics())
+                && is_subset(entry.command_topics(), active.command_topics())
+                && is_subset(entry.request_topics(), active.request_topics())
+        }
+    };
+    if is_covered {
+        return Ok(());
+    }
+    let reason = "its publisher is unknown, because it was imported, bridged, or retained by an older version";
+    Err(Objection::NeedsApproval(reason.to_owned()))
+}
+
+fn is_subset<'a>(mut topics: impl Iterator<Item = &'a str>, approved: impl Iterator<Item = &'a str>) -> bool {
+    let approved: HashSet<_> = approved.collect();
+    topics.all(|topic| approved.contains(topic))
+}

@@ -1,0 +1,79 @@
+//! The values of an input's field `discovery`, and how to notice their devices before there is an input.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidegate_base::message::Tenant;
+use tidegate_broker::{Broker, LastMessage};
+use tidegate_core::App;
+use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
+
+/// The type of the external id that a device has announced.
+pub(super) const IDENTITY_TYPE: &str = "tidegate_Discovery";
+const MAX_COUNTED_TOPICS: usize = 100;
+
+/// How devices announce themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DiscoveryFormat {
+    /// Home Assistant's MQTT discovery, which Zigbee2MQTT and ESPHome also use.
+    HomeAssistant,
+    /// Tasmota's own discovery.
+    Tasmota,
+    /// The status messages of Shelly devices.
+    Shelly,
+}
+
+impl DiscoveryFormat {
+    pub const ALL: [Self; 3] = [Self::HomeAssistant, Self::Tasmota, Self::Shelly];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::HomeAssistant => "homeassistant",
+            Self::Tasmota => "tasmota",
+            Self::Shelly => "shelly",
+        }
+    }
+
+    /// The decoder of an input that names none.
+    pub(crate) fn decoder(self) -> PluginRef {
+        let settings = PluginSettings::new(&json!({"format": self}).to_string());
+        let settings = settings.expect("invariant: the settings are short and valid");
+        PluginRef { plugin: "discovery".to_owned(), version: None, settings }
+    }
+
+    /// Whether a message's topic names its device, as with an ordinary input. Its values then need no announcement.
+    pub(super) fn names_devices_by_topic(self) -> bool {
+        self == Self::Shelly
+    }
+
+    /// The external id for the id that a device announces.
+    pub(super) fn qualify(self, identity: &str) -> String {
+        format!("{}:{identity}", self.name())
+    }
+
+    /// The id that a managed object has announced in this format.
+    pub(super) fn identity_of(self, app: &App, tenant: &Tenant, device: u64) -> Option<String> {
+        let mut values = Vec::new();
+        app.inventory.for_each_external_id(device, |value| values.push(value.to_owned()));
+        values.retain(|value| app.inventory.find_external_id(tenant, IDENTITY_TYPE, value) == Some(device));
+        values.iter().find_map(|value| value.strip_prefix(&self.qualify(""))).map(str::to_owned)
+    }
+
+    /// Counts the retained and recent topics that look like this format. It loads no plugin, because the console asks
+    /// for this on gateways that do not use discovery.
+    pub async fn count_topics(self, broker: &Broker, tenant: &Tenant) -> usize {
+        let (filters, prefix): (&[&str], _) = match self {
+            Self::HomeAssistant => (&["homeassistant/+/+/config", "homeassistant/+/+/+/config"], ""),
+            Self::Tasmota => (&["tasmota/discovery/+/config"], ""),
+            Self::Shelly => (&["shellies/#", "+/online", "+/status/+", "+/events/rpc"], "shell"),
+        };
+        let is_announcement = |last: &&LastMessage| last.payload_bytes > 0 && last.message.topic.starts_with(prefix);
+        let mut count = 0;
+        for filter in filters {
+            let messages = broker.last_messages(tenant, filter, MAX_COUNTED_TOPICS).await.unwrap_or_default();
+            count += messages.iter().filter(is_announcement).count();
+        }
+        count.min(MAX_COUNTED_TOPICS)
+    }
+}

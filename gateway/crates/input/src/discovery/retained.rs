@@ -1,0 +1,165 @@
+//! Reads retained announcements and states, a page at a time.
+//!
+//! They bypass the input's queue. The broker has already stored them, each start reads them again, and in the queue one
+//! could end up behind a newer message of its topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_broker::RetainedSummary;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::discrete::cache::DiscreteReport;
+use tidegate_core::error::ApiError;
+use tidegate_core::mixed_batch::{ParsedObject, store_objects};
+use tidegate_core::reported::Arrival;
+use tidegate_engine::stateful_calls::call_stateful;
+use tidegate_engine::writer::{Change, WriteError};
+use tidegate_plugin::{Binding, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
+use tidegate_server::mqtt::topics::TopicFilter;
+
+use super::entry::EntryState;
+use super::shared::Discovery;
+use crate::worker::commit::BatchCommitter;
+use crate::worker::devices::parse_objects;
+
+/// A page takes a few commits, during which new messages wait.
+pub(super) const PAGE_SIZE: usize = 1_000;
+
+pub(crate) type DecodedMessage = (Arc<RawMessage>, Arc<StatefulOutcome>);
+type BoundMessage = (Arc<RawMessage>, Arc<[Binding]>);
+
+/// What remains to be read.
+#[derive(Default)]
+pub(super) struct RetainedScan {
+    /// The filters of announcements, each with the topic after which it continues.
+    filters: Vec<(String, Option<String>)>,
+    /// The keys of the entries whose states have not been read.
+    pub(super) unread_entries: BTreeSet<String>,
+}
+
+impl RetainedScan {
+    pub(super) fn of_everything(discovery: &Discovery, decoder: &PluginInstance) -> Self {
+        Self {
+            filters: decoder.announcement_filters().iter().map(|filter| (filter.clone(), None)).collect(),
+            unread_entries: discovery.entries(EntryState::Active).iter().map(|entry| entry.key().to_owned()).collect(),
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.filters.is_empty() && self.unread_entries.is_empty()
+    }
+
+    pub(super) fn next_page(&mut self, input: &BatchCommitter, discovery: &Discovery) -> Vec<BoundMessage> {
+        let Some((filter, after)) = self.filters.pop() else { return self.next_states(input, discovery) };
+        let (messages, next) = read(input, &filter, after.as_deref());
+        if next.is_some() {
+            self.filters.push((filter, next));
+        }
+        messages.into_iter().map(|message| (message, Arc::default())).collect()
+    }
+
+    /// Binds only the unread entries, because thousands of others may share their availability topic.
+    fn next_states(&mut self, input: &BatchCommitter, discovery: &Discovery) -> Vec<BoundMessage> {
+        let mut by_topic = BTreeMap::<String, BTreeSet<Binding>>::new();
+        for key in std::iter::from_fn(|| self.unread_entries.pop_first()).take(PAGE_SIZE) {
+            let Some(entry) = discovery.catalog.read().get(EntryState::Active, &key).cloned() else { continue };
+            for topic in entry.state_topics().collect::<BTreeSet<_>>() {
+                by_topic.entry(topic.to_owned()).or_default().extend(entry.bindings(topic));
+            }
+        }
+        let mut page: Vec<BoundMessage> = Vec::new();
+        for (topic, bindings) in by_topic {
+            let (mut messages, _) = read(input, &topic, None);
+            page.extend(messages.pop().map(|message| (message, bindings.into_iter().collect())));
+        }
+        // If several topics have the same value, the newest must come last.
+        page.sort_by_key(|(message, _)| message.time_ms);
+        page
+    }
+}
+
+/// Returns a page of retained messages, and the `after` of the next one.
+fn read(input: &BatchCommitter, filter: &str, after: Option<&str>) -> (Vec<Arc<RawMessage>>, Option<String>) {
+    let Ok(filter) = TopicFilter::parse(filter) else { return (Vec::new(), None) };
+    let (page, next) = input.context.app.broker.retained(&input.queue.tenant, &filter, after, PAGE_SIZE);
+    let to_raw = |RetainedSummary { message, time_ms, publisher }| RawMessage {
+        topic: message.topic.clone(),
+        client_id: publisher.as_ref().map(|publisher| publisher.client_id.to_string()).unwrap_or_default(),
+        payload: message.payload.clone(),
+        time_ms,
+        properties: Vec::new(),
+        transport: "mqtt".to_owned(),
+        user: publisher.map(|publisher| publisher.user.to_string()),
+        is_replay: true,
+    };
+    (page.into_iter().map(to_raw).map(Arc::new).collect(), next)
+}
+
+/// Leaves out the messages on which the decoder fails, and reports them as a notice.
+pub(super) async fn decode(
+    input: &BatchCommitter,
+    decoder: &PluginInstance,
+    mut page: &[BoundMessage],
+) -> Result<Vec<DecodedMessage>, WriteError> {
+    let to_input = |(message, bindings): &BoundMessage| StatefulInput {
+        source: message.topic.as_str().into(),
+        state: Bytes::new(),
+        now_ms: message.time_ms,
+        event: StatefulEvent::Bound(message.clone(), bindings.clone()),
+    };
+    let mut decoded = Vec::with_capacity(page.len());
+    // The pool ends a decoder's batch when it takes long.
+    while !page.is_empty() {
+        let inputs = page.iter().map(to_input).collect();
+        let results = call_stateful(&input.context.app.plugins, decoder, None, inputs, |_| Ok(())).await;
+        let mut evaluated = 0;
+        for ((message, _), result) in page.iter().zip(results) {
+            match result {
+                Ok(outcome) => decoded.push((message.clone(), outcome)),
+                Err(PluginFault::Stopped | PluginFault::Loading) => break,
+                Err(fault) => report_fault(input, message, &fault),
+            }
+            evaluated += 1;
+        }
+        if evaluated == 0 {
+            return Err(WriteError::Stopping);
+        }
+        page = &page[evaluated..];
+    }
+    Ok(decoded)
+}
+
+fn report_fault(input: &BatchCommitter, message: &RawMessage, fault: &PluginFault) {
+    let text = format!("the retained message on '{}' is left out: {fault}", message.topic);
+    input.queue.notices.report("discovery:retained", &text, input.context.app.clock.now_ms());
+}
+
+/// Stores current values without history. A retained state creates no device, because it may have outlived its own.
+pub(super) async fn store_values(input: &BatchCommitter, decoded: &[DecodedMessage]) -> Result<(), ApiError> {
+    let app = &input.context.app;
+    let find = |kind: &str, value: &str| app.inventory.find_external_id(&input.queue.tenant, kind, value);
+    let mut objects = Vec::new();
+    let mut reports = Vec::new();
+    for (message, outcome) in decoded {
+        let arrival =
+            Arrival { received_ms: message.time_ms, is_retained: true, skips_history: true, ..Arrival::default() };
+        let parsed = parse_objects(outcome, message.time_ms, &app.config);
+        for (id, object) in parsed.inspect_err(|fault| report_fault(input, message, fault)).unwrap_or_default() {
+            if let (Some(device), ParsedObject::Measurement(_)) = (find(&id.kind, &id.value), &object) {
+                objects.push((device, object.with_arrival(arrival)));
+            }
+        }
+        for reported in &outcome.values {
+            let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
+            let Some(device) = find(kind, &reported.external_id) else { continue };
+            let values = reported.values.clone();
+            reports.push((device, DiscreteReport { time_ms: reported.time_ms, values, has_objects: false, arrival }));
+        }
+    }
+    if !objects.is_empty() || !reports.is_empty() {
+        store_objects(app, &input.caller, objects, &reports, Change::default(), app.clock.now_ms()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! The part of an input's discovery that the broker, commands and the API read.
+//!
+//! The input subscribes to `#`, and selects messages as the broker routes them. Subscribing to each state topic would
+//! lose the states that follow an announcement before it is decoded. Instead, the input takes all messages of a user
+//! for as long as one of that user's announcements is in its queue.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use sqlx::SqlitePool;
+use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_core::App;
+use tidegate_plugin::StatefulEvent;
+use tidegate_server::mqtt::topics::filters_overlap;
+use tidegate_store::StoreError;
+use tokio::time::Instant;
+
+use super::budget::CatalogBudget;
+use super::catalog::{Catalog, DiscoveryCounts};
+use super::entry::{CatalogEntry, EntryState};
+use super::format::DiscoveryFormat;
+
+/// Ends the wait for an announcement that never reaches the decoder, because it was refused or evicted.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A user's newest announcement, while it is not decoded.
+struct PendingAnnouncement {
+    topic: String,
+    arrival_ms: i64,
+    since: Instant,
+}
+
+/// The discovery of one input.
+pub struct Discovery {
+    pub format: DiscoveryFormat,
+    pub(super) catalog: RwLock<Catalog>,
+    pub(super) budget: Arc<CatalogBudget>,
+    input: u64,
+    /// The filters of announcements. Until the decoder is loaded, any message may be one.
+    filters: RwLock<Vec<String>>,
+    /// By user, which is empty for an unknown one.
+    pending: Mutex<HashMap<String, PendingAnnouncement>>,
+    is_scan_requested: AtomicBool,
+}
+
+impl Discovery {
+    pub(crate) async fn load(
+        store: &SqlitePool,
+        budget: Arc<CatalogBudget>,
+        (input, tenant): (u64, &Tenant),
+        format: DiscoveryFormat,
+    ) -> Result<Self, StoreError> {
+        let catalog = Catalog::load(store, input).await?;
+        budget.set(input, tenant, catalog.bytes());
+        Ok(Self {
+            format,
+            catalog: RwLock::new(catalog),
+            budget,
+            input,
+            filters: RwLock::new(vec!["#".to_owned()]),
+            pending: Mutex::default(),
+            is_scan_requested: AtomicBool::new(false),
+        })
+    }
+
+    /// Call this when the input's definition has changed. A decoder that is not loaded has no filters.
+    pub(crate) fn configure(&self, filters: &[String]) {
+        if !filters.is_empty() {
+            *self.filters.write() = filters.to_vec();
+            self.request_scan();
+        }
+    }
+
+    /// Has the worker read all retained announcements and states again, once it is woken.
+    pub(crate) fn request_scan(&self) {
+        self.is_scan_requested.store(true, Ordering::Release);
+    }
+
+    pub(super) fn take_scan_request(&self) -> bool {
+        self.is_scan_requested.swap(false, Ordering::Acquire)
+    }
+
+    fn is_announcement_topic(&self, topic: &str) -> bool {
+        self.filters.read().iter().any(|filter| filters_overlap(filter, topic))
+    }
+
+    pub(crate) fn reads(&self, topic: &str) -> bool {
+        self.is_announcement_topic(topic) || self.catalog.read().has_state_topic(topic)
+    }
+
+    /// Whether the input takes a message that the broker is routing.
+    pub(crate) fn select(&self, topic: &str, user: Option<&str>, arrival_ms: i64) -> bool {
+        if self.format.names_devices_by_topic() {
+            return self.reads(topic);
+        }
+        let user = user.unwrap_or_default();
+        if self.is_announcement_topic(topic) {
+            let announcement = PendingAnnouncement { topic: topic.to_owned(), arrival_ms, since: Instant::now() };
+            self.pending.lock().insert(user.to_owned(), announcement);
+            return true;
+        }
+        // The worker changes the catalog before it ends the wait, so this order misses nothing.
+        let is_pending = self.pending.lock().get(user).is_some_and(|newest| newest.since.elapsed() < PENDING_TIMEOUT);
+        is_pending || self.catalog.read().has_state_topic(topic)
+    }
+
+    /// Whether an unchanged message can change a value. Only Home Assistant's format gives a device several
+    /// availability topics: Zigbee2MQTT's will takes all devices offline, and their repeated `online` brings them back.
+    pub(crate) fn needs_repetition(&self, topic: &str) -> bool {
+        self.format == DiscoveryFormat::HomeAssistant && self.catalog.read().is_only_for_whole_devices(topic)
+    }
+
+    /// Call this once the catalog has what the message announces.
+    pub(super) fn mark_decoded(&self, message: &RawMessage) {
+        let user = message.user.as_deref().unwrap_or_default();
+        let mut pending = self.pending.lock();
+        if pending.get(user).is_some_and(|newest| newest.arrival_ms == message.time_ms && newest.topic == message.topic)
+        {
+            pending.remove(user);
+        }
+    }
+
+    /// The message with the bindings of its topic.
+    pub(crate) fn bind(&self, message: Arc<RawMessage>) -> StatefulEvent {
+        let bindings = self.catalog.read().bindings(&message.topic);
+        StatefulEvent::Bound(message, bindings.into_iter().collect())
+    }
+
+    pub fn counts(&self) -> DiscoveryCounts {
+        self.catalog.read().counts()
+    }
+
+    /// Sorted by key.
+    pub fn entries(&self, state: EntryState) -> Vec<Arc<CatalogEntry>> {
+        self.catalog.read().entries(state).cloned().collect()
+    }
+
+    /// The active entries of a managed object.
+    pub(crate) fn entries_of_device(&self, app: &App, tenant: &Tenant, device: u64) -> Vec<Arc<CatalogEntry>> {
+        let Some(identity) = self.format.identity_of(app, tenant, device) else { return Vec::new() };
+        self.catalog.read().of_device(EntryState::Active, &identity)
+    }
+
+    pub(crate) fn has_command_topic(&self, topic: &str) -> bool {
+        self.catalog.read().has_command_topic(topic)
+    }
+}
+
+impl Drop for Discovery {
+    fn drop(&mut self) {
+        self.budget.release(self.input);
+    }
+}

@@ -1,0 +1,182 @@
+//! What an input's worker does for discovery: it follows announcements, retained messages, approvals and deletions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidegate_broker::{Outbound, Transmission};
+use tidegate_core::error::ApiError;
+use tokio::time::{Instant, timeout_at};
+
+use super::devices::has_device;
+use super::edit::CatalogEdit;
+use super::entry::{CatalogEntry, EntryState};
+use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
+use super::shared::Discovery;
+use crate::spec::ActiveInput;
+use crate::worker::commit::BatchCommitter;
+use crate::worker::descriptions::StoredDescriptions;
+use crate::worker::devices::{CreatedDevices, DevicePlan};
+
+/// How long a request for a device's state stays queued.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Changes the catalog of one input.
+pub(crate) struct CatalogUpdater {
+    input: Arc<BatchCommitter>,
+    discovery: Arc<Discovery>,
+    scan: RetainedScan,
+    /// The revision of the inventory at which deleted devices were last looked for.
+    checked_revision: Option<u64>,
+    described: StoredDescriptions,
+}
+
+impl CatalogUpdater {
+    /// Returns `None` for an input without discovery.
+    pub(crate) fn new(input: &Arc<BatchCommitter>) -> Option<Self> {
+        Some(Self {
+            discovery: input.queue.discovery.clone()?,
+            input: input.clone(),
+            scan: RetainedScan::default(),
+            checked_revision: None,
+            described: StoredDescriptions::default(),
+        })
+    }
+
+    /// Removes the entries of deleted devices. Their states would otherwise create them again, without names or units.
+    pub(crate) async fn forget_deleted_devices(&mut self) -> Result<(), ApiError> {
+        let app = &self.input.context.app;
+        let revision = Some(app.inventory.revision());
+        if revision == self.checked_revision {
+            return Ok(());
+        }
+        let mut orphans = self.discovery.catalog.read().one_per_device();
+        orphans.retain(|entry| !has_device(app, &self.input.queue.tenant, self.discovery.format, entry));
+        let mut edit = CatalogEdit::new(&self.input, &self.discovery);
+        for identity in orphans.iter().filter_map(|entry| entry.identity()) {
+            let entries = self.discovery.catalog.read().of_device(EntryState::Active, identity);
+            entries.iter().for_each(|entry| edit.remove(EntryState::Active, entry.key()));
+        }
+        edit.commit().await?;
+        self.checked_revision = revision;
+        Ok(())
+    }
+
+    /// Whether the announcements of these messages may change the catalog.
+    pub(crate) fn has_changes(&self, decoded: &[DecodedMessage]) -> bool {
+        let mut announcements = decoded.iter().flat_map(|(_, outcome)| &outcome.announcements);
+        announcements.any(|announcement| !self.discovery.catalog.read().is_repetition(announcement))
+    }
+
+    /// Commits the announcements of decoded messages.
+    pub(crate) async fn apply(
+        &mut self,
+        active: &ActiveInput,
+        created: &mut CreatedDevices,
+        decoded: &[DecodedMessage],
+    ) -> Result<(), ApiError> {
+        let announce_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
+            for (message, outcome) in decoded {
+                outcome.announcements.iter().for_each(|announcement| edit.announce(plan, announcement, message));
+            }
+        };
+        self.edit(active, created, announce_all).await
+    }
+
+    /// Approves all waiting entries, and returns the number of their entities.
+    pub(crate) async fn approve(
+        &mut self,
+        active: &ActiveInput,
+        created: &mut CreatedDevices,
+    ) -> Result<usize, ApiError> {
+        // An approval that directly follows the input's creation is meant for all retained announcements.
+        while self.read_retained(active, created).await? {}
+        let count = self.discovery.counts().waiting;
+        for page in self.discovery.entries(EntryState::Waiting).chunks(PAGE_SIZE) {
+            let accept_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
+                page.iter().for_each(|entry| edit.accept(plan, CatalogEntry::clone(entry), true));
+            };
+            self.edit(active, created, accept_all).await?;
+        }
+        Ok(count)
+    }
+
+    async fn edit(
+        &mut self,
+        active: &ActiveInput,
+        created: &mut CreatedDevices,
+        change: impl FnOnce(&mut CatalogEdit<'_>, &mut DevicePlan<'_>),
+    ) -> Result<(), ApiError> {
+        self.forget_deleted_devices().await?;
+        let BatchCommitter { context, queue, caller, .. } = &*self.input;
+        let mut edit = CatalogEdit::new(&self.input, &self.discovery);
+        let mut plan = DevicePlan::new(&context.app, &queue.tenant, &active.spec, created);
+        change(&mut edit, &mut plan);
+        if plan.new_count() > 0 {
+            let (_, creators) = plan.create(caller, queue.rows()).await?;
+            created.add(&creators);
+            queue.update_statistics(|statistics| statistics.created_devices = created.total());
+        }
+        let activated = edit.commit().await?;
+        self.scan.unread_entries.extend(activated.iter().map(|entry| entry.key().to_owned()));
+        self.request_states(active, &activated);
+        Ok(())
+    }
+
+    /// Asks devices for the states that they would report only minutes later. It needs the rights of a command.
+    fn request_states(&self, active: &ActiveInput, entries: &[Arc<CatalogEntry>]) {
+        let app = &self.input.context.app;
+        let tenant = &self.input.queue.tenant;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let mut transmissions = Vec::new();
+        for entry in entries {
+            for request in entry.announcement.requests.iter().cloned() {
+                let is_own_topic = entry.publisher.as_ref().is_none_or(|publisher| {
+                    app.broker.access(tenant, &publisher.user, &publisher.client_id).may_receive(&request.topic)
+                });
+                if is_own_topic && active.spec.check_announced_topic(app, tenant, &request.topic).is_ok() {
+                    let payload = request.payload.into();
+                    let message = Outbound { topic: request.topic, payload, deadline, at_most_once: true };
+                    // A device that is not connected reports its state when it connects.
+                    transmissions.extend(app.broker.publish(tenant, &message));
+                }
+            }
+        }
+        if !transmissions.is_empty() {
+            // Dropping a transmission withdraws its message.
+            tokio::spawn(async move {
+                let _ = timeout_at(deadline, join_all(transmissions.iter().map(Transmission::settled))).await;
+            });
+        }
+    }
+
+    /// Call this once the announcements and devices of a batch are committed.
+    pub(crate) async fn finish_batch(&mut self, decoded: &[DecodedMessage]) -> Result<(), ApiError> {
+        decoded.iter().for_each(|(message, _)| self.discovery.mark_decoded(message));
+        Ok(self.described.update(&self.input, decoded).await?)
+    }
+
+    /// Reads the next page of retained messages. Returns `false` if there is none.
+    pub(crate) async fn read_retained(
+        &mut self,
+        active: &ActiveInput,
+        created: &mut CreatedDevices,
+    ) -> Result<bool, ApiError> {
+        if self.scan.is_done() && self.discovery.take_scan_request() {
+            self.scan = RetainedScan::of_everything(&self.discovery, &active.decoder);
+        }
+        if self.scan.is_done() {
+            return Ok(false);
+        }
+        let page = self.scan.next_page(&self.input, &self.discovery);
+        let stored = async {
+            let decoded = retained::decode(&self.input, &active.decoder, &page).await?;
+            self.apply(active, created, &decoded).await?;
+            self.described.update(&self.input, &decoded).await?;
+            retained::store_values(&self.input, &decoded).await
+        };
+        // The next scan repeats a page that has failed.
+        stored.await.inspect_err(|_| self.discovery.request_scan())?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,219 @@
+//! One input, and the task that runs its worker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_core::devices::deferred_data::DeferredDataSource;
+use tidegate_core::error::ApiError;
+use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_plugin::StatefulEvent;
+use tidegate_server::mqtt::topics::filters_overlap;
+use tidegate_store::StoreError;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::command::remote_outbox::RemoteOutbox;
+use super::context::InputContext;
+use super::queue::held::HeldMessage;
+use super::queue::retries::{PassScope, ReleaseOutcome, ReleasePass};
+use super::queue::state::QueueState;
+use super::queue::{InputQueue, held};
+use super::spec::ActiveInput;
+use super::worker::InputWorker;
+use super::worker::batch::BatchKind;
+
+/// The delay after the store has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay before a decoder that could not be loaded is loaded again. It doubles, because that may compile it.
+const INITIAL_RELOAD_DELAY: Duration = Duration::from_secs(5);
+const MAX_RELOAD_DELAY: Duration = Duration::from_secs(3_600);
+
+/// An input of a running gateway.
+pub struct Input {
+    /// Has the input's id, tenant, name, statistics and samples.
+    pub queue: Arc<InputQueue>,
+    pub(super) context: Arc<InputContext>,
+    /// Replaced only while `worker` is locked.
+    pub(super) active: RwLock<Arc<ActiveInput>>,
+    pub(super) worker: Mutex<InputWorker>,
+    pub(super) deleted: CancellationToken,
+    /// Cancelled once the decoder is no longer a placeholder.
+    pub(super) loaded: CancellationToken,
+    pub(super) outbox: Arc<RemoteOutbox>,
+}
+
+impl Input {
+    /// The current definition.
+    pub fn active(&self) -> Arc<ActiveInput> {
+        self.active.read().clone()
+    }
+
+    /// The quota that applies.
+    pub fn quota_bytes(&self) -> u64 {
+        self.active().spec.quota_bytes.unwrap_or(self.context.app.config.backlog.quota_bytes)
+    }
+
+    /// Whether the input takes the messages of this topic.
+    pub fn reads(&self, topic: &str) -> bool {
+        match &self.queue.discovery {
+            Some(discovery) => discovery.reads(topic),
+            None => filters_overlap(&self.active().filter, topic),
+        }
+    }
+
+    /// What the decoder would get for this message.
+    pub fn event_for(&self, message: Arc<RawMessage>) -> StatefulEvent {
+        self.queue.event_for(message, &self.active())
+    }
+
+    /// Approves the announcements that wait, and returns the number of their entities. It must run to completion.
+    pub async fn approve_announcements(&self) -> Result<usize, ApiError> {
+        self.wait_until_loaded().await?;
+        let approved = self.lock_idle_worker().await.approve_announcements(&self.active()).await;
+        self.queue.wakeup.notify_one();
+        approved
+    }
+
+    pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
+        *self.active.write() = active;
+        let active = self.active();
+        let has_family = active.built_in_settings().is_some_and(|settings| settings.has_family);
+        self.queue.notices.set_allows_shared_series(has_family || active.spec.discovery.is_some());
+        self.queue.configure(&active, self.quota_bytes());
+        self.queue.wakeup.notify_one();
+    }
+
+    /// Fails if the gateway stops first, because a placeholder would seem to have no commands.
+    pub(super) async fn wait_until_loaded(&self) -> Result<(), StoreError> {
+        tokio::select! {
+            biased;
+            () = self.loaded.cancelled() => Ok(()),
+            () = self.context.stopping.cancelled() => Err(StoreError::Interrupted),
+        }
+    }
+
+    /// Locks the worker, and commits what it has decoded.
+    pub(super) async fn lock_idle_worker(&self) -> MutexGuard<'_, InputWorker> {
+        let mut worker = self.worker.lock().await;
+        worker.flush().await;
+        worker
+    }
+
+    /// Call this at shutdown, once the worker's task has ended.
+    pub(super) async fn save_samples(&self) {
+        let _worker = self.lock_idle_worker().await;
+        self.queue.save_samples().await;
+    }
+
+    /// The oldest held messages.
+    pub async fn held(&self, limit: u32) -> Result<Vec<HeldMessage>, StoreError> {
+        held::read_oldest(&self.context.app.store, self.queue.id, limit).await
+    }
+
+    /// Decodes the held messages again. Like the two methods below, it must run to completion.
+    pub async fn release(&self) -> Result<ReleaseOutcome, ApiError> {
+        self.run_pass(BatchKind::Retry).await
+    }
+
+    /// Decodes the held messages again, and deletes those that fail.
+    pub async fn discard_failed(&self) -> Result<ReleaseOutcome, ApiError> {
+        self.run_pass(BatchKind::Discard).await
+    }
+
+    /// Locks the worker for one batch at a time, so that new messages are decoded in between.
+    async fn run_pass(&self, kind: BatchKind) -> Result<ReleaseOutcome, ApiError> {
+        let mut pass = ReleasePass::new(kind, self.queue.inspect(PassScope::all));
+        while !self.context.stopping.is_cancelled() && !self.deleted.is_cancelled() {
+            let mut worker = self.worker.lock().await;
+            if !worker.continue_pass(&self.active(), &mut pass).await? {
+                break;
+            }
+        }
+        self.queue.wakeup.notify_one();
+        Ok(ReleaseOutcome { held: self.queue.statistics().held_messages, ..pass.outcome })
+    }
+
+    /// Deletes all held messages, and returns their number.
+    pub async fn discard_all(&self) -> Result<u64, ApiError> {
+        Ok(self.lock_idle_worker().await.discard_all().await?)
+    }
+
+    /// Replaces the placeholders of a stored input with its plugins, which may have to be compiled. Messages wait in
+    /// the meantime.
+    pub(super) async fn load_plugins(&self) {
+        let _worker = self.lock_idle_worker().await;
+        let InputQueue { id, tenant, name, .. } = &*self.queue;
+        let loader = SubscriptionPluginLoader { registry: &self.context.app.registry, tenant, mode: LoadMode::Lenient };
+        match ActiveInput::load(loader, *id, self.active().spec.clone()).await {
+            Ok(active) => self.set_active(Arc::new(active)),
+            Err(error) => tracing::error!(%tenant, input = %name, %error, "cannot load the decoder of an input"),
+        }
+    }
+
+    /// Loads the decoder again for as long as it is unavailable. A busy machine may have been too slow to compile it.
+    pub(super) async fn reload_unavailable_decoder(&self) {
+        let mut backoff = ExponentialBackoff::new(INITIAL_RELOAD_DELAY, MAX_RELOAD_DELAY);
+        while self.active().decoder.is_unavailable() {
+            if self.deleted.run_until_cancelled(sleep(backoff.delay())).await.is_none() {
+                return;
+            }
+            backoff.grow();
+            if self.active().decoder.is_unavailable() {
+                self.load_plugins().await;
+                self.lock_idle_worker().await.on_changed(false);
+                self.queue.wakeup.notify_one();
+            }
+        }
+    }
+
+    /// Decodes messages until the input is deleted.
+    pub(super) async fn run(&self) {
+        let mut has_failed = false;
+        loop {
+            let mut worker = self.worker.lock().await;
+            if self.deleted.is_cancelled() {
+                return;
+            }
+            let stepped = worker.step(&self.active()).await;
+            drop(worker);
+            if stepped.is_err() || has_failed {
+                let error = stepped.as_ref().err().map(ToString::to_string);
+                if !has_failed {
+                    tracing::warn!(tenant = %self.queue.tenant, input = %self.queue.name, error, "an input cannot store its results, and keeps trying");
+                }
+                has_failed = error.is_some();
+                self.queue.update_statistics(|statistics| statistics.store_error = error);
+            }
+            match stepped {
+                // `yield_now` would leave the plugin threads idle until this thread has run all its other tasks.
+                Ok(Some(due)) if due <= Instant::now() => consume_budget().await,
+                Ok(due) => self.wait_for_work(due).await,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn wait_for_work(&self, due: Option<Instant>) {
+        let woken = self.deleted.run_until_cancelled(self.queue.wakeup.notified());
+        match due {
+            Some(due) => drop(timeout_at(due, woken).await),
+            None => drop(woken.await),
+        }
+    }
+}
+
+impl DeferredDataSource for Input {
+    fn commit_deferred(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if self.queue.inspect(QueueState::has_deferred_messages) {
+                drop(self.lock_idle_worker().await);
+            }
+        })
+    }
+}

@@ -1,0 +1,245 @@
+//! Reads an input's messages from another MQTT broker.
+//!
+//! One task reads what has arrived, commits it, and only then acknowledges it. While the input is full, the task pings
+//! but does not read, so further messages stay in the broker's session.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tidegate_base::raw_message::{RawMessage, RawProperty};
+use tidegate_client::failure::PushFailure;
+use tidegate_client::mqtt::{AckKind, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket};
+use tidegate_server::mqtt::topics::filters_overlap;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::RemoteBrokerSpec;
+use super::connection::RemoteConnection;
+use super::session::RemoteSession;
+use crate::command::remote_outbox::RemoteOutbox;
+use crate::context::InputContext;
+use crate::queue::{AppendError, InputQueue};
+use crate::status::statistics::InputFault;
+
+/// The delay before offering messages again to a full input or a failing store.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const UNMATCHED_TOPIC: &str = "the broker sent a topic that the input's filter does not match; if the broker rewrites \
+                               topics, write the filter as they arrive";
+
+/// The task that subscribes at another broker.
+pub(super) struct BrokerReader {
+    pub(super) context: Arc<InputContext>,
+    pub(super) queue: Arc<InputQueue>,
+    pub(super) spec: RemoteBrokerSpec,
+    pub(super) filter: Arc<str>,
+    pub(super) outbox: Arc<RemoteOutbox>,
+    pub(super) stop: CancellationToken,
+}
+
+/// The packets that have arrived together.
+#[derive(Default)]
+struct ReceivedBatch {
+    messages: Vec<RawMessage>,
+    /// Messages that are too large or malformed, or that the input's filter does not match.
+    dropped: Vec<InputFault>,
+    /// In order of arrival, as MQTT requires.
+    acknowledgements: Vec<RemoteAck>,
+    has_suback: bool,
+}
+
+impl BrokerReader {
+    /// Reads and reconnects until `stop` is cancelled.
+    pub(super) async fn run(self) {
+        let app = &self.context.app;
+        let mut reconnection = Reconnection::new(&app.config.push);
+        let mut session = RemoteSession::load(&self.context, &self.queue, &self.filter).await;
+        while let Some(opened) = self
+            .stop
+            .run_until_cancelled(RemoteConnection::open(app, &self.spec, &self.filter, &self.outbox, &mut session))
+            .await
+        {
+            let failure = match opened {
+                Ok(mut connection) => {
+                    let opened_at = Instant::now();
+                    self.set_error(None);
+                    self.outbox.set_connected(true);
+                    let failure = self.serve(&mut connection, &mut session).await.err();
+                    self.outbox.set_connected(false);
+                    reconnection.record_connection(opened_at);
+                    connection.client.close().await;
+                    let Some(failure) = failure else { return };
+                    failure
+                }
+                Err(failure) => failure,
+            };
+            if reconnection.is_new(&failure) {
+                let (tenant, input, reason) = (&self.queue.tenant, &self.queue.name, &failure.reason);
+                tracing::warn!(%tenant, %input, reason, "an input cannot read from its broker, and keeps trying");
+            }
+            let backoff = reconnection.record_failure(&failure);
+            self.set_error(Some(failure.reason));
+            self.stop.run_until_cancelled(sleep(backoff)).await;
+        }
+    }
+
+    /// Returns `Ok` when `stop` is cancelled.
+    async fn serve(
+        &self,
+        connection: &mut RemoteConnection,
+        session: &mut RemoteSession<'_>,
+    ) -> Result<(), PushFailure> {
+        loop {
+            let mut batch = ReceivedBatch::default();
+            let decoded = self.fill_batch(&mut batch, connection);
+            if batch.has_suback {
+                session.confirm().await;
+            }
+            if !self.store(connection, &batch.messages).await? {
+                return Ok(());
+            }
+            for fault in batch.dropped {
+                self.queue.update_statistics(|statistics| {
+                    statistics.faults += 1;
+                    statistics.dropped_on_fault += 1;
+                    statistics.last_fault = Some(fault);
+                });
+            }
+            for ack in batch.acknowledgements {
+                connection.client.encoder.acknowledge(ack);
+            }
+            // A failure ends the connection only now that the messages before it are stored.
+            decoded?;
+            let Some(received) = self.stop.run_until_cancelled(connection.exchange(true)).await else { return Ok(()) };
+            received?;
+        }
+    }
+
+    fn fill_batch(&self, batch: &mut ReceivedBatch, connection: &mut RemoteConnection) -> Result<(), PushFailure> {
+        while let Some(packet) = connection.client.decoder.next_packet()? {
+            match packet {
+                RemotePacket::Message(message) => self.add_message(batch, message, None),
+                RemotePacket::Unusable(message, reason) => self.add_message(batch, message, Some(reason)),
+                // A session that another client has used may still hold messages with QoS 2.
+                RemotePacket::Ack(ack @ RemoteAck { kind: AckKind::Released, .. }, _) => {
+                    batch.acknowledgements.push(RemoteAck { kind: AckKind::Completed, ..ack });
+                    continue;
+                }
+                RemotePacket::Subscribed(_, result) => {
+                    result?;
+                    batch.has_suback = true;
+                }
+                RemotePacket::Closed(refusal) => return Err(refusal.failure),
+                _ => continue,
+            }
+            connection.is_subscribed = true;
+        }
+        Ok(())
+    }
+
+    fn add_message(&self, batch: &mut ReceivedBatch, received: RemoteMessage, mut fault: Option<String>) {
+        batch.acknowledgements.extend(received.ack());
+        // Each new subscription would repeat the retained messages.
+        if received.retain {
+            return;
+        }
+        let RemoteMessage { mut topic, payload, properties, .. } = received;
+        if !filters_overlap(&self.filter, &topic) {
+            let matches = |filter: &String| filters_overlap(filter, &topic) || restore_dots(filter, &topic).is_some();
+            match restore_dots(&self.filter, &topic) {
+                Some(restored) => topic = restored,
+                // The session may still hold messages for an earlier filter.
+                None if self.spec.earlier_filters().iter().any(matches) => return,
+                None => fault = Some(UNMATCHED_TOPIC.to_owned()),
+            }
+        }
+        let time_ms = self.context.app.clock.now_ms();
+        let (client_id, transport) = (self.queue.name.to_string(), super::KIND.transport.to_owned());
+        let message = RawMessage { topic, client_id, time_ms, transport, ..RawMessage::default() };
+        if let Some(reason) = fault {
+            batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) });
+        } else if !self.outbox.echoes.take(&message.topic, &payload) {
+            let properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
+            batch.messages.push(RawMessage { payload: payload.to_vec(), properties, ..message });
+        }
+    }
+
+    /// Appends the messages, however long that takes. Returns `false` if `stop` is cancelled first.
+    async fn store(&self, connection: &mut RemoteConnection, messages: &[RawMessage]) -> Result<bool, PushFailure> {
+        if messages.is_empty() {
+            return Ok(true);
+        }
+        loop {
+            let mut append = pin!(self.queue.append(messages.to_vec(), Vec::new()));
+            let appended = tokio::select! {
+                appended = &mut append => appended,
+                failure = connection.keep_alive() => {
+                    // Otherwise each new connection could add another pending append.
+                    let _ = append.await;
+                    return Err(failure);
+                }
+            };
+            self.set_error(match &appended {
+                Ok(()) | Err(AppendError::Full(_)) => None,
+                Err(AppendError::Write(error)) => Some(format!("the messages cannot be stored: {error}")),
+            });
+            if appended.is_ok() {
+                return Ok(true);
+            }
+            tokio::select! {
+                () = self.stop.cancelled() => return Ok(false),
+                failure = connection.keep_alive() => return Err(failure),
+                () = sleep(RETRY_DELAY) => {}
+            }
+        }
+    }
+
+    fn set_error(&self, error: Option<String>) {
+        self.queue.update_statistics(|statistics| statistics.connection_error = error);
+    }
+}
+
+/// Uses the names of [`tidegate_server::mqtt::codec::readable_properties`].
+fn raw_properties(properties: PublishProperties) -> Vec<RawProperty> {
+    let standard = [
+        ("payloadFormatIndicator", properties.payload_format_indicator.map(|format| format.to_string())),
+        ("contentType", properties.content_type),
+        ("responseTopic", properties.response_topic),
+        ("correlationData", properties.correlation_data.map(|data| STANDARD.encode(data))),
+    ];
+    let standard = standard.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    standard.chain(properties.user_properties).map(|(name, value)| RawProperty { name, value }).collect()
+}
+
+/// RabbitMQ treats dots as slashes, so it delivers `plant/1/pump` for the filter `plant.1/+`. Returns the topic with the
+/// filter's dots, so that the wildcards get the right levels, or `None` if that does not make it match.
+fn restore_dots(filter: &str, topic: &str) -> Option<String> {
+    let mut levels = topic.split('/');
+    let mut restored = Vec::new();
+    for pattern in filter.split('/').take_while(|pattern| *pattern != "#") {
+        restored.push(levels.by_ref().take(pattern.split('.').count()).collect::<Vec<_>>().join("."));
+    }
+    restored.extend(levels.map(str::to_owned));
+    let restored = restored.join("/");
+    (restored.len() == topic.len() && filters_overlap(filter, &restored)).then_some(restored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dots_of_the_filter_are_restored() {
+        for (filter, topic, expected) in [
+            ("plant.1/+", "plant/1/pump", Some("plant.1/pump")),
+            ("+/v1.2.3/#", "a/v1/2/3/b/c", Some("a/v1.2.3/b/c")),
+            ("plant.1/+", "plant/2/pump", None),
+            ("plant.1/+", "plant/1", None),
+            ("plant.1/+", "plant/1/pump/x", None),
+        ] {
+            assert_eq!(restore_dots(filter, topic).as_deref(), expected, "{topic}");
+        }
+    }
+}

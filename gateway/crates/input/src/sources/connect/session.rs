@@ -1,0 +1,258 @@
+//! The event loop of one connection: passes bytes, timers, commands and queries to the driver, and carries out its
+//! steps.
+//!
+//! Bytes that have arrived go before any other event. On a busy machine, the driver would otherwise time out although
+//! the equipment has answered.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tidegate_plugin::{DriverEvent, DriverStep, ExchangeEntry, LiveDriver, PluginFault, WaitingCommand};
+use tokio::time::{Instant, sleep_until};
+
+use super::address::ConnectAddress;
+use super::connection::EquipmentConnection;
+use crate::driver::limits::{DriverRates, DriverUsage};
+use crate::queue::InputQueue;
+
+/// How many reads may go before another event, so that endless noise cannot keep a timer from firing.
+const MAX_READS_AHEAD: usize = 4;
+/// An outage ends with the first message, or once a connection has lasted this long. Commands wait until then, because
+/// busy equipment accepts a connection and closes it at once, which would use up their only attempt.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(2);
+
+pub(super) enum SessionEnd {
+    /// The connection has ended for this reason, or could not be opened.
+    Closed(String),
+    /// The instance is unusable.
+    Fault(PluginFault),
+}
+
+impl From<String> for SessionEnd {
+    fn from(reason: String) -> Self {
+        Self::Closed(reason)
+    }
+}
+
+/// An instance of a driver. It outlives connections.
+pub(super) struct RunningDriver<'a> {
+    instance: LiveDriver,
+    queue: &'a InputQueue,
+    started: Instant,
+    rates: DriverRates,
+    /// What has not been charged to `rates` yet.
+    usage: DriverUsage,
+    /// Whether the last event was `closed`.
+    is_closed: bool,
+}
+
+impl<'a> RunningDriver<'a> {
+    pub(super) fn new(instance: LiveDriver, queue: &'a InputQueue) -> Self {
+        Self {
+            instance,
+            queue,
+            started: Instant::now(),
+            rates: DriverRates::default(),
+            usage: DriverUsage::default(),
+            is_closed: false,
+        }
+    }
+
+    /// Serves one connection until it ends. Also returns whether it has given any message.
+    pub(super) async fn connect_and_serve(&mut self, address: &ConnectAddress) -> (SessionEnd, bool) {
+        self.usage.connections += 1;
+        self.wait_for_limits().await;
+        let (mut end, has_messages) = match EquipmentConnection::open(address).await {
+            Ok(connection) => {
+                let mut session = DriverSession::new(self, connection);
+                let Err(end) = session.serve().await;
+                (end, session.has_messages)
+            }
+            Err(reason) => (reason.into(), false),
+        };
+        if matches!(end, SessionEnd::Closed(_)) && !self.is_closed {
+            match self.call(DriverEvent::Closed, Vec::new()).await {
+                Ok(mut step) => self.append_messages(&mut step),
+                Err(fault) => end = SessionEnd::Fault(fault),
+            }
+        }
+        (end, has_messages)
+    }
+
+    async fn call(&mut self, event: DriverEvent, commands: Vec<WaitingCommand>) -> Result<DriverStep, PluginFault> {
+        self.usage.calls += 1;
+        self.is_closed = matches!(event, DriverEvent::Closed);
+        let offered: Vec<u64> = commands.iter().map(|command| command.id).collect();
+        let step = self.instance.handle(event, self.started.elapsed().as_millis() as u64, commands).await;
+        if let Err(fault) = &step {
+            // An offered command may be the cause, and would crash each new instance until it expires.
+            for id in offered {
+                self.queue.driver.commands.finish(id, Some(format!("it was not sent, because {fault}")));
+            }
+        }
+        step
+    }
+
+    fn append_messages(&mut self, step: &mut DriverStep) {
+        for message in step.messages.drain(..) {
+            self.usage.messages += 1;
+            self.usage.bytes += message.topic.len() + message.payload.len();
+            self.queue.append_polled(super::KIND.transport, message.topic, message.payload);
+        }
+    }
+
+    async fn wait_for_limits(&mut self) {
+        let usage = std::mem::take(&mut self.usage);
+        let Some(throttle) = self.rates.charge(&self.queue.budget.driver_rates, usage, Instant::now()) else { return };
+        self.queue.driver.status.lock().throttled += 1;
+        let text = format!("the driver was slowed down by {}; read fewer values, or less often", throttle.reason);
+        self.queue.notices.report("driver:limit", &text, self.queue.clock.now_ms());
+        sleep_until(throttle.until).await;
+    }
+}
+
+/// What the session has waited for, apart from bytes.
+enum Wakeup {
+    Timer,
+    Command,
+    Query,
+}
+
+struct DriverSession<'a, 'b> {
+    driver: &'b mut RunningDriver<'a>,
+    connection: EquipmentConnection,
+    wake_at: Option<Instant>,
+    /// When the outage ends, if there is one.
+    established_at: Option<Instant>,
+    has_messages: bool,
+}
+
+impl<'a, 'b> DriverSession<'a, 'b> {
+    fn new(driver: &'b mut RunningDriver<'a>, connection: EquipmentConnection) -> Self {
+        let has_outage = driver.queue.inspect(|state| state.statistics.connection_error.is_some());
+        let established_at = has_outage.then(|| Instant::now() + ESTABLISHED_AFTER);
+        Self { driver, connection, wake_at: None, established_at, has_messages: false }
+    }
+
+    async fn serve(&mut self) -> Result<Infallible, SessionEnd> {
+        let link = &self.driver.queue.driver;
+        self.handle(DriverEvent::Opened { baud: self.connection.baud }).await?;
+        loop {
+            let has_outage = self.established_at.is_some();
+            tokio::select! {
+                bytes = self.connection.read() => self.handle(DriverEvent::Received(bytes?)).await?,
+                () = wait_until(self.wake_at) => self.wake(Wakeup::Timer).await?,
+                () = link.commands.wakeup.notified(), if !has_outage => self.wake(Wakeup::Command).await?,
+                () = link.queries.wait_for_new() => self.wake(Wakeup::Query).await?,
+                () = wait_until(self.established_at) => self.mark_established(),
+            }
+        }
+    }
+
+    /// Delivers the pending bytes, and then the event if it is still due.
+    async fn wake(&mut self, wakeup: Wakeup) -> Result<(), SessionEnd> {
+        for _ in 0..MAX_READS_AHEAD {
+            let Some(bytes) = self.connection.read_pending()? else { break };
+            self.handle(DriverEvent::Received(bytes)).await?;
+            // The driver's next timer must get its own reads ahead.
+            if matches!(wakeup, Wakeup::Timer) && self.wake_at.is_none_or(|due| due > Instant::now()) {
+                return Ok(());
+            }
+        }
+        let link = &self.driver.queue.driver;
+        let event = match wakeup {
+            Wakeup::Timer => Some(DriverEvent::Timer),
+            Wakeup::Command => link.commands.has_waiting().then_some(DriverEvent::Command),
+            Wakeup::Query => link.queries.take_new().map(|(id, request)| DriverEvent::Query { id, request }),
+        };
+        let Some(event) = event else { return Ok(()) };
+        self.handle(event).await
+    }
+
+    async fn handle(&mut self, event: DriverEvent) -> Result<(), SessionEnd> {
+        match &event {
+            DriverEvent::Opened { baud } => self.record(ExchangeEntry::Opened { baud: *baud }),
+            DriverEvent::Received(bytes) => self.record(ExchangeEntry::Received(bytes.clone())),
+            DriverEvent::Query { request, .. } => self.record(ExchangeEntry::Query(request.clone())),
+            _ => {}
+        }
+        let link = &self.driver.queue.driver;
+        let commands = if self.established_at.is_none() { link.commands.waiting() } else { Vec::new() };
+        let step = self.driver.call(event, commands).await.map_err(SessionEnd::Fault)?;
+        self.apply(step).await?;
+        self.driver.wait_for_limits().await;
+        Ok(())
+    }
+
+    async fn apply(&mut self, mut step: DriverStep) -> Result<(), String> {
+        let link = &self.driver.queue.driver;
+        if !step.messages.is_empty() {
+            self.has_messages = true;
+            self.mark_established();
+        }
+        self.driver.append_messages(&mut step);
+        let sent = self.send(step.send, step.started).await;
+        for result in step.results {
+            // The results of earlier commands hold even if this one could not be written.
+            if sent.is_ok() || Some(result.id) != step.started {
+                link.commands.finish(result.id, result.failure);
+            }
+        }
+        for answer in step.answers {
+            link.queries.answer(answer.id, answer.response);
+        }
+        sent?;
+        if let Some(id) = step.started {
+            link.commands.mark_written(id);
+        }
+        if let Some(problems) = step.problems {
+            link.status.lock().problems = problems;
+        }
+        self.wake_at = step.wake_at.and_then(|at_ms| self.driver.started.checked_add(Duration::from_millis(at_ms)));
+        step.reopen.map_or(Ok(()), |reason| Err(format!("the driver closed the connection: {reason}")))
+    }
+
+    async fn send(&mut self, bytes: Vec<u8>, started: Option<u64>) -> Result<(), String> {
+        if let Some(id) = started {
+            // The driver believes that it has sent the command. Only a new connection makes it forget that.
+            let command = self.driver.queue.driver.commands.start(id);
+            let command = command.ok_or("a command was withdrawn just as the driver started it")?;
+            self.record(ExchangeEntry::Set { device: command.external_id, name: command.name, value: command.value });
+        }
+        if !bytes.is_empty() {
+            self.connection.write(&bytes).await?;
+            self.record(ExchangeEntry::Sent(bytes.into()));
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, entry: ExchangeEntry) {
+        if let ExchangeEntry::Sent(bytes) | ExchangeEntry::Received(bytes) = &entry {
+            self.driver.usage.bytes += bytes.len();
+        }
+        let queue = self.driver.queue;
+        queue.driver.record(entry, queue.clock.now_ms());
+    }
+
+    fn mark_established(&mut self) {
+        if self.established_at.take().is_some() {
+            self.driver.queue.set_connection_error(None);
+            self.driver.queue.driver.commands.wakeup.notify_one();
+        }
+    }
+}
+
+// A change of the input drops the session at any await.
+impl Drop for DriverSession<'_, '_> {
+    fn drop(&mut self) {
+        self.record(ExchangeEntry::Closed);
+        self.driver.queue.driver.commands.interrupt_started();
+    }
+}
+
+async fn wait_until(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,115 @@
+//! An input's definition as users write and read it: the fields of [`InputSpec`], and one field named after its kind.
+
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::spec;
+use tidegate_engine::subscription_extension::PluginRef;
+
+use super::InputSpec;
+use super::schema_fields::{retain_configured, retain_readable, writable_text};
+use crate::sources;
+use crate::sources::{GeneratedSecret, InputAddress, KINDS, SourceRequest, SpecOrigin};
+
+/// What the API adds to a definition.
+const RESPONSE_FIELDS: [(&str, &str); 3] =
+    [("name", "The input's name."), ("self", "The input's URL."), ("status", "The input's counters and errors.")];
+
+const DRIVER_DESCRIPTION: &str = "The plugin that talks to the equipment at `connect`, such as the built-in `modbus`, \
+                                  `sunspec` or `p1`. It replaces `decoder`.";
+
+static SCHEMA: LazyLock<Value> = LazyLock::new(schema);
+
+/// The JSON Schema of an input with all its kinds.
+pub fn schema() -> Value {
+    let mut schema = spec::schema::<InputSpec>();
+    let properties = &mut schema["properties"];
+    properties["driver"] = properties["decoder"].clone();
+    properties["driver"]["description"] = DRIVER_DESCRIPTION.into();
+    for kind in KINDS {
+        properties[kind.name] = kind.schema.clone();
+        // The derived title is the name of a Rust type.
+        properties[kind.name]["title"] = kind.name.into();
+    }
+    for (name, description) in RESPONSE_FIELDS {
+        properties[name] = json!({"description": description, "readOnly": true});
+    }
+    schema
+}
+
+impl InputSpec {
+    /// Parses a definition that replaces `previous`.
+    pub fn parse(
+        fields: &JsonFields<'_>,
+        previous: Option<&Self>,
+        origin: SpecOrigin,
+    ) -> Result<(Self, Option<GeneratedSecret>), InvalidInput> {
+        let mut spec = Self::parse_unresolved(fields)?;
+        spec.decoder = spec.select_plugin(fields)?;
+        if fields.get("topic").is_none() {
+            spec.topic = spec.default_topic().unwrap_or_default().to_owned();
+        }
+        if let (None, Some(previous)) = (fields.get("onFault"), previous) {
+            spec.on_fault = previous.on_fault;
+        }
+        let previous = previous.map(|previous| &*previous.source);
+        let resolved = spec.source.resolve(&SourceRequest { origin, filter: &spec.topic, previous });
+        let secret = resolved.map_err(|error| error.within(spec.source.kind().name))?;
+        spec.check()?;
+        Ok((spec, secret))
+    }
+
+    /// [`InputSpec::default_decoder`] of a definition, which must be well-formed JSON.
+    pub fn default_decoder_of(text: &str) -> Result<Option<PluginRef>, InvalidInput> {
+        let fields = JsonFields::from_validated(text, &JsonLimits::default())?;
+        Ok(Self::parse_unresolved(&fields)?.default_decoder())
+    }
+
+    fn parse_unresolved(fields: &JsonFields<'_>) -> Result<Self, InvalidInput> {
+        let other_fields: Vec<_> = sources::field_names().chain(["driver"]).collect();
+        let common: Self = spec::parse(&writable_text(&fields.without(&other_fields), &SCHEMA))?;
+        Ok(Self { source: sources::parse(fields)?, ..common })
+    }
+
+    /// Returns the driver or the decoder, whichever the source needs.
+    fn select_plugin(&self, fields: &JsonFields<'_>) -> Result<PluginRef, InvalidInput> {
+        let (field, reason) = match (self.source.has_driver(), fields.get("driver"), fields.get("decoder")) {
+            (true, Some(driver), None) => return PluginRef::parse(driver).map_err(|error| error.within("driver")),
+            (true, None, None) => ("driver", r#"is required with 'connect', such as {"plugin":"modbus"}"#),
+            (true, _, Some(_)) => ("decoder", "cannot be combined with 'connect'; name the plugin in 'driver'"),
+            (false, Some(_), _) => ("driver", "needs the equipment's address in 'connect', such as tcp://HOST:502"),
+            (false, None, Some(_)) => return Ok(self.decoder.clone()),
+            (false, None, None) => match self.default_decoder() {
+                Some(decoder) => return Ok(decoder),
+                None => ("decoder", r#"is required, such as {"plugin":"json"}"#),
+            },
+        };
+        Err(InvalidInput::new(field, reason))
+    }
+
+    /// The fields of a response, without the decoder and without secrets.
+    pub fn to_response(&self, address: &InputAddress<'_>) -> Value {
+        let mut fields = self.fields_with_source(self.source.to_response(address));
+        retain_readable(&mut fields, &SCHEMA);
+        fields
+    }
+
+    /// The fields that differ from their defaults, without the decoder but with secrets.
+    pub fn to_site(&self) -> Value {
+        let mut fields = self.fields_with_source(self.source.to_site());
+        if self.default_topic() == Some(self.topic.as_str()) {
+            fields["topic"] = Value::Null;
+        }
+        retain_configured(&mut fields, &SCHEMA);
+        fields
+    }
+
+    fn fields_with_source(&self, source: Value) -> Value {
+        // A `Value` cannot hold every number that the decoder's settings may have.
+        let mut fields = json!(Self { decoder: PluginRef::default(), ..self.clone() });
+        fields["decoder"] = Value::Null;
+        fields[self.source.kind().name] = source;
+        fields
+    }
+}

@@ -1,0 +1,300 @@
+//! Decodes a batch, and decides for each message whether it is stored, held or dropped. Nothing is committed here.
+//!
+//! The plugin's threads decode and validate the messages in parallel. The decisions then follow in the batch's order,
+//! because sources share the limits on devices and state.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidegate_base::message::SourceId;
+use tidegate_base::raw_message::RawMessage;
+use tidegate_core::App;
+use tidegate_core::discrete::cache::DiscreteReport;
+use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
+use tidegate_core::reported::Arrival;
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
+use tidegate_engine::stateful_calls::call_and_parse;
+use tidegate_plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulInput, StatefulOutcome};
+use tokio::time::Instant;
+
+use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
+use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
+use super::late_results::LateMessage;
+use super::state_shares::StateShares;
+use crate::queue::InputQueue;
+use crate::queue::fair_share::Origin;
+use crate::spec::{ActiveInput, InputOnFault};
+
+/// Roughly what a trap costs, including the new instance.
+const TRAP_TIME: Duration = Duration::from_millis(5);
+
+/// The result of decoding a batch.
+pub(crate) struct DecodedBatch<'a> {
+    /// For the first messages of the batch. The rest were not evaluated.
+    pub(crate) dispositions: Vec<Disposition>,
+    pub(crate) objects: Vec<(PlannedDevice, ParsedObject)>,
+    pub(crate) reports: Vec<(PlannedDevice, DiscreteReport)>,
+    /// Why some on/off or text values have no device.
+    pub(crate) missing_device: Option<String>,
+    pub(crate) devices: DevicePlan<'a>,
+    pub(crate) states: StateChanges,
+    /// What each sender adds with `states`.
+    pub(crate) state_shares: StateShares,
+    /// The decoded messages with what the decoder returned, for the input's notices.
+    pub(crate) outcomes: Vec<(Arc<RawMessage>, Arc<StatefulOutcome>)>,
+    /// The decoded messages that had been set aside.
+    pub(crate) late_messages: Vec<LateMessage>,
+    /// The senders of the messages that crashed the decoder, and an estimate of the time that this took.
+    pub(crate) crashes: Vec<Origin>,
+    pub(crate) crash_time: Duration,
+    /// The sources whose further messages wait behind one of this batch.
+    blocked: HashSet<SourceId>,
+}
+
+/// What decoding a batch depends on.
+pub(crate) struct BatchDecoder<'a, 'b> {
+    pub(crate) app: &'a App,
+    pub(crate) queue: &'a InputQueue,
+    pub(crate) active: &'a ActiveInput,
+    pub(crate) states: &'a StateTable,
+    pub(crate) state_shares: &'a StateShares,
+    pub(crate) batch: &'b Batch,
+    /// If present, the messages fail for this reason instead of being stored.
+    pub(crate) refusal: Option<&'a str>,
+}
+
+impl<'a> BatchDecoder<'a, '_> {
+    /// Decodes for about [`MAX_DECODING_TIME`] at most.
+    pub(crate) async fn decode(&self, created: &'a CreatedDevices) -> DecodedBatch<'a> {
+        let started = Instant::now();
+        let size = self.batch.messages.len();
+        let mut decoded = DecodedBatch {
+            dispositions: Vec::with_capacity(size),
+            objects: Vec::with_capacity(size),
+            reports: Vec::new(),
+            missing_device: None,
+            devices: DevicePlan::new(self.app, &self.queue.tenant, &self.active.spec, created),
+            states: StateChanges::default(),
+            state_shares: StateShares::default(),
+            outcomes: Vec::with_capacity(size),
+            late_messages: Vec::new(),
+            crashes: Vec::new(),
+            crash_time: Duration::ZERO,
+            blocked: HashSet::new(),
+        };
+        let mut round_size = size;
+        loop {
+            let done = decoded.dispositions.len();
+            let rest = &self.batch.messages[done..];
+            let can_continue = self.decode_round(&rest[..round_size.min(rest.len())], &mut decoded).await;
+            let is_complete = decoded.dispositions.len() == size;
+            if is_complete || !can_continue || started.elapsed() >= MAX_DECODING_TIME {
+                break;
+            }
+            // The next round may end as early, and then its further calls are wasted.
+            round_size = 2 * (decoded.dispositions.len() - done);
+        }
+        decoded.crash_time = decoded.crash_time.min(started.elapsed());
+        decoded
+    }
+
+    /// Calls the decoder, and evaluates its results up to the first that builds on a state which is not kept. Returns
+    /// `false` if the decoder has left messages to a later batch.
+    async fn decode_round(&self, messages: &[BatchMessage], decoded: &mut DecodedBatch<'_>) -> bool {
+        let inputs: Vec<_> = messages.iter().map(|claimed| self.input_for(claimed, decoded)).collect();
+        let is_called: Vec<_> = inputs.iter().map(Option::is_some).collect();
+        let inputs = inputs.into_iter().flatten().collect();
+        let ActiveInput { decoder, canary, .. } = self.active;
+        let limits = ObjectLimits::from(&self.app.config);
+        let parse = move |outcome: &StatefulOutcome, time_ms| parse_objects(outcome, time_ms, limits);
+        let mut results =
+            call_and_parse(&self.app.plugins, decoder, canary.as_deref(), inputs, parse).await.into_iter();
+
+        let mut outdated = HashSet::new();
+        for (claimed, is_called) in messages.iter().zip(is_called) {
+            let result = if is_called { results.next() } else { None };
+            let result = result.filter(|_| !decoded.is_blocked(claimed));
+            let disposition = match (&claimed.message, result) {
+                (None, _) => Disposition::Dropped("the stored message is damaged".to_owned()),
+                (_, None) => Disposition::Blocked,
+                (_, Some(Err(PluginFault::Stopped | PluginFault::Loading))) => return false,
+                _ if outdated.contains(&claimed.source) => return true,
+                (_, Some(Err(fault))) => self.on_plugin_fault(claimed, &fault, decoded),
+                (Some(message), Some(Ok((outcome, objects)))) => {
+                    let added = match self.refusal {
+                        Some(reason) => Err(reason.to_owned()),
+                        None => decoded.add(self, claimed, message, &outcome, objects),
+                    };
+                    let is_state_kept = added.is_ok() && !claimed.is_overtaken();
+                    if !is_state_kept && outcome.state != self.state_of(claimed, decoded) {
+                        outdated.insert(&claimed.source);
+                    }
+                    added.map_or_else(|reason| self.on_fault(claimed, reason, decoded), |()| Disposition::Decoded)
+                }
+            };
+            decoded.dispositions.push(disposition);
+        }
+        true
+    }
+
+    fn state_of(&self, claimed: &BatchMessage, decoded: &DecodedBatch<'_>) -> Bytes {
+        self.states.get_staged(&decoded.states, &(0, claimed.source.clone()))
+    }
+
+    /// `None` if the message is blocked or damaged.
+    fn input_for(&self, claimed: &BatchMessage, decoded: &DecodedBatch<'_>) -> Option<StatefulInput> {
+        let message = claimed.message.clone().filter(|_| !decoded.is_blocked(claimed))?;
+        Some(StatefulInput {
+            source: claimed.source.clone(),
+            state: self.state_of(claimed, decoded),
+            now_ms: message.time_ms,
+            event: self.queue.event_for(message, self.active),
+        })
+    }
+
+    fn on_plugin_fault(
+        &self,
+        claimed: &BatchMessage,
+        fault: &PluginFault,
+        decoded: &mut DecodedBatch<'_>,
+    ) -> Disposition {
+        let crash_time = match fault {
+            PluginFault::Quarantined(_) | PluginFault::Unavailable(_) => {
+                return self.on_outage(claimed, fault, decoded);
+            }
+            // The call was repeated on a new instance.
+            PluginFault::Deadline | PluginFault::Memory => {
+                Some(2 * Duration::from_millis(self.app.config.plugins.call_ms))
+            }
+            PluginFault::Trap(_) => Some(TRAP_TIME),
+            _ => None,
+        };
+        if let Some(time) = crash_time {
+            decoded.crashes.push(claimed.origin);
+            decoded.crash_time += time;
+        }
+        self.on_fault(claimed, fault.to_string(), decoded)
+    }
+
+    /// The decoder was not called and the message may be valid, so it is neither discarded nor set aside.
+    fn on_outage(&self, claimed: &BatchMessage, fault: &PluginFault, decoded: &mut DecodedBatch<'_>) -> Disposition {
+        if self.active.spec.on_fault == InputOnFault::Drop {
+            return Disposition::Dropped(fault.to_string());
+        }
+        decoded.block_source_of(claimed);
+        if self.was_set_aside(claimed) { Disposition::Blocked } else { Disposition::Held(fault.to_string()) }
+    }
+
+    fn on_fault(&self, claimed: &BatchMessage, reason: String, decoded: &mut DecodedBatch<'_>) -> Disposition {
+        match (self.batch.kind, self.active.spec.on_fault) {
+            (BatchKind::Discard, _) | (_, InputOnFault::Drop) => return Disposition::Dropped(reason),
+            (_, InputOnFault::Hold) => decoded.block_source_of(claimed),
+            (_, InputOnFault::SetAside) => {}
+        }
+        Disposition::Held(reason)
+    }
+
+    fn was_set_aside(&self, claimed: &BatchMessage) -> bool {
+        let sets_aside = self.active.spec.on_fault == InputOnFault::SetAside;
+        claimed.held.is_some_and(|held| held.is_overtaken || (sets_aside && held.has_failed()))
+    }
+}
+
+impl DecodedBatch<'_> {
+    fn is_blocked(&self, claimed: &BatchMessage) -> bool {
+        claimed.is_blocked || (!claimed.is_overtaken() && self.blocked.contains(&claimed.source))
+    }
+
+    fn block_source_of(&mut self, claimed: &BatchMessage) {
+        if !claimed.is_overtaken() {
+            self.blocked.insert(claimed.source.clone());
+        }
+    }
+
+    /// Adds all results of one message, or none of them.
+    fn add(
+        &mut self,
+        decoder: &BatchDecoder<'_, '_>,
+        claimed: &BatchMessage,
+        message: &Arc<RawMessage>,
+        outcome: &Arc<StatefulOutcome>,
+        objects: Result<ParsedObjects, PluginFault>,
+    ) -> Result<(), String> {
+        let objects = objects.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
+        let devices_before = self.devices.new_count();
+        let objects = self.devices.add(objects, message)?;
+        // The state of an overtaken message is older than the source's.
+        if !claimed.is_overtaken()
+            && let Err(reason) = self.stage_state(decoder, claimed, message, &outcome.state)
+        {
+            self.devices.truncate(devices_before);
+            return Err(reason);
+        }
+        if decoder.was_set_aside(claimed) {
+            self.late_messages.push(LateMessage {
+                objects: self.objects.len()..self.objects.len() + objects.len(),
+                failed_ms: claimed.failed_ms.unwrap_or(message.time_ms),
+                is_overtaken: claimed.is_overtaken(),
+            });
+        }
+        let arrival = Arrival {
+            received_ms: message.time_ms,
+            sequence: claimed.seq,
+            is_retained: message.is_replay,
+            is_late: claimed.held.is_some(),
+            skips_history: false,
+        };
+        self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
+        for reported in &outcome.values {
+            match self.devices.add_values(reported, !outcome.objects.is_empty(), arrival, message) {
+                Ok(report) => self.reports.extend(report),
+                // As faults, the status messages of foreign devices would fill the input with held messages.
+                Err(reason) => self.missing_device = Some(reason),
+            }
+        }
+        self.outcomes.push((message.clone(), outcome.clone()));
+        Ok(())
+    }
+
+    /// Stages the new state of a source, unless that exceeds a limit or the sender's share of it.
+    fn stage_state(
+        &mut self,
+        decoder: &BatchDecoder<'_, '_>,
+        claimed: &BatchMessage,
+        message: &RawMessage,
+        state: &Bytes,
+    ) -> Result<(), String> {
+        let config = &decoder.app.config;
+        let before = decoder.states.staged_usage(&self.states);
+        // Without users, all messages of an input have the same sender.
+        if let Some(user) = &message.user
+            && !state.is_empty()
+        {
+            let previous = decoder.state_of(claimed, self);
+            let growth = StateUsage {
+                sources: isize::from(previous.is_empty()),
+                bytes: state.len().cast_signed() - previous.len().cast_signed(),
+            };
+            let exhausted =
+                decoder.state_shares.exhausted_setting(&self.state_shares, &claimed.origin, before, growth, config);
+            if let Some(setting) = exhausted {
+                return Err(format!("the user '{user}' has used its share of the decoder's state ({setting})"));
+            }
+        }
+        let key = (0, claimed.source.clone());
+        let state = SourceState { bytes: state.clone(), wake_ms: None };
+        let staged = decoder.states.stage(&mut self.states, key, state, Some(StateLimits::from(config)));
+        staged.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
+        let after = decoder.states.staged_usage(&self.states);
+        let growth = StateUsage { sources: after.sources - before.sources, bytes: after.bytes - before.bytes };
+        self.state_shares.add(&claimed.origin, growth);
+        Ok(())
+    }
+}
+
+fn reject(decoder: &PluginInstance, fault: &PluginFault) -> String {
+    decoder.record_rejected_result(fault);
+    fault.to_string()
+}

@@ -1,0 +1,423 @@
+//! Takes an input's messages through its decoder, and commits the results together with the input's progress.
+//!
+//! A batch is limited by decoding time, never by commit time. Retries alternate with new messages, batch by batch, so
+//! neither can stall the other. A batch that the engine refuses is halved and submitted again, so filters with state in
+//! memory can see a message twice.
+//!
+//! New messages in order of arrival are decoded while the previous batch is committed. Held and reordered messages, and
+//! those after a failure, are decoded and committed one batch at a time.
+
+pub(crate) mod batch;
+pub(crate) mod commit;
+pub(crate) mod decoding;
+pub(crate) mod descriptions;
+pub(crate) mod devices;
+pub(crate) mod late_results;
+pub(crate) mod results;
+pub(crate) mod scheduler;
+pub(crate) mod state_shares;
+pub(crate) mod uncommitted;
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use tidegate_core::error::ApiError;
+use tidegate_engine::plugin_state::StateTable;
+use tidegate_engine::writer::WriteError;
+use tidegate_server::http::caller::Caller;
+use tidegate_store::StoreError;
+use tokio::time::Instant;
+
+use self::batch::{Batch, BatchKind, Disposition};
+use self::commit::BatchCommitter;
+use self::decoding::{BatchDecoder, DecodedBatch};
+use self::descriptions::StoredDescriptions;
+use self::devices::{CreatedDevices, PlannedDevice};
+use self::late_results::DeviceUpdateTimes;
+use self::results::DecodedResults;
+use self::scheduler::{Scheduler, Selection};
+use self::uncommitted::UncommittedBatches;
+use super::command::declarations::DeclarationRecorder;
+use super::command::served_devices::ServedDevices;
+use super::context::InputContext;
+use super::discovery::updater::CatalogUpdater;
+use super::queue::InputQueue;
+use super::queue::retries::{ReleasePass, RetrySchedule};
+use super::queue::rows::DELETE_HELD;
+use super::spec::ActiveInput;
+use super::status::loop_detection;
+
+/// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
+const MAX_BATCH_MESSAGES: usize = 1_024;
+/// A burst is decoded in slices, so that its first messages are committed and acknowledged while the others are decoded.
+/// Otherwise all messages in flight move from stage to stage together, and the other stages are idle.
+const SLICE_MESSAGES_PER_CORE: usize = 48;
+/// How often a batch is decoded again because someone else has just created one of its devices.
+const MAX_CONFLICTS: u32 = 5;
+/// The limit on held messages that one commit deletes.
+const MAX_DELETED_MESSAGES: usize = 4_096;
+/// A retry that releases messages runs this long before new messages are decoded again.
+const RETRY_TIME_SLICE: Duration = Duration::from_millis(400);
+/// After a batch that releases nothing, a retry pauses this many times as long as the batch took.
+const RETRY_PAUSE_FACTOR: u32 = 4;
+
+/// The part of an input that only one task at a time may use.
+pub(super) struct InputWorker {
+    context: Arc<InputContext>,
+    queue: Arc<InputQueue>,
+    committer: Arc<BatchCommitter>,
+    uncommitted: UncommittedBatches,
+    /// Whether the last batch of new messages has failed. The next one then runs alone, to find and report the cause.
+    has_failed: bool,
+    created_devices: CreatedDevices,
+    catalog: Option<CatalogUpdater>,
+    /// The value descriptions of a driver. A catalog has its own.
+    described: StoredDescriptions,
+    /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
+    batch_messages: usize,
+    slice_messages: usize,
+    scheduler: Scheduler,
+    retries: RetrySchedule,
+    /// The automatic retry in progress, and when it continues.
+    retry_pass: Option<(ReleasePass, Instant)>,
+    /// Whether the source key may have changed since the waiting messages were stored.
+    must_identify_senders: bool,
+}
+
+impl InputWorker {
+    pub(super) async fn load(
+        context: Arc<InputContext>,
+        queue: Arc<InputQueue>,
+        served: Arc<ServedDevices>,
+        created_devices: u64,
+    ) -> Result<Self, StoreError> {
+        let config = &context.app.config;
+        let caller = Caller::internal(&queue.tenant, &context.base_url);
+        let committer = Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), served, caller });
+        let states = StateTable::load(&context.app.store, queue.id).await?;
+        queue.update_statistics(|statistics| statistics.created_devices = created_devices);
+        Ok(Self {
+            uncommitted: UncommittedBatches::new(committer.clone(), states),
+            catalog: CatalogUpdater::new(&committer),
+            described: StoredDescriptions::default(),
+            committer,
+            has_failed: false,
+            created_devices: CreatedDevices::new(created_devices),
+            batch_messages: MAX_BATCH_MESSAGES,
+            slice_messages: SLICE_MESSAGES_PER_CORE * available_parallelism().map_or(1, NonZeroUsize::get),
+            scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
+            retries: RetrySchedule::new(Duration::from_secs(config.plugins.retry_seconds)),
+            retry_pass: None,
+            must_identify_senders: true,
+            context,
+            queue,
+        })
+    }
+
+    /// Call this after the definition has changed. Held messages are retried before any new one.
+    pub(super) fn on_changed(&mut self, is_state_deleted: bool) {
+        if is_state_deleted {
+            self.uncommitted = UncommittedBatches::new(self.committer.clone(), StateTable::new(self.queue.id));
+        }
+        self.retries.on_input_changed(Instant::now());
+        self.retry_pass = None;
+        self.scheduler.forget_crashes();
+        self.must_identify_senders = true;
+    }
+
+    /// Commits what has been decoded. If that fails, the messages are decoded again later.
+    pub(super) async fn flush(&mut self) {
+        self.has_failed |= self.uncommitted.flush().await.is_err();
+    }
+
+    /// See [`UncommittedBatches::advance`].
+    fn advance_commits(&mut self) -> Option<Instant> {
+        self.uncommitted.advance().unwrap_or_else(|_| {
+            self.has_failed = true;
+            Some(Instant::now())
+        })
+    }
+
+    /// Does the next piece of work. Returns the time of the next, or `None` if there is none until a message arrives.
+    pub(super) async fn step(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        if self.must_identify_senders {
+            self.queue.identify_senders().await?;
+            self.must_identify_senders = false;
+        }
+        self.retry_held(active).await?;
+        let next_batch_at = self.decode_next(active).await;
+        if next_batch_at.is_err() {
+            // The worker pauses after an error, and senders must not wait for that.
+            self.flush().await;
+        }
+        let next_batch_at = next_batch_at?;
+        let next_commit_at = self.advance_commits();
+        let next_retry_at = match &self.retry_pass {
+            Some((_, continues_at)) => Some(*continues_at),
+            None => self.queue.inspect(|state| self.retries.next_pass_at(state, Instant::now())),
+        };
+        Ok([next_batch_at, next_commit_at, next_retry_at].into_iter().flatten().min())
+    }
+
+    /// Alternates between waiting messages and the retained ones that discovery reads.
+    async fn decode_next(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        let next_batch_at = self.decode_waiting(active).await?;
+        let Some(catalog) = &mut self.catalog else { return Ok(next_batch_at) };
+        let has_read = Box::pin(catalog.read_retained(active, &mut self.created_devices)).await?;
+        Ok(if has_read { Some(Instant::now()) } else { next_batch_at })
+    }
+
+    /// See [`CatalogUpdater::approve`].
+    pub(super) async fn approve_announcements(&mut self, active: &ActiveInput) -> Result<usize, ApiError> {
+        let Some(catalog) = &mut self.catalog else { return Ok(0) };
+        catalog.approve(active, &mut self.created_devices).await
+    }
+
+    /// Decodes one batch of waiting messages. Returns the time at which to look for the next.
+    async fn decode_waiting(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        // A batch that has waited for the previous commit goes first, so that its commit overlaps with the decoding.
+        // A deferred one stays open, because the message that makes it urgent should share its commit.
+        if self.uncommitted.is_committing() {
+            self.advance_commits();
+        }
+        let listed = match self.scheduler.select(&self.queue, self.batch_messages) {
+            Selection::Oldest if self.has_failed || self.batch_messages < MAX_BATCH_MESSAGES => None,
+            Selection::Oldest => return self.decode_ahead(active).await,
+            Selection::Listed(seqs) => Some(seqs),
+            Selection::WaitUntil(time) => return Ok(Some(time)),
+        };
+        if !self.uncommitted.is_empty() {
+            self.flush().await;
+            // The list lacks the messages of a discarded batch, and must not overtake them.
+            if self.queue.inspect(|state| state.decoded_to == 0) {
+                return Ok(Some(Instant::now()));
+            }
+        }
+        let was_listed = listed.as_ref().is_some_and(|seqs| !seqs.is_empty());
+        let mut batch = self.queue.claim_waiting(listed, self.batch_messages).await?;
+        if batch.messages.is_empty() {
+            // The listed messages may just have been evicted.
+            return Ok(was_listed.then(Instant::now));
+        }
+        let processed = self.process(active, &mut batch, None).await;
+        self.has_failed = processed.is_err();
+        processed.map(|_| Some(Instant::now()))
+    }
+
+    /// Decodes the oldest messages into the open batch, without waiting for a commit.
+    async fn decode_ahead(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        let capacity = self.uncommitted.capacity(MAX_BATCH_MESSAGES);
+        let slice = self.queue.inspect(|state| state.next_slice(self.slice_messages, capacity));
+        let mut batch = self.queue.claim_waiting(Some(slice), capacity).await?;
+        if batch.messages.is_empty() {
+            return Ok(None);
+        }
+        self.uncommitted.mark_blocked(&mut batch);
+        match self.decode(active, batch, None, None).await {
+            Ok(last_seq) => self.queue.update(|state| {
+                state.decoded_to = last_seq;
+                state.last_decoded_ms = self.queue.clock.monotonic_ms();
+            }),
+            Err(_) => self.has_failed = true,
+        }
+        self.queue.release_claim();
+        Ok(Some(Instant::now()))
+    }
+
+    /// Starts or continues the automatic retry, if it is due.
+    async fn retry_held(&mut self, active: &ActiveInput) -> Result<(), ApiError> {
+        let started = Instant::now();
+        if self.queue.update(|state| std::mem::take(&mut state.has_evicted_held)) {
+            self.retries.on_eviction(started);
+        }
+        if self.retry_pass.is_none() {
+            let revision = self.context.app.inventory.revision();
+            let scope = self.queue.inspect(|state| self.retries.start_pass(state, revision, started));
+            self.retry_pass = scope.map(|scope| (ReleasePass::new(BatchKind::Retry, scope), started));
+        }
+        while started.elapsed() < RETRY_TIME_SLICE
+            && let Some((mut pass, _)) = self.retry_pass.take_if(|(_, continues_at)| *continues_at <= Instant::now())
+        {
+            let batch_started = Instant::now();
+            let progress_before = pass.progress();
+            let continued = self.continue_pass(active, &mut pass).await;
+            if matches!(continued, Ok(false)) {
+                self.retries.finish_pass(pass.progress() > 0, Instant::now());
+                break;
+            }
+            let has_progressed = pass.progress() > progress_before;
+            let pause = if has_progressed { Duration::ZERO } else { RETRY_PAUSE_FACTOR * batch_started.elapsed() };
+            self.retry_pass = Some((pass, Instant::now() + pause));
+            continued?;
+        }
+        Ok(())
+    }
+
+    /// Decodes the next batch of a pass over the held messages. Returns `false` at the end of the pass.
+    pub(super) async fn continue_pass(
+        &mut self,
+        active: &ActiveInput,
+        pass: &mut ReleasePass,
+    ) -> Result<bool, ApiError> {
+        self.flush().await;
+        let scope = pass.scope;
+        let max_messages = pass.batch_messages.min(self.batch_messages);
+        let claim =
+            self.queue.claim_held(pass.kind, pass.after, max_messages, move |seq, entry| scope.includes(seq, entry));
+        let (mut batch, Some(scanned_to)) = claim.await? else { return Ok(false) };
+        let claimed = batch.messages.len();
+        if claimed == 0 {
+            pass.after = scanned_to;
+            return Ok(true);
+        }
+        let dispositions = self.process(active, &mut batch, Some(&mut pass.update_times)).await?;
+        for disposition in &dispositions {
+            match disposition {
+                Disposition::Decoded => pass.outcome.decoded += 1,
+                Disposition::Dropped(_) => pass.outcome.dropped += 1,
+                Disposition::Held(_) | Disposition::Blocked => {}
+            }
+        }
+        pass.after =
+            if dispositions.len() == claimed { scanned_to } else { batch.messages[dispositions.len() - 1].seq };
+        pass.batch_messages = pass.batch_messages.saturating_mul(2);
+        Ok(true)
+    }
+
+    /// Deletes all held messages, and returns their number.
+    pub(super) async fn discard_all(&mut self) -> Result<u64, WriteError> {
+        let mut total = 0;
+        loop {
+            let seqs: Vec<u64> = self.queue.inspect(|state| {
+                state.held().summaries().take(MAX_DELETED_MESSAGES).map(|message| message.seq).collect()
+            });
+            let Some(statement) = self.queue.rows().list_statement(DELETE_HELD, &seqs) else { return Ok(total) };
+            self.context.app.writer.delete_rows(vec![statement]).await?;
+            total += self.queue.update(|state| {
+                let discarded = seqs.iter().filter_map(|seq| state.remove_held(*seq)).count() as u64;
+                state.statistics.discarded += discarded;
+                discarded
+            });
+        }
+    }
+
+    /// Commits at least the first message of a batch, and returns what became of those that it committed.
+    ///
+    /// Some limits, such as the size of a notification, are checked for a request as a whole. A refused batch is
+    /// therefore halved until it succeeds, or until the refusal belongs to one message.
+    async fn process(
+        &mut self,
+        active: &ActiveInput,
+        batch: &mut Batch,
+        mut update_times: Option<&mut DeviceUpdateTimes>,
+    ) -> Result<Vec<Disposition>, ApiError> {
+        let mut refusal = None;
+        let mut conflicts = 0;
+        let result = loop {
+            let committed =
+                match self.decode(active, batch.clone(), refusal.as_deref(), update_times.as_deref_mut()).await {
+                    Ok(_) => self.uncommitted.commit_open().await,
+                    Err(error) => Err(error),
+                };
+            match committed {
+                Err(error) if error.is_conflict() && conflicts < MAX_CONFLICTS => conflicts += 1,
+                Err(error) if error.is_temporary() || error.is_conflict() || refusal.is_some() => break Err(error),
+                Err(error) if batch.messages.len() == 1 => {
+                    refusal = Some(format!("the gateway refuses the result: {error}"));
+                }
+                Err(_) => {
+                    self.batch_messages = batch.messages.len() / 2;
+                    batch.truncate(self.batch_messages);
+                }
+                Ok(dispositions) => break Ok(dispositions),
+            }
+        };
+        self.queue.release_claim();
+        self.batch_messages = MAX_BATCH_MESSAGES.min(2 * self.batch_messages);
+        result
+    }
+
+    /// Adds the results of at least the first message to the open batch, and creates their devices. Returns the last
+    /// message that it has added.
+    async fn decode(
+        &mut self,
+        active: &ActiveInput,
+        mut batch: Batch,
+        refusal: Option<&str>,
+        mut update_times: Option<&mut DeviceUpdateTimes>,
+    ) -> Result<u64, ApiError> {
+        let (app, queue) = (&self.context.app, &self.queue);
+        let inventory_revision = app.inventory.revision();
+        let UncommittedBatches { states, state_shares, .. } = &self.uncommitted;
+        if let Some(catalog) = &mut self.catalog {
+            catalog.forget_deleted_devices().await?;
+        }
+        let decoder = BatchDecoder { app, queue, active, states, state_shares, batch: &batch, refusal };
+        let mut decoded = decoder.decode(&self.created_devices).await;
+        if let Some(catalog) = self.catalog.as_mut().filter(|catalog| catalog.has_changes(&decoded.outcomes)) {
+            // The states in this batch may need the bindings and devices of its announcements.
+            batch.truncate(decoded.dispositions.len());
+            let outcomes = decoded.outcomes;
+            catalog.apply(active, &mut self.created_devices, &outcomes).await?;
+            let decoder = BatchDecoder { app, queue, active, states, state_shares, batch: &batch, refusal };
+            decoded = decoder.decode(&self.created_devices).await;
+        }
+        let DecodedBatch {
+            dispositions,
+            objects,
+            reports,
+            missing_device,
+            devices,
+            states,
+            state_shares,
+            outcomes,
+            late_messages,
+            crashes,
+            crash_time,
+            ..
+        } = decoded;
+        batch.truncate(dispositions.len());
+        let last_seq = batch.messages.last().ok_or(WriteError::Stopping)?.seq;
+        if batch.kind == BatchKind::New {
+            self.scheduler.record_crashes(&crashes, crash_time, Instant::now());
+            let results = batch.messages.iter().zip(&dispositions);
+            let successes = results.filter(|(_, disposition)| matches!(disposition, Disposition::Decoded));
+            self.scheduler.record_successes(successes.map(|(message, _)| message.origin));
+        }
+
+        let new_devices = devices.new_count() as u64;
+        let mut first_device = 0;
+        if new_devices > 0 {
+            let (first, creators) = devices.create(&self.committer.caller, queue.rows()).await?;
+            first_device = first;
+            self.created_devices.add(&creators);
+            queue.update_statistics(|statistics| statistics.created_devices = self.created_devices.total());
+            if let Some(update_times) = &mut update_times {
+                update_times.add_new_devices(first..first + new_devices);
+            }
+        }
+        if let Some(catalog) = &mut self.catalog {
+            catalog.finish_batch(&outcomes).await?;
+        } else if active.spec.source.has_driver() {
+            self.described.update(&self.committer, &outcomes).await?;
+        }
+        let id_of = |device| match device {
+            PlannedDevice::Existing(id) => id,
+            PlannedDevice::New(index) => first_device + index as u64,
+        };
+        let mut objects: Vec<_> = objects.into_iter().map(|(device, object)| (id_of(device), object)).collect();
+        let reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
+        loop_detection::record_decoded(&self.context, queue, active, &outcomes, &objects);
+        DeclarationRecorder { app, served: &self.committer.served, queue, active }.record_decoded(&outcomes);
+        if let Some(update_times) = update_times {
+            update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
+        }
+
+        let results =
+            DecodedResults { batch, dispositions, objects, reports, missing_device, outcomes, inventory_revision };
+        self.uncommitted.add(results, states, &state_shares);
+        Ok(last_seq)
+    }
+}
