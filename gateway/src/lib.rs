@@ -29,4 +29,3 @@ pub mod cli;
 pub mod cumulocity;
 pub mod dsh;
 pub mod ngsi;
-mod rules;

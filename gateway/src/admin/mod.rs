@@ -27,8 +27,8 @@ use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
-use crate::rules::runtime::Rules;
-use crate::rules::trial::TrialPermits;
+use tidegate_rules::runtime::Rules;
+use tidegate_rules::trial::TrialPermits;
 use tidegate_store::DataLoss;
 use crate::{dsh, ngsi};
 

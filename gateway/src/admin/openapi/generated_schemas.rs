@@ -11,8 +11,8 @@ use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
 use tidegate_engine::subscription_extension::PluginRef;
-use crate::rules::calendar::SiteSettings;
-use crate::rules::spec::RuleSpec;
+use tidegate_rules::calendar::SiteSettings;
+use tidegate_rules::spec::RuleSpec;
 use tidegate_engine::output;
 
 const MAX_LINE_CHARS: usize = 120;

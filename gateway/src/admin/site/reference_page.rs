@@ -9,8 +9,8 @@ use tidegate_base::spec::markdown::rows;
 use tidegate_base::spec::markdown::table;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
-use crate::rules::calendar::SiteSettings;
-use crate::rules::spec::RuleSpec;
+use tidegate_rules::calendar::SiteSettings;
+use tidegate_rules::spec::RuleSpec;
 use tidegate_engine::output;
 
 const PAGE: &str = "docs/reference/fields.md";

@@ -19,7 +19,10 @@ use crate::admin::api::rules::validation::{Candidate, RuleValidator, parse_rule}
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_plugin::World;
-use crate::rules::spec::{Name, Rule, RuleSpec, check_name};
+use tidegate_rules::spec::Name;
+use tidegate_rules::spec::Rule;
+use tidegate_rules::spec::RuleSpec;
+use tidegate_rules::spec::check_name;
 
 const KIND: ItemKind = ItemKind::Rule;
 

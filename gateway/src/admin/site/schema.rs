@@ -13,8 +13,8 @@ use crate::admin::openapi;
 use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
-use crate::rules::calendar::SiteSettings;
-use crate::rules::spec::RuleSpec;
+use tidegate_rules::calendar::SiteSettings;
+use tidegate_rules::spec::RuleSpec;
 use tidegate_engine::output;
 
 /// Returns the schema. It keeps to draft 7, which editors support best.

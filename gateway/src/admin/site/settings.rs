@@ -8,8 +8,9 @@ use super::plan::Planner;
 use crate::admin::AdminState;
 use crate::admin::api::rules::validation::{check_location, parse_settings};
 use tidegate_base::message::Tenant;
-use crate::rules::calendar::{Calendar, SiteSettings};
-use crate::rules::spec::Rule;
+use tidegate_rules::calendar::Calendar;
+use tidegate_rules::calendar::SiteSettings;
+use tidegate_rules::spec::Rule;
 
 const KIND: ItemKind = ItemKind::Site;
 

@@ -29,7 +29,7 @@ use tidegate_core::csv_readings::Sample;
 use tidegate_core::devices::address::split_value_address;
 use tidegate_server::http::request::encode_path_segment;
 use tidegate_plugin::DeviceValue;
-use crate::rules::spec::ValueRef;
+use tidegate_rules::spec::ValueRef;
 
 /// The file is sorted in memory, possibly on the gateway's own small machine.
 const MAX_FILE_BYTES: u64 = 64 << 20;

@@ -18,7 +18,10 @@ use tidegate_plugin::DeviceValue;
 use tidegate_plugin::Settable;
 use tidegate_plugin::TrialRunner;
 use tidegate_plugin::World;
-use crate::rules::spec::{Name, Rule, ValueRef, Write};
+use tidegate_rules::spec::Name;
+use tidegate_rules::spec::Rule;
+use tidegate_rules::spec::ValueRef;
+use tidegate_rules::spec::Write;
 
 /// Looking for a similar name compares the names of all devices.
 const MAX_DEVICE_SUGGESTIONS: usize = 20;

@@ -33,8 +33,8 @@ use tidegate_server::http::request::PathParams;
 use tidegate_server::http::request::parameter;
 use tidegate_server::http::request::query;
 use tidegate_plugin::World;
-use crate::rules::runtime::RuleStatus;
-use crate::rules::spec::RuleSpec;
+use tidegate_rules::runtime::RuleStatus;
+use tidegate_rules::spec::RuleSpec;
 
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 

@@ -1,7 +1,8 @@
 //! Finds what is valid in a rule, but rarely what its author means.
 
 use tidegate_base::json::InvalidInput;
-use crate::rules::spec::{Branch, Rule};
+use tidegate_rules::spec::Branch;
+use tidegate_rules::spec::Rule;
 
 pub(super) fn likely_mistakes(rule: &Rule) -> Vec<InvalidInput> {
     let mut mistakes = Vec::new();

@@ -7,7 +7,8 @@ use tidegate_server::access::Role;
 use tidegate_core::App;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::problem::ProblemKind;
-use crate::rules::spec::{Rule, Write};
+use tidegate_rules::spec::Rule;
+use tidegate_rules::spec::Write;
 
 pub(super) fn check_rights(app: &App, principal: &Principal, rule: &Rule) -> Result<(), Problem> {
     let require = |role| if principal.allows(role) { Ok(()) } else { Err(format!("This needs the role {role}.")) };

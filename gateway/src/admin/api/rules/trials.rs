@@ -39,8 +39,10 @@ use tidegate_server::http::request::BodyLimit;
 use tidegate_server::http::request::json_limits;
 use tidegate_server::http::request::query;
 use tidegate_server::http::request::read_body;
-use crate::rules::spec::{Rule, check_name};
-use crate::rules::trial::{RuleTrialRequest, Trial};
+use tidegate_rules::spec::Rule;
+use tidegate_rules::spec::check_name;
+use tidegate_rules::trial::RuleTrialRequest;
+use tidegate_rules::trial::Trial;
 
 const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,8 +18,12 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_core::error::ApiError;
-use crate::rules::calendar::{Calendar, SiteSettings};
-use crate::rules::spec::{Rule, RuleSpec, Write, find_loop};
+use tidegate_rules::calendar::Calendar;
+use tidegate_rules::calendar::SiteSettings;
+use tidegate_rules::spec::Rule;
+use tidegate_rules::spec::RuleSpec;
+use tidegate_rules::spec::Write;
+use tidegate_rules::spec::find_loop;
 
 /// A rule that is valid in itself.
 pub(in crate::admin) struct Candidate {

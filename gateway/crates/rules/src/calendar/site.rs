@@ -1,0 +1,101 @@
+//! The site's time zone and location, and the conversions between instants and local dates.
+
+use jiff::Timestamp;
+use jiff::civil::{Date, Time};
+use jiff::tz::TimeZone;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::time_zones;
+
+use super::sun::{Location, SunEvent};
+
+const NOON: Time = jiff::civil::time(12, 0, 0, 0);
+
+/// Where the gateway is. Rules need this for local times, sunrise and sunset.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(extend("x-suggest" = true))]
+pub struct SiteSettings {
+    /// The IANA name of the time zone, such as `Europe/Berlin`. The default is UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) time_zone: Option<String>,
+    /// Degrees north, from -90 to 90.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) latitude: Option<f64>,
+    /// Degrees east, from -180 to 180.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) longitude: Option<f64>,
+}
+
+/// Validated [`SiteSettings`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Calendar {
+    zone: Option<TimeZone>,
+    location: Option<Location>,
+}
+
+impl Calendar {
+    pub fn new(settings: &SiteSettings) -> Result<Self, InvalidInput> {
+        let zone = settings.time_zone.as_deref().map(time_zones::find).transpose();
+        let zone = zone.map_err(|reason| InvalidInput::new("timeZone", reason))?;
+        let location = match (settings.latitude, settings.longitude) {
+            (None, None) => None,
+            (latitude, longitude) => Some(Location {
+                latitude: check_degrees("latitude", latitude, 90.0)?,
+                longitude: check_degrees("longitude", longitude, 180.0)?,
+            }),
+        };
+        Ok(Self { zone, location })
+    }
+
+    pub fn zone(&self) -> &TimeZone {
+        static UTC: TimeZone = TimeZone::UTC;
+        self.zone.as_ref().unwrap_or(&UTC)
+    }
+
+    pub(crate) fn zone_name(&self) -> &str {
+        self.zone().iana_name().unwrap_or("UTC")
+    }
+
+    /// Whether the user has chosen the zone.
+    pub fn has_zone(&self) -> bool {
+        self.zone.is_some()
+    }
+
+    pub fn has_location(&self) -> bool {
+        self.location.is_some()
+    }
+
+    /// The start of the next local day.
+    pub(crate) fn next_midnight(&self, time_ms: i64) -> i64 {
+        let tomorrow = self.date_at(time_ms).and_then(|today| today.tomorrow().ok());
+        tomorrow.and_then(|date| self.instant_of(date, Time::midnight())).unwrap_or(i64::MAX)
+    }
+
+    pub(super) fn date_at(&self, time_ms: i64) -> Option<Date> {
+        Some(self.zone().to_datetime(Timestamp::from_millisecond(time_ms).ok()?).date())
+    }
+
+    /// A time that daylight saving repeats means its first occurrence. A skipped time means the end of the gap.
+    pub(super) fn instant_of(&self, date: Date, time: Time) -> Option<i64> {
+        let local = date.to_datetime(time);
+        let earlier = self.zone().to_ambiguous_timestamp(local).earlier().ok()?;
+        if self.zone().to_datetime(earlier) == local {
+            return Some(earlier.as_millisecond());
+        }
+        Some(self.zone().following(earlier).next()?.timestamp().as_millisecond())
+    }
+
+    pub(super) fn sun_event(&self, date: Date, event: SunEvent) -> Option<i64> {
+        self.location?.time_of(event, self.instant_of(date, NOON)?)
+    }
+}
+
+fn check_degrees(field: &str, degrees: Option<f64>, max: f64) -> Result<f64, InvalidInput> {
+    match degrees {
+        Some(degrees) if degrees.abs() <= max => Ok(degrees),
+        Some(_) => Err(InvalidInput::new(field, format!("must be from -{max} to {max} degrees"))),
+        None => Err(InvalidInput::new(field, "is missing; a location needs both latitude and longitude")),
+    }
+}

@@ -1,0 +1,315 @@
+//! Runs a batch of inputs and the timers between them.
+//!
+//! A call into the sandbox costs far more than an expression, so a first pass applies the reports to copies of the
+//! values, and queues the rows that will probably be needed. The second pass decides strictly in order. A row that the
+//! first pass did not prefetch, such as one with another rule's stored value, only costs a call of its own.
+
+use std::collections::VecDeque;
+
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_plugin::{DeviceValue, PluginFault, RuleTrigger};
+
+use super::engine::{RuleEngine, RunningRule};
+use super::evaluator::{Evaluator, ResultCache};
+use super::firing::{Cause, Effect, Outcome};
+use super::index::InstanceKey;
+use super::input::{CommandResult, Event, Freshness, Report, TimedEvent};
+use super::instance::next_multiple;
+use super::removal::last_attempt;
+use super::state::{DailyTotal, InstanceState};
+use super::triggers::Stimulus;
+use super::values::{LatestValues, MINUTE_MS};
+use crate::spec::{Name, Trigger, ValueRef, is_off};
+
+/// Limit on the rules in a row that trigger each other through `store`.
+const MAX_CHAIN_LENGTH: usize = 16;
+/// Limit on the values that indirectly triggered rules pass on for one input, because chains can branch.
+const MAX_CHAINED_VALUES: usize = 50_000;
+/// A condition on the time of day is evaluated each minute. This limits the minutes prefetched between two readings.
+const MAX_PREFETCHED_MINUTES: usize = 60;
+
+impl RuleEngine {
+    /// Handles the inputs, which are in the order of their times, and all timers up to `until_ms`.
+    pub(crate) async fn process(
+        &mut self,
+        inputs: &[TimedEvent],
+        until_ms: i64,
+        evaluator: &mut impl Evaluator,
+    ) -> Outcome {
+        let mut batch = EventBatch { engine: self, evaluator, cache: ResultCache::default(), followed: 0 };
+        let mut remaining = inputs;
+        while !remaining.is_empty() {
+            let (prefetched, rest) = remaining.split_at(batch.prefetch(remaining));
+            for input in prefetched {
+                batch.handle(input).await;
+            }
+            remaining = rest;
+        }
+        batch.run_timers(until_ms).await;
+        std::mem::take(&mut self.environment.outcome)
+    }
+
+    /// Creates the instance for a new device, and returns the instances that the report concerns.
+    fn instances_for(&mut self, rule: &Name, is_wildcard: bool, report: &Report) -> Vec<InstanceKey> {
+        let Some(running) = self.rules.get_mut(rule) else { return Vec::new() };
+        if !running.rule.has_wildcard() {
+            return running.keys(None);
+        }
+        let now_ms = self.environment.now_ms;
+        if running.lacks_instance_for(report) {
+            if self.instance_count < self.environment.limits.instances {
+                let state = InstanceState { totals: running.common_totals.clone(), ..InstanceState::default() };
+                self.add_instance(&InstanceKey { rule: rule.clone(), instance: report.device.clone() }, state, false);
+            } else {
+                running.refused_ms = Some(now_ms);
+                self.environment.outcome.faults.push("instance_limit");
+            }
+        }
+        let Some(running) = self.rules.get_mut(rule) else { return Vec::new() };
+        let calendar = &self.environment.calendar;
+        running.common_values.update(&running.rule, "", &mut running.common_totals, report, calendar, now_ms);
+        running.keys(is_wildcard.then_some(&report.device))
+    }
+
+    fn finish_command(&mut self, key: InstanceKey, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
+        let may_repeat = matches!(result, CommandResult::Failed { is_repeatable: true, .. } | CommandResult::Discarded);
+        if may_repeat && is_off(to) && !self.setters.contains(target) {
+            let firing = last_attempt(key, target, to, self.environment.now_ms);
+            self.environment.outcome.firings.push(firing);
+        } else {
+            self.step(&key, &[], |step| step.finish_command(target, to, result));
+        }
+    }
+
+    fn announce_manual_set(&mut self, command: &Report) {
+        let mut keys: Vec<_> = command.addresses().flat_map(|device| self.setters.of_device(device)).cloned().collect();
+        for (rule, is_wildcard) in self.index.find(command) {
+            keys.extend(self.rules[&rule].keys(is_wildcard.then_some(&command.device)));
+        }
+        for key in keys {
+            self.step(&key, &[], |step| step.yield_to(command));
+        }
+    }
+
+    /// Notifies the other instances with the same target of a `set`.
+    fn announce_set(&mut self, key: &InstanceKey, target: &ValueRef, to: &DeviceValue, timeout_ms: Option<i64>) {
+        if let Some(previous) = self.setters.insert(target, key) {
+            self.step(&previous, &[], |step| step.release_target(target));
+        }
+        let mut watchers = Vec::new();
+        for (rule, is_wildcard) in self.index.get(&target.device, &target.value) {
+            let running = &self.rules[rule];
+            if running.rule.override_ms.is_some() {
+                watchers.extend(running.keys(is_wildcard.then_some(&target.device)));
+            }
+        }
+        for watcher in watchers {
+            self.step(&watcher, &[], |step| step.expect_command(target, to, timeout_ms));
+        }
+    }
+}
+
+impl RunningRule {
+    fn lacks_instance_for(&self, report: &Report) -> bool {
+        let is_reported = |address: &ValueRef| report.value_of(address, &report.device).is_some();
+        self.rule.reads().any(|(_, address)| address.is_wildcard() && is_reported(address))
+            && !self.instances.contains_key(&report.device)
+    }
+}
+
+/// The first pass's copy of an instance's values.
+struct Forecast {
+    values: LatestValues,
+    totals: Vec<DailyTotal>,
+    time_ms: i64,
+}
+
+/// A stored value that other rules read, with the instance that stored it.
+struct ChainedValue {
+    report: Report,
+    source: InstanceKey,
+    chain_length: usize,
+}
+
+struct EventBatch<'a, E> {
+    engine: &'a mut RuleEngine,
+    evaluator: &'a mut E,
+    cache: ResultCache,
+    /// The number of firings whose consequences for other rules have been handled.
+    followed: usize,
+}
+
+impl<E: Evaluator> EventBatch<'_, E> {
+    /// The first pass. Returns for how many inputs the cache has space, which is at least one.
+    fn prefetch(&mut self, inputs: &[TimedEvent]) -> usize {
+        self.cache = ResultCache::default();
+        let mut forecasts = FastHashMap::default();
+        for (index, input) in inputs.iter().enumerate() {
+            if let Event::Report(report) = &input.event {
+                for (rule, is_wildcard) in self.engine.index.find(report) {
+                    self.prefetch_rule(&mut forecasts, &rule, is_wildcard, report, input.at_ms);
+                }
+            }
+            if self.cache.is_full() {
+                return index + 1;
+            }
+        }
+        inputs.len()
+    }
+
+    fn prefetch_rule(
+        &mut self,
+        forecasts: &mut FastHashMap<InstanceKey, Forecast>,
+        rule: &Name,
+        is_wildcard: bool,
+        report: &Report,
+        now_ms: i64,
+    ) {
+        let environment = &self.engine.environment;
+        let running = &self.engine.rules[rule];
+        let rule = &running.rule;
+        let mut prefetch_instance = |name: &Name| {
+            if rule.expressions().is_empty() || self.cache.is_full() {
+                return;
+            }
+            let key = InstanceKey { rule: rule.name.clone(), instance: name.clone() };
+            let Forecast { values, totals, time_ms } = forecasts.entry(key).or_insert_with(|| {
+                let own = running.instances.get(name).map(|instance| (&instance.values, &instance.state.totals));
+                let (values, totals) = own.unwrap_or((&running.common_values, &running.common_totals));
+                Forecast { values: values.clone(), totals: totals.clone(), time_ms: environment.now_ms }
+            });
+            if rule.reads_clock && matches!(rule.trigger, Trigger::Condition) {
+                let minutes = (next_multiple(*time_ms, MINUTE_MS)..=now_ms).step_by(MINUTE_MS as usize);
+                for minute_ms in minutes.take(MAX_PREFETCHED_MINUTES) {
+                    self.cache.request(rule, &values.row(rule, totals, environment.calendar_if_set(), minute_ms));
+                }
+                *time_ms = now_ms;
+            }
+            let arrivals = values.update(rule, name, totals, report, &environment.calendar, now_ms);
+            let is_frequent = matches!(rule.trigger, Trigger::Interval { .. });
+            if report.origin == Freshness::Live && (is_frequent || arrivals.can_trigger(rule)) {
+                self.cache.request(rule, &values.row(rule, totals, environment.calendar_if_set(), now_ms));
+            }
+        };
+        if is_wildcard {
+            prefetch_instance(&report.device);
+        } else {
+            running.instances.keys().for_each(prefetch_instance);
+        }
+    }
+
+    async fn handle(&mut self, input: &TimedEvent) {
+        // Timers that are overdue after a start need the stored values.
+        if !matches!(&input.event, Event::Report(Report { origin: Freshness::Stored, .. })) {
+            self.run_timers(input.at_ms).await;
+        }
+        self.engine.advance_time(input.at_ms);
+        let mut chained = VecDeque::new();
+        match &input.event {
+            Event::Report(report) => {
+                self.deliver(report, 0, &mut chained).await;
+                self.notify_setters(report);
+            }
+            Event::CommandFinished { rule, instance, target, to, result } => {
+                let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
+                self.engine.finish_command(key, target, to, result);
+            }
+            Event::ManualSet(command) => self.engine.announce_manual_set(command),
+            Event::Acknowledged { rule, instance } => {
+                let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
+                self.engine.step(&key, &[], |step| {
+                    step.acknowledge();
+                });
+            }
+        }
+        self.run_chain(chained).await;
+    }
+
+    /// This follows the rules' own reaction to the report, which may make a retry obsolete.
+    fn notify_setters(&mut self, report: &Report) {
+        if report.origin != Freshness::Live {
+            return;
+        }
+        let setters = report.addresses().flat_map(|device| self.engine.setters.of_device(device));
+        for key in setters.cloned().collect::<Vec<_>>() {
+            self.engine.step(&key, &[], |step| step.notice_device(report));
+        }
+    }
+
+    async fn run_timers(&mut self, until_ms: i64) {
+        while let Some((time_ms, key)) = self.engine.timers.first().filter(|timer| timer.0 <= until_ms).cloned() {
+            self.engine.advance_time(time_ms);
+            self.evaluate(&key, Stimulus::Timer).await;
+            self.run_chain(VecDeque::new()).await;
+        }
+    }
+
+    async fn deliver(&mut self, report: &Report, chain_length: usize, chained: &mut VecDeque<ChainedValue>) {
+        for (rule, is_wildcard) in self.engine.index.find(report) {
+            for key in self.engine.instances_for(&rule, is_wildcard, report) {
+                if let Some(stimulus) = self.engine.step(&key, &[], |step| step.observe(report)).flatten() {
+                    self.evaluate(&key, stimulus).await;
+                    self.follow_firings(chain_length, chained);
+                }
+            }
+        }
+    }
+
+    async fn evaluate(&mut self, key: &InstanceKey, stimulus: Stimulus) {
+        let engine = &mut *self.engine;
+        let running = &engine.rules[&key.rule];
+        let row = engine.environment.row(&running.rule, &running.instances[&key.instance]);
+        let results = self.cache.get(&running.rule, &row, self.evaluator).await;
+        engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
+        while let Some(situation) = engine.step(key, results, |step| step.advance(stimulus)).flatten() {
+            let was_timer = matches!(situation.trigger, RuleTrigger::Timer);
+            let is_last = matches!(situation.trigger, RuleTrigger::Values(_));
+            let decision = self.evaluator.decide(situation).await;
+            engine.environment.outcome.is_interrupted |= matches!(decision, Err(PluginFault::Stopped));
+            engine.step(key, results, |step| step.apply_decision(decision, was_timer));
+            if is_last {
+                break;
+            }
+        }
+    }
+
+    /// Announces the commands of the new firings, and queues their stored values for the rules that read them.
+    fn follow_firings(&mut self, chain_length: usize, chained: &mut VecDeque<ChainedValue>) {
+        let engine = &mut *self.engine;
+        while let Some(firing) = engine.environment.outcome.firings.get(self.followed) {
+            self.followed += 1;
+            if firing.cause == Cause::Removed {
+                continue;
+            }
+            let key = InstanceKey { rule: firing.rule.clone(), instance: firing.instance.clone() };
+            let time_ms = firing.time_ms;
+            for effect in firing.effects.clone() {
+                match effect {
+                    Effect::Set { target, to, timeout_ms } => engine.announce_set(&key, &target, &to, timeout_ms),
+                    Effect::Store { target: ValueRef { device, value }, to, .. } if engine.wants(&device, &value) => {
+                        let values = vec![(value, to)];
+                        let origin = Freshness::Live;
+                        let report = Report { device, other_addresses: Vec::new(), values, time_ms, origin };
+                        chained.push_back(ChainedValue { report, source: key.clone(), chain_length: chain_length + 1 });
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    async fn run_chain(&mut self, mut chained: VecDeque<ChainedValue>) {
+        self.follow_firings(0, &mut chained);
+        let mut passed_on = 0;
+        while let Some(ChainedValue { report, source, chain_length }) = chained.pop_front() {
+            if chain_length < MAX_CHAIN_LENGTH && passed_on < MAX_CHAINED_VALUES {
+                let waiting = chained.len();
+                self.deliver(&report, chain_length, &mut chained).await;
+                passed_on += chained.len() - waiting;
+            } else {
+                let text = "its stored value triggered no further rules, because the chain of rules is too long";
+                self.engine.step(&source, &[], |step| step.record_incident("chain_limit", text.to_owned()));
+            }
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! The rules of one tenant or one trial, with their instances and timers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_base::fast_hash::FastHashMap;
+
+use super::evaluator::Evaluated;
+use super::firing::{Firing, Outcome};
+use super::index::{InstanceKey, LastSetters, RuleIndex};
+use super::instance::Instance;
+use super::state::{DailyTotal, InstanceState};
+use super::step::{Environment, InstanceStep, Limits, SharedUsage};
+use super::values::LatestValues;
+use crate::calendar::Calendar;
+use crate::spec::{Name, Rule, ValueRef};
+
+/// The new state of an instance. Without bytes, the stored one is to be deleted.
+#[derive(Debug)]
+pub(crate) struct StateChange {
+    pub(crate) rule: Name,
+    pub(crate) instance: Name,
+    pub(crate) bytes: Bytes,
+}
+
+pub(super) struct RunningRule {
+    pub(crate) rule: Arc<Rule>,
+    /// Boxed, because a map has spare capacity and most rules have one instance.
+    pub(crate) instances: FastHashMap<Name, Box<Instance>>,
+    /// The values without `*`, with which the instance for a new device starts.
+    pub(crate) common_values: LatestValues,
+    pub(crate) common_totals: Vec<DailyTotal>,
+    /// When a device last got no instance.
+    pub(crate) refused_ms: Option<i64>,
+}
+
+pub(crate) struct RuleEngine {
+    pub(super) environment: Environment,
+    pub(super) rules: FastHashMap<Name, RunningRule>,
+    pub(super) index: RuleIndex,
+    pub(super) setters: LastSetters,
+    pub(super) timers: BTreeSet<(i64, InstanceKey)>,
+    pub(super) instance_count: usize,
+    /// The instances whose state may have changed.
+    dirty: Vec<InstanceKey>,
+    /// The removed instances that have a stored state.
+    removed: BTreeMap<InstanceKey, Bytes>,
+}
+
+impl RuleEngine {
+    pub(crate) fn new(calendar: Calendar, limits: Limits, is_clock_set: bool) -> Self {
+        let usage = SharedUsage::default();
+        let outcome = Outcome::default();
+        Self {
+            environment: Environment {
+                calendar,
+                is_clock_set,
+                is_store_full: false,
+                now_ms: i64::MIN,
+                limits,
+                usage,
+                outcome,
+            },
+            rules: FastHashMap::default(),
+            index: RuleIndex::default(),
+            setters: LastSetters::default(),
+            timers: BTreeSet::new(),
+            instance_count: 0,
+            dirty: Vec::new(),
+            removed: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.environment.limits = limits;
+    }
+
+    /// The numbers of instances and of delayed actions.
+    pub(crate) fn usage(&self) -> (usize, usize) {
+        (self.instance_count, self.environment.usage.timers)
+    }
+
+    pub(crate) fn has_rule(&self, name: &str) -> bool {
+        self.rules.contains_key(name)
+    }
+
+    /// Whether a report of this value can have any effect.
+    pub(crate) fn wants(&self, device: &str, value: &str) -> bool {
+        self.index.get(device, value).next().is_some() || self.setters.of_device(device).next().is_some()
+    }
+
+    pub(crate) fn next_wake_ms(&self) -> Option<i64> {
+        if self.environment.outcome.firings.is_empty() {
+            self.timers.first().map(|(time_ms, _)| *time_ms)
+        } else {
+            Some(self.environment.now_ms)
+        }
+    }
+
+    /// Adds a rule with the stored states of its instances, or replaces the rule of that name and keeps its states.
+    /// The next inputs should be the rule's current values, as stored reports.
+    pub(crate) fn insert_rule(&mut self, rule: Arc<Rule>, stored: Vec<(Name, Bytes)>, now_ms: i64) {
+        self.advance_time(now_ms);
+        if let Some(running) = self.rules.get_mut(&rule.name).filter(|old| old.rule.fingerprint == rule.fingerprint) {
+            running.rule = rule;
+            return;
+        }
+        let mut states = BTreeMap::new();
+        for (instance, bytes) in stored {
+            match InstanceState::decode(&bytes) {
+                Ok(state) => states.extend([(instance.clone(), state)]),
+                Err(error) => tracing::error!(%error, rule = &*rule.name, "the stored state of a rule is damaged"),
+            }
+            self.removed.insert(InstanceKey { rule: rule.name.clone(), instance }, bytes);
+        }
+        let keeps_instances = self.rules.get(&rule.name).is_some_and(|old| has_same_instances(&old.rule, &rule));
+        states.extend(self.unload(&rule.name, keeps_instances.then_some(&*rule)));
+        if !rule.has_wildcard() {
+            states.entry(Name::default()).or_insert_with(|| (rule.fingerprint, InstanceState::default()));
+        }
+        indexed_values(&rule).for_each(|address| self.index.insert(address, &rule.name));
+        let running = RunningRule {
+            rule: rule.clone(),
+            instances: FastHashMap::default(),
+            common_values: LatestValues::new(&rule),
+            common_totals: Vec::new(),
+            refused_ms: None,
+        };
+        self.rules.insert(rule.name.clone(), running);
+        for (instance, (fingerprint, state)) in states {
+            let key = InstanceKey { rule: rule.name.clone(), instance };
+            self.add_instance(&key, state, fingerprint != rule.fingerprint);
+            if key.instance.is_empty() == rule.has_wildcard() {
+                self.finish_instance(&key);
+            }
+        }
+    }
+
+    /// The firings clear the rule's alarms, and switch off what it has switched on.
+    pub(crate) fn remove_rule(&mut self, name: &str, now_ms: i64) -> Vec<Firing> {
+        self.advance_time(now_ms);
+        self.unload(name, None);
+        std::mem::take(&mut self.environment.outcome.firings)
+    }
+
+    /// Removes the device's instances, and makes its values unknown to the other rules.
+    pub(crate) fn remove_device(&mut self, device: &str, now_ms: i64) -> Vec<Firing> {
+        self.advance_time(now_ms);
+        self.setters.remove_device(device);
+        let mut affected = Vec::new();
+        for running in self.rules.values_mut() {
+            running.common_values.forget_device(&running.rule, device);
+            let is_named = running.rule.watches().iter().any(|address| &*address.device == device);
+            affected.extend(running.keys((!is_named).then_some(device)));
+        }
+        affected.sort_unstable();
+        for key in affected {
+            self.step(&key, &[], |step| step.forget_device(device));
+            if &*key.instance == device {
+                self.finish_instance(&key);
+            }
+        }
+        std::mem::take(&mut self.environment.outcome.firings)
+    }
+
+    pub(crate) fn set_calendar(&mut self, calendar: Calendar, now_ms: i64) {
+        if calendar == self.environment.calendar {
+            return;
+        }
+        self.advance_time(now_ms);
+        let day_end_ms = calendar.next_midnight(now_ms);
+        self.environment.calendar = calendar;
+        self.realign(|instance| {
+            // A time that has passed only in the new zone was not missed.
+            instance.state.scheduled_ms = None;
+            let current = instance.state.totals.iter_mut().filter(|total| total.day_end_ms > now_ms);
+            current.for_each(|total| total.day_end_ms = day_end_ms);
+        });
+    }
+
+    /// Durations ignore the jump, and times of day follow it. `now_ms` is the time after the jump.
+    pub(crate) fn clock_changed(&mut self, jump_ms: i64, is_set: bool, now_ms: i64) {
+        self.environment.now_ms = now_ms;
+        self.environment.is_clock_set = is_set;
+        self.rules.values_mut().for_each(|running| running.common_values.shift(jump_ms));
+        self.realign(|instance| instance.shift(jump_ms));
+    }
+
+    /// The states that have changed since the last call.
+    pub(crate) fn take_changes(&mut self) -> Vec<StateChange> {
+        let change = |key: InstanceKey, bytes| StateChange { rule: key.rule, instance: key.instance, bytes };
+        let removed = std::mem::take(&mut self.removed).into_keys();
+        let mut changes: Vec<_> = removed.map(|key| change(key, Bytes::new())).collect();
+        for key in std::mem::take(&mut self.dirty) {
+            let Some(running) = self.rules.get_mut(&key.rule) else { continue };
+            let Some(instance) = running.instances.get_mut(&key.instance) else { continue };
+            instance.is_dirty = false;
+            let bytes = instance.state.encode(running.rule.fingerprint);
+            if bytes != instance.saved {
+                instance.saved = bytes.clone();
+                changes.push(change(key, bytes));
+            }
+        }
+        changes
+    }
+
+    /// Time never goes back, except through [`RuleEngine::clock_changed`].
+    pub(super) fn advance_time(&mut self, now_ms: i64) {
+        self.environment.now_ms = self.environment.now_ms.max(now_ms);
+    }
+
+    /// Changes an instance, if it exists, and updates its timer.
+    pub(super) fn step<T>(
+        &mut self,
+        key: &InstanceKey,
+        results: &[Evaluated],
+        change: impl FnOnce(&mut InstanceStep<'_>) -> T,
+    ) -> Option<T> {
+        let RunningRule { rule, instances, .. } = self.rules.get_mut(&key.rule)?;
+        let instance = instances.get_mut(&key.instance)?;
+        let environment = &mut self.environment;
+        environment.usage.subtract(&instance.state);
+        let result = change(&mut InstanceStep { now_ms: environment.now_ms, rule, instance, environment, results });
+        environment.usage.add(&instance.state);
+        let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
+        if wake_ms != instance.wake_ms {
+            if let Some(old_ms) = std::mem::replace(&mut instance.wake_ms, wake_ms) {
+                self.timers.remove(&(old_ms, key.clone()));
+            }
+            self.timers.extend(wake_ms.map(|wake_ms| (wake_ms, key.clone())));
+        }
+        if !instance.is_dirty {
+            instance.is_dirty = true;
+            self.dirty.push(key.clone());
+        }
+        Some(result)
+    }
+
+    pub(super) fn add_instance(&mut self, key: &InstanceKey, state: InstanceState, is_edited: bool) {
+        let Some(running) = self.rules.get_mut(&key.rule) else { return };
+        let values = running.common_values.clone();
+        let mut instance = Instance::new(&running.rule, key.instance.clone(), values, state, self.environment.now_ms);
+        instance.saved = self.removed.remove(key).unwrap_or_default();
+        if is_edited {
+            instance.adapt_to_edit(&running.rule);
+        }
+        for last in &instance.state.last_commands {
+            self.setters.insert(&last.target, key);
+        }
+        self.instance_count += 1;
+        self.environment.usage.add(&instance.state);
+        running.instances.insert(key.instance.clone(), Box::new(instance));
+        self.step(key, &[], |step| {
+            step.instance.align_with_clock(step.rule, step.environment.calendar_if_set(), step.now_ms);
+            step.clear_obsolete_failures();
+        });
+    }
+
+    fn finish_instance(&mut self, key: &InstanceKey) {
+        self.step(key, &[], |step| {
+            step.finish();
+        });
+        self.take_instance(key);
+    }
+
+    fn take_instance(&mut self, key: &InstanceKey) -> Option<InstanceState> {
+        let instance = *self.rules.get_mut(&key.rule)?.instances.remove(&key.instance)?;
+        self.instance_count -= 1;
+        self.environment.usage.subtract(&instance.state);
+        instance.state.last_commands.iter().for_each(|last| self.setters.remove(&last.target));
+        if let Some(wake_ms) = instance.wake_ms {
+            self.timers.remove(&(wake_ms, key.clone()));
+        }
+        if !instance.saved.is_empty() {
+            self.removed.insert(key.clone(), instance.saved);
+        }
+        Some(instance.state)
+    }
+
+    /// Removes a rule. Finishes its instances, or returns their states and its fingerprint for a successor.
+    fn unload(&mut self, name: &str, successor: Option<&Rule>) -> Vec<(Name, (u32, InstanceState))> {
+        let Some(running) = self.rules.get(name) else { return Vec::new() };
+        let rule = running.rule.clone();
+        let mut states = Vec::new();
+        for key in running.keys(None) {
+            let Some(successor) = successor else {
+                self.finish_instance(&key);
+                continue;
+            };
+            self.step(&key, &[], |step| step.leave_targets(successor));
+            if let Some(state) = self.take_instance(&key) {
+                states.push((key.instance, (rule.fingerprint, state)));
+            }
+        }
+        indexed_values(&rule).for_each(|address| self.index.remove(address, name));
+        self.rules.remove(name);
+        states
+    }
+
+    fn realign(&mut self, change: impl Fn(&mut Instance)) {
+        let keys: Vec<_> = self.rules.values().flat_map(|running| running.keys(None)).collect();
+        for key in keys {
+            self.step(&key, &[], |step| {
+                change(step.instance);
+                step.instance.align_with_clock(step.rule, step.environment.calendar_if_set(), step.now_ms);
+            });
+        }
+    }
+}
+
+impl RunningRule {
+    /// The key of the device's instance if it has one, or without a device, those of all instances.
+    pub(super) fn keys(&self, device: Option<&str>) -> Vec<InstanceKey> {
+        let key = |(instance, _): (&Name, _)| InstanceKey { rule: self.rule.name.clone(), instance: instance.clone() };
+        match device {
+            Some(device) => self.instances.get_key_value(device).into_iter().map(key).collect(),
+            None => {
+                // The order of firings must not depend on the hash.
+                let mut keys: Vec<_> = self.instances.iter().map(key).collect();
+                keys.sort_unstable();
+                keys
+            }
+        }
+    }
+}
+
+fn indexed_values(rule: &Rule) -> impl Iterator<Item = &ValueRef> {
+    rule.reads().map(|(_, address)| address).chain(rule.set_targets().filter(|_| rule.override_ms.is_some()))
+}
+
+/// Whether every device with an instance of the old rule also has one of the new rule.
+fn has_same_instances(old: &Rule, new: &Rule) -> bool {
+    old.reads().all(|(_, address)| !address.is_wildcard() || new.reads().any(|(_, other)| other == address))
+}

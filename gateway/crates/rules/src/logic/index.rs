@@ -1,0 +1,98 @@
+//! Finds the rules that a message concerns, at a cost that does not depend on the number of other rules.
+
+use std::collections::BTreeSet;
+
+use tidegate_base::fast_hash::FastHashMap;
+
+use super::input::Report;
+use crate::spec::{Name, ValueRef, WILDCARD};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(super) struct InstanceKey {
+    pub(crate) rule: Name,
+    pub(crate) instance: Name,
+}
+
+/// The names of rules by value name and device.
+#[derive(Default)]
+pub(super) struct RuleIndex(FastHashMap<Name, FastHashMap<Name, BTreeSet<Name>>>);
+
+impl RuleIndex {
+    pub(super) fn insert(&mut self, address: &ValueRef, rule: &Name) {
+        let devices = self.0.entry(address.value.clone()).or_default();
+        devices.entry(address.device.clone()).or_default().insert(rule.clone());
+    }
+
+    pub(super) fn remove(&mut self, address: &ValueRef, rule: &str) {
+        let Some(devices) = self.0.get_mut(&address.value) else { return };
+        let Some(rules) = devices.get_mut(&address.device) else { return };
+        rules.remove(rule);
+        if rules.is_empty() {
+            devices.remove(&address.device);
+        }
+        if devices.is_empty() {
+            self.0.remove(&address.value);
+        }
+    }
+
+    /// Each rule with this value, and whether it has it only through `*`.
+    pub(super) fn get<'a>(&'a self, device: &str, value: &str) -> impl Iterator<Item = (&'a Name, bool)> + use<'a> {
+        let devices = self.0.get(value);
+        // A device that calls itself `*` is not every device.
+        let named = devices.filter(|_| device != WILDCARD).and_then(|devices| devices.get(device));
+        let any = devices.and_then(|devices| devices.get(WILDCARD));
+        let named = named.into_iter().flatten().map(|rule| (rule, false));
+        named.chain(any.into_iter().flatten().map(|rule| (rule, true)))
+    }
+
+    /// Like [`RuleIndex::get`] for all values of a report. The rules are sorted by name.
+    pub(super) fn find(&self, report: &Report) -> Vec<(Name, bool)> {
+        let mut rules = Vec::new();
+        for device in report.addresses() {
+            for (value, _) in &report.values {
+                self.get(device, value).for_each(|(rule, is_wildcard)| rules.push((rule.clone(), is_wildcard)));
+            }
+        }
+        rules.sort_unstable();
+        rules.dedup_by(|later, earlier| later.0 == earlier.0);
+        rules
+    }
+}
+
+/// The instance that has set each value last. Only that one may repeat its command.
+#[derive(Default)]
+pub(super) struct LastSetters(FastHashMap<Name, Vec<(Name, InstanceKey)>>);
+
+impl LastSetters {
+    /// Returns the previous setter if it is another one.
+    pub(super) fn insert(&mut self, target: &ValueRef, key: &InstanceKey) -> Option<InstanceKey> {
+        let setters = self.0.entry(target.device.clone()).or_default();
+        match setters.binary_search_by(|(value, _)| value.cmp(&target.value)) {
+            Ok(index) => Some(std::mem::replace(&mut setters[index].1, key.clone())).filter(|old| old != key),
+            Err(index) => {
+                setters.insert(index, (target.value.clone(), key.clone()));
+                None
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, target: &ValueRef) {
+        let Some(setters) = self.0.get_mut(&target.device) else { return };
+        setters.retain(|(value, _)| *value != target.value);
+        if setters.is_empty() {
+            self.remove_device(&target.device);
+        }
+    }
+
+    pub(super) fn contains(&self, target: &ValueRef) -> bool {
+        self.0.get(&target.device).into_iter().flatten().any(|(value, _)| *value == target.value)
+    }
+
+    pub(super) fn remove_device(&mut self, device: &str) {
+        self.0.remove(device);
+    }
+
+    pub(super) fn of_device<'a>(&'a self, device: &str) -> impl Iterator<Item = &'a InstanceKey> + use<'a> {
+        self.0.get(device).into_iter().flatten().map(|(_, key)| key)
+    }
+}

@@ -1,0 +1,211 @@
+//! The part of an instance that survives a restart.
+//!
+//! # Stored format
+//!
+//! The JSON array `[fingerprint, state]` without the fields that have their default, or no bytes if all do. Fields may
+//! be added but never renamed.
+//!
+//! Timers are derived from the state and the rule, so an edit of a duration applies to a running timer. A delayed
+//! action is stored with its values, so it outlives an edit of the rule's actions.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tidegate_plugin::DeviceValue;
+
+use super::firing::Effect;
+use crate::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct InstanceState {
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_active: bool,
+    /// When `is_active` was last decided.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) since_ms: Option<i64>,
+    /// Since when the condition has been true, for `for`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) true_since_ms: Option<i64>,
+    /// For how many messages the condition has been true, for `times`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) true_count: u32,
+    /// A change of `is_active` waits for a minimum time, the cooldown or the rate limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_postponed: bool,
+    /// When `then` last ran, for `cooldown`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) fired_ms: Option<i64>,
+    /// The start of the current interval of `repeat`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) repeated_ms: Option<i64>,
+    /// The time up to which `at` or `every` has been handled.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) scheduled_ms: Option<i64>,
+    /// The last manual change, while it suspends the rule.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) overridden_ms: Option<i64>,
+    /// The targets may differ from what the current branch sets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) must_resume: bool,
+    /// Ordered by the time at which they are due.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) delayed: Vec<DelayedAction>,
+    #[serde(rename = "held", default, skip_serializing_if = "is_default")]
+    pub(crate) last_commands: Vec<LastCommand>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) alarms: Vec<OpenAlarm>,
+    /// The targets for which the alarm for a failed command is open.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) failed: Vec<ValueRef>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) totals: Vec<DailyTotal>,
+    /// Base64.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) plugin_state: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) plugin_wake_ms: Option<i64>,
+}
+
+/// An action that a firing has decided on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct DelayedAction {
+    pub(crate) effect: Effect,
+    pub(crate) branch: Branch,
+    /// The index among the rule's actions, unless the rule has been edited since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) action: Option<usize>,
+    pub(crate) decided_ms: i64,
+    pub(crate) after_ms: i64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) ends_sequence: bool,
+}
+
+impl DelayedAction {
+    pub(super) fn due_ms(&self) -> i64 {
+        self.decided_ms + self.after_ms
+    }
+
+    /// Whether dropping the action could leave something running.
+    pub(super) fn is_off_action(&self) -> bool {
+        self.ends_sequence || self.effect.switches_off()
+    }
+}
+
+/// An action with a long text counts as several timers, so that their limit also bounds memory.
+pub(super) fn count_timers(actions: &[DelayedAction]) -> usize {
+    const TEXT_BYTES_PER_TIMER: usize = 256;
+    let text_bytes = |effect: &Effect| match effect {
+        Effect::Publish { topic, payload, .. } => topic.len() + payload.len(),
+        Effect::Alarm { text, .. } | Effect::Event { text, .. } => text.len(),
+        Effect::Set { to, .. } | Effect::Store { to, .. } => to.text_bytes(),
+        Effect::ClearAlarm { .. } => 0,
+    };
+    let delayed = actions.iter().filter(|action| action.after_ms > 0);
+    delayed.map(|action| 1 + text_bytes(&action.effect) / TEXT_BYTES_PER_TIMER).sum()
+}
+
+/// The last value that the instance has set a target to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct LastCommand {
+    pub(crate) target: ValueRef,
+    pub(crate) to: DeviceValue,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) timeout_ms: Option<i64>,
+    pub(crate) branch: Branch,
+    #[serde(rename = "validity")]
+    pub(crate) retry_scope: RetryScope,
+    #[serde(rename = "delivery", default, skip_serializing_if = "is_default")]
+    pub(crate) retry: RetryState,
+}
+
+impl LastCommand {
+    /// Whether it comes from an off action.
+    pub(super) fn is_off_action(&self) -> bool {
+        self.retry_scope == RetryScope::UntilReplaced || is_off(&self.to)
+    }
+
+    /// A device that is online may send nothing for hours, so a failed "off" does not wait for it.
+    pub(super) fn awaits_backoff(&self) -> bool {
+        self.retry == RetryState::AwaitsDevice && self.is_off_action()
+    }
+}
+
+/// For how long a failed `set` is worth repeating.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum RetryScope {
+    /// A press of a button must not switch something on hours later.
+    Moment,
+    UntilTransition,
+    UntilReplaced,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum RetryState {
+    /// Pending or confirmed. Telling them apart would cost a write for each confirmation.
+    #[default]
+    Sent,
+    /// The device has reconnected, and may have restarted. Its next report of the value decides.
+    Unverified,
+    AwaitsDevice,
+    /// The decision is of unknown age, so a live reading must show that it still holds.
+    AwaitsReading,
+    AwaitsRetry,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct OpenAlarm {
+    #[serde(with = "name_as_text")]
+    pub(crate) device: Name,
+    pub(crate) severity: Severity,
+    /// The other branch clears the alarm.
+    pub(crate) branch: Branch,
+}
+
+/// The sum for `increase` or `integrate`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct DailyTotal {
+    pub(crate) address: ValueRef,
+    /// The time of `last` for `integrate`, and `None` for `increase`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) last_ms: Option<i64>,
+    pub(crate) last: f64,
+    pub(crate) sum: f64,
+    pub(crate) day_end_ms: i64,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl InstanceState {
+    pub(super) fn encode(&self, fingerprint: u32) -> Bytes {
+        if is_default(self) {
+            return Bytes::new();
+        }
+        let json = serde_json::to_vec(&(fingerprint, self)).expect("invariant: a state is serializable");
+        json.into_boxed_slice().into()
+    }
+
+    /// Also returns the fingerprint of the rule that the state belongs to.
+    pub(super) fn decode(bytes: &[u8]) -> serde_json::Result<(u32, Self)> {
+        serde_json::from_slice(bytes)
+    }
+
+    /// The past times from which durations are measured.
+    pub(super) fn start_times(&mut self) -> impl Iterator<Item = &mut i64> {
+        let own = [
+            &mut self.since_ms,
+            &mut self.true_since_ms,
+            &mut self.fired_ms,
+            &mut self.repeated_ms,
+            &mut self.overridden_ms,
+        ];
+        own.into_iter().flatten().chain(self.delayed.iter_mut().map(|delayed| &mut delayed.decided_ms))
+    }
+
+    /// Forgets a change of `is_active` that has begun.
+    pub(super) fn reset_pending(&mut self) {
+        self.true_since_ms = None;
+        self.true_count = 0;
+        self.is_postponed = false;
+    }
+}

@@ -1,0 +1,131 @@
+//! One instance at one moment, with everything that it needs to decide.
+
+use super::evaluator::Evaluated;
+use super::firing::{Cause, Effect, Firing, Outcome};
+use super::instance::Instance;
+use super::state::{InstanceState, count_timers};
+use super::values::{MINUTE_MS, Row};
+use crate::calendar::Calendar;
+use crate::spec::{ActionKind, Branch, Rule};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) instances: usize,
+    /// Limit on the delayed actions of all instances.
+    pub(crate) timers: usize,
+    /// For each instance.
+    pub(crate) firings_per_minute: u32,
+}
+
+/// What the states of instances use of the limits on their sum.
+#[derive(Default)]
+pub(super) struct SharedUsage {
+    pub(crate) timers: usize,
+    pub(crate) plugin_state_bytes: usize,
+}
+
+impl SharedUsage {
+    pub(super) fn add(&mut self, state: &InstanceState) {
+        self.timers += count_timers(&state.delayed);
+        self.plugin_state_bytes += state.plugin_state.len();
+    }
+
+    pub(super) fn subtract(&mut self, state: &InstanceState) {
+        self.timers -= count_timers(&state.delayed);
+        self.plugin_state_bytes -= state.plugin_state.len();
+    }
+}
+
+/// What all instances of an engine share.
+pub(super) struct Environment {
+    pub(crate) calendar: Calendar,
+    pub(crate) is_clock_set: bool,
+    pub(crate) is_store_full: bool,
+    pub(crate) now_ms: i64,
+    pub(crate) limits: Limits,
+    /// During a step, this leaves out the step's instance.
+    pub(crate) usage: SharedUsage,
+    pub(crate) outcome: Outcome,
+}
+
+impl Environment {
+    pub(super) fn calendar_if_set(&self) -> Option<&Calendar> {
+        self.is_clock_set.then_some(&self.calendar)
+    }
+
+    pub(super) fn row(&self, rule: &Rule, instance: &Instance) -> Row {
+        instance.values.row(rule, &instance.state.totals, self.calendar_if_set(), self.now_ms)
+    }
+}
+
+pub(super) struct InstanceStep<'a> {
+    pub(crate) rule: &'a Rule,
+    pub(crate) instance: &'a mut Instance,
+    pub(crate) environment: &'a mut Environment,
+    /// One for each of the rule's expressions, or none if they were not evaluated.
+    pub(crate) results: &'a [Evaluated],
+    pub(crate) now_ms: i64,
+}
+
+impl InstanceStep<'_> {
+    pub(super) fn row(&self) -> Row {
+        self.environment.row(self.rule, self.instance)
+    }
+
+    pub(super) fn is_due(&self, time_ms: Option<i64>) -> bool {
+        time_ms.is_some_and(|time_ms| time_ms <= self.now_ms)
+    }
+
+    pub(super) fn is_ahead(&self, time_ms: Option<i64>) -> bool {
+        time_ms > Some(self.now_ms)
+    }
+
+    pub(super) fn record_firing(&mut self, cause: Cause, branch: Branch, effects: Vec<Effect>) {
+        let values = self.rule.sources.iter().zip(self.row());
+        self.environment.outcome.firings.push(Firing {
+            rule: self.rule.name.clone(),
+            instance: self.instance.name.clone(),
+            time_ms: self.now_ms,
+            cause,
+            branch,
+            values: values.filter_map(|(source, value)| Some((source.alias.clone(), value?))).collect(),
+            effects,
+        });
+    }
+
+    /// Counts a problem, and shows it until the next evaluation succeeds.
+    pub(super) fn record_fault(&mut self, reason: &'static str, text: String) {
+        self.environment.outcome.faults.push(reason);
+        self.instance.fault = Some(text);
+    }
+
+    /// Counts a problem, and shows it for a while.
+    pub(super) fn record_incident(&mut self, reason: &'static str, text: String) {
+        self.environment.outcome.faults.push(reason);
+        self.instance.incident = Some((self.now_ms, text));
+    }
+
+    /// Counts a firing, and returns whether it is within the rate limit.
+    pub(super) fn admit_firing(&mut self) -> bool {
+        // A computed value keeps up with its sources. A loop of such rules ends at the limit on a chain's length.
+        let mut actions = self.rule.actions.iter();
+        if actions.all(|action| matches!(action.kind, ActionKind::Store { .. }) && action.after_ms.is_none()) {
+            return true;
+        }
+        if self.now_ms >= self.instance.rate_window_end_ms {
+            self.instance.rate_window_end_ms = self.now_ms + MINUTE_MS;
+            self.instance.rate_window_firings = 0;
+        }
+        let limit = self.environment.limits.firings_per_minute;
+        if self.instance.rate_window_firings < limit {
+            self.instance.rate_window_firings += 1;
+            return true;
+        }
+        let text = format!(
+            "reached the rate limit of {limit} firings a minute (rules.firings_per_minute); look for a loop through a \
+             device, or add `until` or `cooldown`"
+        );
+        self.record_incident("rate_limit", text);
+        false
+    }
+}

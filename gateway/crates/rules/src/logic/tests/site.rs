@@ -1,0 +1,206 @@
+//! A simulated site. Times are minutes since a Monday's midnight in Berlin.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use serde_json::{Value, json};
+use tidegate_plugin::{ChosenAction, DeviceValue, PluginFault, RuleDecision, RuleSituation, RuleTrigger};
+
+use crate::calendar::{Calendar, SiteSettings};
+use crate::logic::evaluator::{Evaluated, Evaluator};
+use crate::logic::values::{MINUTE_MS, Row, as_number};
+use crate::logic::{CommandResult, Effect, Event, Firing, Freshness, Limits, Report, RuleEngine, TimedEvent};
+use crate::spec::tests::{fields, guide_rules, parse};
+use crate::spec::{Name, Rule, ValueRef};
+
+/// 2027-01-04T00:00+01:00.
+const START_MS: i64 = 1_799_017_200_000;
+pub(super) const DAY: i64 = 24 * 60;
+pub(super) const LIMITS: Limits = Limits { instances: 100, timers: 100, firings_per_minute: 600 };
+
+pub(super) fn ms(minute: i64) -> i64 {
+    START_MS + minute * MINUTE_MS
+}
+
+/// Stands in for the sandbox. It knows expressions with one operator, and one plugin.
+#[derive(Default)]
+pub(super) struct FakeEvaluator {
+    pub(crate) calls: usize,
+    pub(crate) state_padding: usize,
+    pub(crate) fault: Option<PluginFault>,
+}
+
+fn calculate(source: &str, rule: &Rule, row: &Row) -> Option<DeviceValue> {
+    let names = || rule.reads().map(|(alias, _)| alias).chain(["hour", "weekday"]);
+    let value = |word: &str| row[names().position(|name| name == word)?].clone();
+    let number = |word: &str| word.parse().ok().or_else(|| as_number(&value(word)?));
+    match source.split(' ').collect::<Vec<_>>()[..] {
+        [left, ">", right] => Some(DeviceValue::OnOff(number(left)? > number(right)?)),
+        [left, "<", right] => Some(DeviceValue::OnOff(number(left)? < number(right)?)),
+        [left, "-", right] => Some(DeviceValue::Number(number(left)? - number(right)?)),
+        _ => value(source),
+    }
+}
+
+impl Evaluator for FakeEvaluator {
+    async fn evaluate(&mut self, rows: &[(Arc<Rule>, Row)]) -> Vec<Evaluated> {
+        self.calls += 1;
+        let mut results = Vec::new();
+        for (rule, row) in rows {
+            for (_, expression) in rule.expressions() {
+                let result = calculate(expression.source(), rule, row).ok_or(PluginFault::Refused("TypeError".into()));
+                results.push(self.fault.clone().map_or(result, Err));
+            }
+        }
+        results
+    }
+
+    /// Counts its calls, and chooses `report` with the count five minutes after the first.
+    async fn decide(&mut self, situation: RuleSituation) -> Result<RuleDecision, PluginFault> {
+        self.fault.clone().map_or(Ok(()), Err)?;
+        let count = situation.state.first().copied().unwrap_or(0);
+        if situation.trigger == RuleTrigger::Timer {
+            let action = ChosenAction { name: "report".to_owned(), value: Some(DeviceValue::Number(count.into())) };
+            return Ok(RuleDecision { actions: vec![action], state: Bytes::new(), wake_at_ms: None });
+        }
+        let wake_at_ms = situation.wake_at_ms.or(Some(situation.now_ms + 5 * MINUTE_MS));
+        Ok(RuleDecision { actions: Vec::new(), state: vec![count + 1; 1 + self.state_padding].into(), wake_at_ms })
+    }
+}
+
+pub(super) fn report(minute: i64, address: &str, value: impl Into<Value>, origin: Freshness) -> Report {
+    let (device, name) = address.split_once('/').unwrap();
+    let values = vec![(name.into(), serde_json::from_value(value.into()).unwrap())];
+    Report { device: device.into(), other_addresses: Vec::new(), values, time_ms: ms(minute), origin }
+}
+
+fn new_engine() -> RuleEngine {
+    let site = SiteSettings { time_zone: Some("Europe/Berlin".into()), latitude: Some(52.52), longitude: Some(13.4) };
+    RuleEngine::new(Calendar::new(&site).unwrap(), LIMITS, true)
+}
+
+pub(super) struct Site {
+    pub(crate) engine: RuleEngine,
+    pub(crate) evaluator: FakeEvaluator,
+    pub(crate) firings: Vec<Firing>,
+    pub(crate) faults: Vec<&'static str>,
+    pub(crate) stored: BTreeMap<(Name, Name), Bytes>,
+    pub(crate) writes: usize,
+    rules: BTreeMap<Name, Arc<Rule>>,
+    current: BTreeMap<(Name, Name), Report>,
+}
+
+impl Site {
+    pub(super) fn from_guide(names: &[&str]) -> Self {
+        let mut site = Self {
+            engine: new_engine(),
+            evaluator: FakeEvaluator::default(),
+            firings: Vec::new(),
+            faults: Vec::new(),
+            stored: BTreeMap::new(),
+            writes: 0,
+            rules: BTreeMap::new(),
+            current: BTreeMap::new(),
+        };
+        let rules = guide_rules();
+        names.iter().for_each(|name| site.put(0, name, &rules[*name]));
+        site
+    }
+
+    /// A site with one rule, which is called `rule`.
+    pub(super) fn with(text: &str) -> Self {
+        let mut site = Self::from_guide(&[]);
+        site.put(0, "rule", &fields(text));
+        site
+    }
+
+    pub(super) fn put(&mut self, minute: i64, name: &str, fields: &Value) {
+        let rule = Arc::new(parse(name, fields).unwrap());
+        self.rules.insert(rule.name.clone(), rule.clone());
+        self.engine.insert_rule(rule, Vec::new(), ms(minute));
+        self.seed(minute);
+    }
+
+    /// The gateway has been down since the last call.
+    pub(super) fn restart(&mut self, minute: i64) {
+        self.engine = new_engine();
+        for (name, rule) in &self.rules {
+            let own = self.stored.iter().filter(|(key, _)| key.0 == *name);
+            let states = own.map(|(key, bytes)| (key.1.clone(), bytes.clone())).collect();
+            self.engine.insert_rule(rule.clone(), states, ms(minute));
+        }
+        self.seed(minute);
+    }
+
+    fn seed(&mut self, minute: i64) {
+        let stored = self.current.values().map(|report| Report { origin: Freshness::Stored, ..report.clone() });
+        let inputs: Vec<_> =
+            stored.map(|report| TimedEvent { at_ms: ms(minute), event: Event::Report(report) }).collect();
+        self.process(&inputs, ms(minute));
+    }
+
+    pub(super) fn process(&mut self, inputs: &[TimedEvent], until_ms: i64) {
+        let outcome = self.engine.process(inputs, until_ms, &mut self.evaluator).now_or_never().unwrap();
+        assert!(self.engine.next_wake_ms().is_none_or(|wake_ms| wake_ms > until_ms));
+        self.firings.extend(outcome.firings);
+        self.faults.extend(outcome.faults);
+        for change in self.engine.take_changes() {
+            self.writes += 1;
+            self.stored.insert((change.rule, change.instance), change.bytes);
+        }
+        self.stored.retain(|_, bytes| !bytes.is_empty());
+    }
+
+    pub(super) fn send(&mut self, minute: i64, event: Event) {
+        self.process(&[TimedEvent { at_ms: ms(minute), event }], ms(minute));
+    }
+
+    pub(super) fn deliver(&mut self, minute: i64, report: Report) {
+        self.current.insert((report.device.clone(), report.values[0].0.clone()), report.clone());
+        self.send(minute, Event::Report(report));
+    }
+
+    /// Delivers live readings, each at its minute.
+    pub(super) fn read<V: Into<Value> + Copy>(&mut self, address: &str, readings: &[(i64, V)]) {
+        for &(minute, value) in readings {
+            self.deliver(minute, report(minute, address, value, Freshness::Live));
+        }
+    }
+
+    /// Ends a command for the device's `POWER`.
+    pub(super) fn finish(&mut self, minute: i64, rule: &str, device: &str, is_on: bool, result: CommandResult) {
+        let target = ValueRef::new(device, "POWER");
+        let to = DeviceValue::OnOff(is_on);
+        self.send(minute, Event::CommandFinished { rule: rule.into(), instance: "".into(), target, to, result });
+    }
+
+    pub(super) fn status(&self, minute: i64, rule: &str) -> Value {
+        json!(self.engine.status(rule, ms(minute), 10).unwrap())
+    }
+
+    /// Runs until `minute`, and checks the effects since the last check.
+    #[track_caller]
+    pub(super) fn expect(&mut self, minute: i64, expected: &[&str]) {
+        self.process(&[], ms(minute));
+        let mut lines = Vec::new();
+        for firing in self.firings.drain(..) {
+            let minute = (firing.time_ms - START_MS) / MINUTE_MS;
+            lines.extend(firing.effects.iter().map(|effect| format!("{minute} {}", describe(effect))));
+        }
+        assert_eq!(lines, expected);
+    }
+}
+
+fn describe(effect: &Effect) -> String {
+    match effect {
+        Effect::Set { target, to, .. } => format!("{} {to}", target.device),
+        Effect::Store { target, to, .. } => format!("{}={to}", target.value),
+        Effect::Publish { topic, payload, .. } => format!("{topic} {payload}"),
+        Effect::Alarm { device, kind, .. } if kind.starts_with("rule-command:") => format!("{device} failed"),
+        Effect::Alarm { severity, text, .. } => format!("{} {text}", severity.as_str()),
+        Effect::ClearAlarm { kind, .. } => format!("clear {kind}"),
+        Effect::Event { text, .. } => text.clone(),
+    }
+}

@@ -1,0 +1,57 @@
+//! Reads the stored values with which rules start. Rules store no values of their own, because that would be a further
+//! write for each reading.
+
+use std::collections::BTreeSet;
+
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_core::devices::{status, value_names};
+use tidegate_core::error::ApiError;
+use tidegate_core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
+use tidegate_core::reported::{Arrival, ValueReport};
+use tidegate_plugin::DeviceValue;
+
+use super::watched::WatchedValues;
+
+/// Few enough for the limit on the values of one read.
+const DEVICES_PER_READ: usize = 32;
+
+/// Returns a report for each watched value, oldest first. One that lies deep in its device's history may be missing.
+pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) -> Result<Vec<ValueReport>, ApiError> {
+    let mut reports = Vec::new();
+    for devices in watched_devices(app, tenant, watched).await?.chunks(DEVICES_PER_READ) {
+        let found = status::current_values(app, devices).await?;
+        for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(found) {
+            let watch = watched.of_device(&app.inventory, device);
+            values.retain(|value| watch.contains(&value.name().to_string()));
+            reports.extend(values.iter().filter_map(|value| to_report(device, value)));
+        }
+    }
+    reports.sort_by_key(|report| report.time_ms);
+    Ok(reports)
+}
+
+fn to_report(device: u64, current: &CurrentValue) -> Option<ValueReport> {
+    let value = match &current.data {
+        ValueData::Number(number) => DeviceValue::Number(number.as_f64()?),
+        ValueData::Discrete(value) => value.into(),
+    };
+    let values = vec![(current.name().to_string().into(), value)];
+    Some(ValueReport { device, time_ms: current.time_ms, arrival: Arrival::default(), values })
+}
+
+async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) -> sqlx::Result<Vec<u64>> {
+    let mut devices: BTreeSet<u64> = watched.by_id.keys().copied().collect();
+    let mut connection = app.long_reads.begin_step().await?;
+    if !watched.by_external_id.is_empty() {
+        let sql = "SELECT object FROM external_id WHERE tenant = ? AND value IN (SELECT value FROM json_each(?))";
+        let ids: serde_json::Value = watched.by_external_id.keys().map(|id| &**id).collect();
+        let query = sqlx::query_scalar::<_, u64>(sql).bind(tenant.as_str()).bind(ids.to_string());
+        devices.extend(query.fetch_all(&mut *connection).await?);
+    }
+    if let Some(wildcards) = &watched.of_every_device {
+        let names: Vec<&str> = wildcards.names.iter().map(|name| &**name).collect();
+        devices.extend(value_names::devices_with(&mut *connection, &names).await?);
+    }
+    Ok(devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect())
+}

@@ -1,0 +1,112 @@
+//! Changes a tenant's rules and site settings. An edit is a step, so it is committed with what it causes, such as the
+//! clearing of a deleted rule's alarms.
+
+use std::sync::Arc;
+
+use tidegate_core::error::ApiError;
+use tidegate_core::mixed_batch::store_reaction;
+use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_store::WriteEffect;
+
+use super::actions::switches_on;
+use super::rule_set::{Definition, RuleSet, load_plugin};
+use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
+use crate::calendar::{Calendar, SiteSettings};
+use crate::spec::{Name, Rule, RuleSpec};
+
+impl TenantRules {
+    pub(super) async fn edit_rules(&self, puts: Vec<(String, RuleSpec)>, deletes: Vec<String>) -> Result<(), ApiError> {
+        let _edit_guard = self.edit_lock.lock().await;
+        let mut set = RuleSet::clone(&self.committed());
+        let mut changed = Vec::new();
+        for name in deletes {
+            if let Some((name, _)) = set.definitions.remove_entry(name.as_str()) {
+                changed.push(name);
+            }
+        }
+        // The instances stay configured until the step takes them over.
+        let mut plugins = Vec::new();
+        for (name, mut spec) in puts {
+            plugins
+                .extend(load_plugin(&self.context.app, self.tenant(), LoadMode::Strict, spec.plugin.as_mut()).await?);
+            if set.definitions.get(name.as_str()).is_some_and(|existing| *existing.spec == spec) {
+                continue;
+            }
+            let rule = Arc::new(Rule::new(&name, &spec)?);
+            changed.push(rule.name.clone());
+            set.definitions.insert(rule.name.clone(), Definition::new(spec, Ok(rule)));
+        }
+        if changed.is_empty() { Ok(()) } else { self.replace(Arc::new(set), &changed).await }
+    }
+
+    pub(super) async fn edit_settings(&self, settings: SiteSettings) -> Result<(), ApiError> {
+        let _edit_guard = self.edit_lock.lock().await;
+        let calendar = Calendar::new(&settings)?;
+        let definitions = self.committed().definitions.clone();
+        self.replace(Arc::new(RuleSet { settings, calendar, definitions }), &[]).await
+    }
+
+    async fn replace(&self, after: Arc<RuleSet>, changed: &[Name]) -> Result<(), ApiError> {
+        let before = self.committed();
+        self.reserve(&before, &after, changed).await?;
+        let mut steps = self.steps.lock().await;
+        let result = self.commit_edit(&mut steps, &before, &after, changed).await;
+        let committed = if result.is_ok() { after } else { before };
+        if !self.stop.is_cancelled() {
+            self.context.count_rules(self.tenant(), &committed);
+        }
+        self.publish(PublishedRules::new(committed, None));
+        result
+    }
+
+    /// Claims the capacity and the plugins that the edit needs, and starts to watch its values.
+    async fn reserve(&self, before: &Arc<RuleSet>, after: &Arc<RuleSet>, changed: &[Name]) -> Result<(), ApiError> {
+        let app = &self.context.app;
+        let tenant = self.tenant();
+        let _subscription_guard = app.subscription_lock.lock().await;
+        let plugins: Vec<_> =
+            changed.iter().filter_map(|name| after.definitions.get(name)?.spec.plugin.as_ref()).collect();
+        let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
+        loader.ensure_not_deleted(plugins).await?;
+        self.context.check_growth(tenant, before, after)?;
+        self.context.count_rules(tenant, after);
+        self.publish(PublishedRules::new(before.clone(), Some(after.clone())));
+        Ok(())
+    }
+
+    fn publish(&self, published: PublishedRules) {
+        // Freeing many rules takes a while, so it happens after the lock is released.
+        let _previous = std::mem::replace(&mut *self.published.write(), published);
+    }
+
+    async fn commit_edit(
+        &self,
+        steps: &mut StepState,
+        before: &RuleSet,
+        after: &RuleSet,
+        changed: &[Name],
+    ) -> Result<(), ApiError> {
+        // New rules start from the stored values, which must include those that were queued while nobody watched them.
+        self.flush(steps).await?;
+        let mut live = self.begin_step(steps).await?;
+        live.edit(before, after, changed).await?;
+        // This precedes the commit, so that a restart does not find the "on" of a rule that is gone.
+        let ended = changed.iter().filter(|name| !live.engine.has_rule(name));
+        for rule in ended.filter_map(|name| before.definitions.get(name)?.active()) {
+            self.context.commands.cancel_of_rule(self.tenant(), &rule.name, |command| !switches_on(rule, command));
+        }
+        let mut rows = vec![after.site_statement(self.tenant(), self.site_id)];
+        rows.extend(changed.iter().map(|name| after.rule_statement(self.tenant(), name)));
+        let mut request = own_request();
+        // A rule can be corrected, disabled and deleted in a full store.
+        if after.definitions.len() > before.definitions.len() {
+            request.change.effect = WriteEffect::Grows;
+        }
+        let reaction = self.finish_step(steps, live, after, rows, &mut request).await?;
+        let stored = store_reaction(&self.context.app, &self.caller, request, reaction).await;
+        if stored.is_err() {
+            steps.live = None;
+        }
+        stored
+    }
+}

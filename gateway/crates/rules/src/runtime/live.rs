@@ -1,0 +1,306 @@
+//! The state of a tenant's rules in memory, and the step that advances it. After an error, it must be loaded again.
+
+use std::collections::{BTreeSet, HashMap};
+use std::mem;
+use std::sync::Arc;
+
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::{rule_faults, rule_firings};
+use tidegate_core::App;
+use tidegate_core::error::ApiError;
+use tidegate_core::reported::{Arrival, ValueReport};
+use tidegate_engine::subscription_plugin_loader::LoadMode;
+use tidegate_engine::writer::WriteError;
+use tidegate_input::command::{CommandState, RuleResult};
+use tidegate_plugin::RuleMode;
+
+use super::actions::{StagedActions, finished_event};
+use super::context::RuleContext;
+use super::devices::KnownDevices;
+use super::firings::{ActionOutcome, FiringRecord};
+use super::rule_set::{Definition, RuleSet, load_plugin};
+use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
+use super::watched::WatchedValues;
+use super::{current_values, firing_times};
+use crate::logic::{Cause, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent};
+use crate::spec::{Name, Rule};
+
+/// A refused `set` goes back to its rule within the step. If that causes further refusals, they wait for the next one.
+const MAX_ROUNDS: usize = 4;
+
+#[derive(Clone, Copy, PartialEq)]
+struct ClockState {
+    /// The sum of the wall clock's jumps, including those between two runs.
+    offset_ms: i64,
+    is_set: bool,
+}
+
+/// Returns the wall time and the state of the clock, with no jump between them.
+fn read_clock(app: &App) -> (i64, ClockState) {
+    loop {
+        let offset_ms = app.topics.to_wall_ms(0);
+        let is_set = app.clock.unset_system_ms().is_none();
+        let now_ms = app.clock.now_ms();
+        if app.topics.to_wall_ms(0) == offset_ms {
+            return (now_ms, ClockState { offset_ms, is_set });
+        }
+    }
+}
+
+fn limits(context: &RuleContext, tenant: &Tenant) -> Limits {
+    Limits {
+        instances: context.instances.allowance(tenant),
+        timers: context.timers.allowance(tenant),
+        firings_per_minute: context.app.config.rules.firings_per_minute,
+    }
+}
+
+pub(super) struct LiveRules {
+    context: Arc<RuleContext>,
+    tenant: Tenant,
+    pub(super) engine: RuleEngine,
+    evaluator: SandboxEvaluator,
+    pub(super) states: StateStore,
+    devices: KnownDevices,
+    clock: ClockState,
+    /// What the next step shows to the engine.
+    pub(super) events: Vec<Event>,
+    /// The commands of users and uplinks, which the next step turns into events.
+    pub(super) manual_sets: Vec<ValueReport>,
+    /// What the engine has decided outside a step, for removed rules and devices.
+    firings: Vec<Firing>,
+    /// By rule, why an action of its last firing has failed. The engine knows that only of a `set`.
+    pub(super) failed_actions: HashMap<Name, String>,
+}
+
+impl LiveRules {
+    pub(super) async fn load(
+        context: &Arc<RuleContext>,
+        tenant: &Tenant,
+        site_id: u64,
+        set: &RuleSet,
+    ) -> Result<Self, ApiError> {
+        let app = &context.app;
+        let mut states = StateStore::load(&app.store, site_id).await?;
+        let mut instances = states.instances();
+        let addresses: BTreeSet<Name> = instances.values().flatten().map(|(address, _)| address.clone()).collect();
+        // The rules start on the clock with which they were stored, and then follow its jumps since.
+        let (now_ms, clock) = read_clock(app);
+        let offset_ms = states.clock_offset_ms().unwrap_or(clock.offset_ms);
+        states.set_clock_offset_ms(offset_ms);
+        let mut engine = RuleEngine::new(set.calendar.clone(), limits(context, tenant), clock.is_set);
+        for rule in set.active() {
+            let stored = instances.remove(&rule.name).unwrap_or_default();
+            engine.insert_rule(rule.clone(), stored, now_ms - clock.offset_ms + offset_ms);
+        }
+        let mut live = Self {
+            context: context.clone(),
+            tenant: tenant.clone(),
+            engine,
+            evaluator: SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Live),
+            states,
+            devices: KnownDevices::default(),
+            clock: ClockState { offset_ms, ..clock },
+            events: Vec::new(),
+            manual_sets: Vec::new(),
+            firings: Vec::new(),
+            failed_actions: HashMap::new(),
+        };
+        for address in addresses {
+            if !address.is_empty() && !live.devices.is_current(app, tenant, &address).await? {
+                live.remove_device(&address);
+            }
+        }
+        let rules: Vec<_> = set.active().collect();
+        live.prepare(&rules).await?;
+        Ok(live)
+    }
+
+    /// Returns the time, after informing the engine of any change of the clock.
+    fn sync_clock(&mut self) -> i64 {
+        let (now_ms, clock) = read_clock(&self.context.app);
+        if clock != self.clock {
+            self.engine.clock_changed(clock.offset_ms - self.clock.offset_ms, clock.is_set, now_ms);
+            self.states.set_clock_offset_ms(clock.offset_ms);
+            self.clock = clock;
+        }
+        now_ms
+    }
+
+    /// Loads the plugins and current values of rules that have just been inserted.
+    async fn prepare(&mut self, rules: &[&Arc<Rule>]) -> Result<(), ApiError> {
+        let app = &self.context.app;
+        for rule in rules {
+            let plugin = load_plugin(app, &self.tenant, LoadMode::Lenient, rule.plugin.clone().as_mut()).await;
+            let plugin = plugin.unwrap_or_else(|error| {
+                tracing::error!(%error, rule = &*rule.name, "the plugin of a rule cannot be loaded");
+                None
+            });
+            self.evaluator.set_plugin(&rule.name, plugin);
+        }
+        let watched = WatchedValues::new(rules.iter().copied());
+        for report in current_values::load(app, &self.tenant, &watched).await? {
+            let report = self.devices.address_report(app, &self.tenant, report, Freshness::Stored).await?;
+            self.events.push(Event::Report(report));
+        }
+        Ok(())
+    }
+
+    /// Changes from one set to another, which differ only in their settings and the named rules.
+    pub(super) async fn edit(&mut self, before: &RuleSet, after: &RuleSet, names: &[Name]) -> Result<(), ApiError> {
+        let now_ms = self.sync_clock();
+        if before.calendar != after.calendar {
+            self.engine.set_calendar(after.calendar.clone(), now_ms);
+        }
+        let mut inserted = Vec::new();
+        for name in names {
+            self.failed_actions.remove(name);
+            if let Some(rule) = after.definitions.get(name).and_then(Definition::active) {
+                self.engine.insert_rule(rule.clone(), Vec::new(), now_ms);
+                inserted.push(rule);
+            } else {
+                self.firings.extend(self.engine.remove_rule(name, now_ms));
+                self.evaluator.set_plugin(name, None);
+            }
+            if !after.definitions.contains_key(name) {
+                self.states.remove_firings(name);
+            }
+        }
+        self.prepare(&inserted).await
+    }
+
+    pub(super) async fn add_reports(&mut self, reports: Vec<ValueReport>) -> Result<(), ApiError> {
+        for report in reports {
+            let origin = match report.arrival {
+                // Discovery reads old retained states again at each scan, so they only fill gaps.
+                Arrival { skips_history: true, .. } => Freshness::Stored,
+                Arrival { is_retained: true, .. } => Freshness::Retained,
+                Arrival { is_late: true, .. } => Freshness::Late,
+                _ => Freshness::Live,
+            };
+            let report = self.devices.address_report(&self.context.app, &self.tenant, report, origin).await?;
+            self.events.push(Event::Report(report));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_result(&mut self, result: &RuleResult) {
+        if let Some(event) = finished_event(result) {
+            self.events.push(event);
+            return;
+        }
+        if result.state == CommandState::Failed && self.engine.has_rule(&result.rule) {
+            self.note_failed_action(result.rule.as_str().into(), result.reason.as_deref().unwrap_or_default());
+        }
+        // A publication has no operation in which to look up its result later.
+        let outcome = ActionOutcome { command: None, result: Some(result.state), reason: result.reason.clone() };
+        self.states.set_outcome(&result.rule, result.id, &outcome);
+    }
+
+    pub(super) async fn forget_removed_devices(&mut self) -> Result<(), ApiError> {
+        for address in self.devices.take_removed(&self.context.app, &self.tenant).await? {
+            self.remove_device(&address);
+        }
+        Ok(())
+    }
+
+    pub(super) fn secure_blind_instances(&mut self) {
+        let now_ms = self.sync_clock();
+        self.engine.secure_blind_instances(now_ms);
+    }
+
+    fn remove_device(&mut self, address: &str) {
+        let now_ms = self.sync_clock();
+        self.firings.extend(self.engine.remove_device(address, now_ms));
+    }
+
+    /// Runs the events and the timers that are due, and stages all that follows from them.
+    pub(super) async fn step(&mut self, set: &RuleSet, actions: &mut StagedActions<'_>) -> Result<(), ApiError> {
+        let now_ms = self.sync_clock();
+        self.engine.set_limits(limits(&self.context, &self.tenant));
+        for command in mem::take(&mut self.manual_sets) {
+            let command =
+                self.devices.address_report(&self.context.app, &self.tenant, command, Freshness::Live).await?;
+            self.events.push(Event::ManualSet(command));
+        }
+        for _ in 0..MAX_ROUNDS {
+            let firings = self.decide(now_ms).await?;
+            let outcomes = actions.stage(&firings).await?;
+            let mut fired: Vec<_> = firings.into_iter().zip(outcomes).collect();
+            // A deleted rule still clears its alarms, but leaves no record.
+            fired.retain(|(firing, _)| set.definitions.contains_key(&firing.rule));
+            for (firing, outcomes) in &fired {
+                self.note_failures(firing, outcomes, actions).await;
+            }
+            self.record(fired);
+            if self.events.is_empty() {
+                break;
+            }
+        }
+        for change in self.engine.take_changes() {
+            self.states.set_instance(change);
+        }
+        self.states.write(&mut actions.request.change.statements);
+        let (instances, timers) = self.engine.usage();
+        self.context.instances.set_used(&self.tenant, instances);
+        self.context.timers.set_used(&self.tenant, timers);
+        Ok(())
+    }
+
+    async fn decide(&mut self, now_ms: i64) -> Result<Vec<Firing>, WriteError> {
+        let inputs: Vec<_> =
+            mem::take(&mut self.events).into_iter().map(|event| TimedEvent { at_ms: now_ms, event }).collect();
+        let outcome = self.engine.process(&inputs, now_ms, &mut self.evaluator).await;
+        if outcome.is_interrupted {
+            return Err(WriteError::Stopping);
+        }
+        for reason in outcome.faults {
+            rule_faults(reason).increment(1);
+        }
+        self.firings.extend(outcome.firings);
+        Ok(mem::take(&mut self.firings))
+    }
+
+    async fn note_failures(&mut self, firing: &Firing, outcomes: &[ActionOutcome], actions: &mut StagedActions<'_>) {
+        if !firing.effects.is_empty() {
+            self.failed_actions.remove(&firing.rule);
+        }
+        for (effect, outcome) in firing.effects.iter().zip(outcomes) {
+            let Some(reason) = &outcome.reason else { continue };
+            if let Effect::Set { target, to, .. } = effect
+                && firing.cause != Cause::Removed
+            {
+                rule_faults("action").increment(1);
+                self.events.push(actions.refusal(firing, target, to, reason).await);
+            } else {
+                self.note_failed_action(firing.rule.clone(), reason);
+            }
+        }
+    }
+
+    fn note_failed_action(&mut self, rule: Name, reason: &str) {
+        rule_faults("action").increment(1);
+        self.failed_actions.insert(rule, format!("an action has failed: {reason}"));
+    }
+
+    fn record(&mut self, mut fired: Vec<(Firing, Vec<ActionOutcome>)>) {
+        fired.sort_by(|(first, _), (second, _)| first.rule.cmp(&second.rule));
+        for of_rule in fired.chunk_by(|(first, _), (second, _)| first.rule == second.rule) {
+            rule_firings().increment(of_rule.len() as u64);
+            for (firing, _) in of_rule {
+                // A rule that only computes values fires with every reading, and its result has a history of its own.
+                if firing.effects.iter().any(|effect| !matches!(effect, Effect::Store { .. })) {
+                    self.states.add_firing_time(&firing.rule, &firing_times::encode(firing));
+                }
+            }
+            // In a burst, do not render the firings that the later ones displace.
+            for (firing, outcomes) in &of_rule[of_rule.len().saturating_sub(MAX_FIRINGS_PER_RULE)..] {
+                let mut record = FiringRecord::new(firing);
+                for (action, outcome) in record.actions.iter_mut().zip(outcomes) {
+                    action.outcome = outcome.clone();
+                }
+                self.states.add_firing(&firing.rule, &record);
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Passes reported values to the commands that they may confirm, and to the rules that use them.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tidegate_base::message::Tenant;
+use tidegate_core::discrete::ONLINE;
+use tidegate_core::error::ApiError;
+use tidegate_core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
+use tidegate_engine::pipeline::PipelineRequest;
+use tidegate_plugin::DeviceValue;
+
+use super::registry::Rules;
+use super::tenant::Notification;
+use super::watched::{DeviceWatch, WatchedValues};
+use crate::logic::{Event, alarm_owner};
+
+impl Rules {
+    fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
+        Some(self.of_tenant(tenant)?.published.read().watched.clone())
+    }
+
+    fn watch_of<'a>(&self, watched: Option<&'a WatchedValues>, device: u64) -> Option<DeviceWatch<'a>> {
+        Some(watched?.of_device(&self.context.app.inventory, device)).filter(|watch| !watch.is_empty())
+    }
+
+    fn confirm_commands(&self, device: u64, values: ReportedValues<'_>) {
+        let Some(report) = values.extract(device, |_| true).filter(|report| !report.arrival.is_retained) else {
+            return;
+        };
+        for (name, value) in &report.values {
+            self.context.commands.observe(device, name, value, report.arrival.received_ms);
+        }
+    }
+}
+
+impl ValueObserver for Rules {
+    fn awaits(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> bool {
+        let watched = self.watched(tenant);
+        for (device, values) in reported {
+            let watch = self.watch_of(watched.as_deref(), device);
+            let used = watch.and_then(|watch| values.extract(device, |name| watch.contains(name)));
+            if used.is_some() || self.context.commands.awaits(device) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn observe(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> Vec<ValueReport> {
+        let watched = self.watched(tenant);
+        let mut reports = Vec::new();
+        for (device, values) in reported {
+            if self.context.commands.awaits(device) {
+                self.confirm_commands(device, values);
+            }
+            if let Some(watch) = self.watch_of(watched.as_deref(), device) {
+                // One value, whichever it is, shows that a target's device is back.
+                let mut needs_any = watch.is_target();
+                reports.extend(values.extract(device, |name| {
+                    std::mem::take(&mut needs_any) || watch.contains(name) || (watch.is_target() && name == ONLINE)
+                }));
+            }
+        }
+        merge_by_message(&mut reports);
+        reports
+    }
+
+    fn react<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        reports: Vec<ValueReport>,
+        request: &'a mut PipelineRequest,
+    ) -> BoxFuture<'a, Result<Reaction, ApiError>> {
+        let reacting = async move {
+            match self.of_tenant(tenant) {
+                Some(rules) => rules.react(reports, request).await,
+                None => Ok(Reaction::default()),
+            }
+        };
+        reacting.boxed()
+    }
+
+    fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue) {
+        if let Some(rules) = self.of_tenant(tenant) {
+            let time_ms = self.context.app.clock.now_ms();
+            let values = vec![(name.into(), value.clone())];
+            rules.notify(Notification::ManualSet(ValueReport { device, time_ms, values, arrival: Arrival::default() }));
+        }
+    }
+
+    fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str) {
+        if let Some((rule, instance)) = alarm_owner(kind)
+            && let Some(rules) = self.of_tenant(tenant)
+        {
+            rules.notify(Notification::Event(Event::Acknowledged { rule: rule.into(), instance: instance.into() }));
+        }
+    }
+}
+
+/// Restores the order of the messages, and joins the numbers and discrete values of each. Otherwise a rule would see a
+/// combination that the device has never reported.
+fn merge_by_message(reports: &mut Vec<ValueReport>) {
+    let key = |report: &ValueReport| (report.arrival.sequence, report.time_ms, report.device);
+    reports.sort_by_key(key);
+    reports.dedup_by(|later, earlier| {
+        let is_same_message = key(later) == key(earlier);
+        if is_same_message {
+            // An on/off value can come with its number, which is meant for outputs.
+            for (name, _) in later.values.iter().filter(|(_, value)| matches!(value, DeviceValue::OnOff(_))) {
+                earlier.values.retain(|(other, value)| other != name || !matches!(value, DeviceValue::Number(_)));
+            }
+            earlier.values.append(&mut later.values);
+        }
+        is_same_message
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn on_off_value_and_its_number_are_one_arrival() {
+        let report = |name: &str, value| {
+            let values = vec![(name.into(), value)];
+            ValueReport { device: 1, time_ms: 1, arrival: Arrival::default(), values }
+        };
+        let mut reports = vec![
+            report("relay", DeviceValue::Number(1.0)),
+            report("power", DeviceValue::Number(40.0)),
+            report("relay", DeviceValue::OnOff(true)),
+        ];
+        merge_by_message(&mut reports);
+        let values: Vec<_> = reports[0].values.iter().map(|(_, value)| value.clone()).collect();
+        assert_eq!(values, [DeviceValue::Number(40.0), DeviceValue::OnOff(true)]);
+    }
+}

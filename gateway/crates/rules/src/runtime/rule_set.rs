@@ -1,0 +1,121 @@
+//! The rules and site settings of a tenant, as users have written them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::TryStreamExt as _;
+use sqlx::SqlitePool;
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_core::error::ApiError;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_plugin::{PluginInstance, World};
+use tidegate_store::{Statement, Value};
+
+use crate::calendar::{Calendar, SiteSettings};
+use crate::spec::{Name, Rule, RuleSpec};
+
+/// One stored rule.
+#[derive(Clone)]
+pub(super) struct Definition {
+    pub(super) spec: Arc<RuleSpec>,
+    /// An error if the stored rule is no longer valid. It can then still be read, replaced and deleted.
+    pub(super) rule: Result<Arc<Rule>, Arc<str>>,
+    /// The size of its JSON.
+    bytes: usize,
+}
+
+impl Definition {
+    pub(super) fn new(spec: RuleSpec, rule: Result<Arc<Rule>, Arc<str>>) -> Self {
+        Self { bytes: json(&spec).len(), spec: Arc::new(spec), rule }
+    }
+
+    /// The rule, if it is valid and enabled.
+    pub(super) fn active(&self) -> Option<&Arc<Rule>> {
+        self.rule.as_ref().ok().filter(|rule| rule.enabled)
+    }
+}
+
+/// An edit replaces the whole set, so readers need no lock.
+#[derive(Clone, Default)]
+pub(super) struct RuleSet {
+    pub(super) settings: SiteSettings,
+    pub(super) calendar: Calendar,
+    pub(super) definitions: BTreeMap<Name, Definition>,
+}
+
+impl RuleSet {
+    /// Reads a tenant's rules. An unusable row does not keep the others, or the gateway, from starting.
+    pub(super) async fn load(store: &SqlitePool, tenant: &Tenant, settings: &str) -> sqlx::Result<Self> {
+        let mut set = Self::default();
+        if let Err(error) = set.restore_settings(settings) {
+            tracing::error!(%error, %tenant, "the stored site settings are unusable; rules use UTC until you set them");
+        }
+        let query = sqlx::query_as::<_, (String, String)>("SELECT name, spec FROM rule WHERE tenant = ?");
+        let mut rows = query.bind(tenant.as_str()).fetch(store);
+        while let Some((name, spec)) = rows.try_next().await? {
+            match serde_json::from_str::<RuleSpec>(&spec) {
+                Ok(spec) => {
+                    let rule = Rule::new(&name, &spec).map(Arc::new).map_err(|error| error.to_string().into());
+                    set.definitions.insert(name.into(), Definition::new(spec, rule));
+                }
+                Err(error) => tracing::error!(%error, %tenant, name, "a stored rule is damaged; write it again"),
+            }
+        }
+        Ok(set)
+    }
+
+    fn restore_settings(&mut self, json: &str) -> anyhow::Result<()> {
+        let settings = serde_json::from_str(json)?;
+        self.calendar = Calendar::new(&settings)?;
+        self.settings = settings;
+        Ok(())
+    }
+
+    pub(super) fn active(&self) -> impl Iterator<Item = &Arc<Rule>> {
+        self.definitions.values().filter_map(Definition::active)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.definitions.values().map(|definition| definition.bytes).sum()
+    }
+
+    /// Stores the settings. Like [`RuleSet::rule_statement`], it does nothing if the tenant has just been removed.
+    pub(super) fn site_statement(&self, tenant: &Tenant, site_id: u64) -> Statement {
+        let sql = "INSERT INTO rule_site(id, tenant, settings) SELECT ?1, ?2, ?3
+                   WHERE NOT EXISTS (SELECT 1 FROM tenant WHERE name = ?2 AND removed IS NOT NULL)
+                   ON CONFLICT(id) DO UPDATE SET settings = ?3";
+        let values =
+            vec![Value::Int(site_id.cast_signed()), Value::Text(tenant.to_string()), Value::Text(json(&self.settings))];
+        Statement { sql, values }
+    }
+
+    /// Stores the rule, or deletes it if it is not in the set.
+    pub(super) fn rule_statement(&self, tenant: &Tenant, name: &str) -> Statement {
+        let mut values = vec![Value::Text(tenant.to_string()), Value::Text(name.to_owned())];
+        let Some(definition) = self.definitions.get(name) else {
+            return Statement { sql: "DELETE FROM rule WHERE tenant = ? AND name = ?", values };
+        };
+        values.push(Value::Text(json(&*definition.spec)));
+        let sql = "INSERT INTO rule(tenant, name, spec) SELECT tenant, ?2, ?3 FROM rule_site WHERE tenant = ?1
+                   ON CONFLICT(tenant, name) DO UPDATE SET spec = ?3";
+        Statement { sql, values }
+    }
+}
+
+fn json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).expect("invariant: all keys are text")
+}
+
+/// Loads a rule's plugin, and fills in its version.
+pub(super) async fn load_plugin(
+    app: &App,
+    tenant: &Tenant,
+    mode: LoadMode,
+    plugin: Option<&mut PluginRef>,
+) -> Result<Option<PluginInstance>, ApiError> {
+    let Some(plugin) = plugin else { return Ok(None) };
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode };
+    Ok(Some(loader.load(World::Rule, plugin, 0, "plugin").await?))
+}

@@ -1,0 +1,172 @@
+//! What rules show of themselves: their states, timers, problems and last firings.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use serde::Serialize;
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_server::http::problem::Problem;
+use tokio::sync::MutexGuard;
+use tokio::time::timeout;
+
+use super::firing_times::FiringTimes;
+use super::firings::FiringRecord;
+use super::live::LiveRules;
+use super::registry::Rules;
+use super::rule_set::Definition;
+use super::tenant::{StepState, TenantRules};
+use crate::logic::RuleState;
+use crate::spec::{ActionKind, Name, Rule, Trigger};
+
+const MAX_LISTED_INSTANCES: usize = 100;
+/// A step can wait for a disk that hangs, which is when users need an answer most.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const NOT_LOADED: &str = "it is still starting, or waiting for the store";
+
+/// The status of one rule.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RuleStatus {
+    #[serde(flatten)]
+    state: RuleState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_fired: Option<String>,
+    /// Newest first. A summary has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    firings: Option<Vec<FiringRecord>>,
+}
+
+/// A tenant's rules between two steps.
+struct Snapshot<'a> {
+    steps: Option<MutexGuard<'a, StepState>>,
+    now_ms: i64,
+}
+
+impl<'a> Snapshot<'a> {
+    async fn take(rules: &'a TenantRules) -> Self {
+        let steps = timeout(STEP_TIMEOUT, rules.steps.lock()).await.ok();
+        Self { steps, now_ms: rules.context.app.clock.now_ms() }
+    }
+
+    fn live(&self) -> Option<&LiveRules> {
+        self.steps.as_ref()?.live.as_deref()
+    }
+
+    fn firings(&self, name: &str) -> impl Iterator<Item = FiringRecord> {
+        self.live().into_iter().flat_map(move |live| live.states.firings(name)).map(|(_, record)| record)
+    }
+
+    fn state(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleState {
+        let running = self.live().and_then(|live| live.engine.status(name, self.now_ms, max_instances));
+        let mut state = running.unwrap_or_else(|| match &definition.rule {
+            _ if !definition.spec.enabled => RuleState::without_instances("disabled", None),
+            Err(error) => RuleState::without_instances("failed", Some(error.to_string())),
+            Ok(_) => RuleState::without_instances("unknown", Some(NOT_LOADED.to_owned())),
+        });
+        state.problem = state.problem.or_else(|| self.live()?.failed_actions.get(name).cloned());
+        state
+    }
+
+    fn status(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleStatus {
+        let state = self.state(name, definition, max_instances);
+        let last_fired = self.firings(name).next().map(|firing| firing.time);
+        RuleStatus { state, last_fired, firings: None }
+    }
+}
+
+/// Such a rule fires with every reading, so its marks in a chart would only hide those of other rules.
+fn only_forwards(rule: &Rule) -> bool {
+    let is_unconditional = matches!(rule.trigger, Trigger::Arrival(_)) && rule.when.is_none() && rule.plugin.is_none();
+    is_unconditional
+        && rule
+            .actions
+            .iter()
+            .all(|action| matches!(action.kind, ActionKind::Publish { .. } | ActionKind::Store { .. }))
+}
+
+impl Rules {
+    /// The status of each rule that exists, without its instances and firings.
+    pub async fn summaries(&self, tenant: &Tenant, names: &[Name]) -> Vec<Option<RuleStatus>> {
+        let Some(rules) = self.of_tenant(tenant) else { return names.iter().map(|_| None).collect() };
+        let snapshot = Snapshot::take(&rules).await;
+        let set = rules.committed();
+        names.iter().map(|name| Some(snapshot.status(name, set.definitions.get(name)?, 0))).collect()
+    }
+
+    /// The complete status of a rule, with the current results of its commands.
+    pub async fn status(&self, tenant: &Tenant, name: &str) -> Result<Option<RuleStatus>, ApiError> {
+        let Some(rules) = self.of_tenant(tenant) else { return Ok(None) };
+        let snapshot = Snapshot::take(&rules).await;
+        let set = rules.committed();
+        let Some(definition) = set.definitions.get(name) else { return Ok(None) };
+        let status = snapshot.status(name, definition, MAX_LISTED_INSTANCES);
+        let mut firings: Vec<_> = snapshot.firings(name).collect();
+        drop(snapshot);
+
+        let outcomes: Vec<_> =
+            firings.iter_mut().flat_map(|firing| &mut firing.actions).map(|action| &mut action.outcome).collect();
+        let ids: Vec<u64> = outcomes.iter().filter_map(|outcome| outcome.command).collect();
+        let mut results = self.context.commands.states(tenant, &ids).await?;
+        for outcome in outcomes {
+            if let Some((state, reason)) = outcome.command.take().and_then(|id| results.remove(&id)) {
+                outcome.result = Some(state);
+                outcome.reason = reason;
+            }
+        }
+        Ok(Some(RuleStatus { firings: Some(firings), ..status }))
+    }
+
+    /// When the rules have fired that read or set one of `values`, which are `DEVICE/VALUE` as the rules write them.
+    pub async fn firing_times(
+        &self,
+        tenant: &Tenant,
+        values: &[&str],
+        range: Range<i64>,
+    ) -> Result<FiringTimes, ApiError> {
+        let mut times = FiringTimes::default();
+        let Some(rules) = self.of_tenant(tenant) else { return Ok(times) };
+        let set = rules.committed();
+        for (name, definition) in &set.definitions {
+            let Ok(rule) = &definition.rule else { continue };
+            if only_forwards(rule) {
+                continue;
+            }
+            let mut concerns_all_instances = false;
+            let mut instances = Vec::new();
+            for watched in rule.watches() {
+                for value in values {
+                    match value.strip_suffix(&*watched.value).and_then(|rest| rest.strip_suffix('/')) {
+                        Some(device) if watched.is_wildcard() => instances.push(device),
+                        device => concerns_all_instances |= device == Some(&*watched.device),
+                    }
+                }
+            }
+            if !concerns_all_instances && instances.is_empty() {
+                continue;
+            }
+            let stored = Snapshot::take(&rules).await.live().map(|live| live.states.firing_times(name));
+            let stored = stored.ok_or_else(|| Problem::unavailable("The rules are waiting for the store."))?;
+            times.add(name, &stored, &range, &|instance| concerns_all_instances || instances.contains(&instance));
+        }
+        Ok(times)
+    }
+
+    /// The tenant, name and problem of each rule that has one, in one tenant or in all.
+    pub async fn problems(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, String, String)> {
+        let mut problems = Vec::new();
+        for rules in self.all_tenants() {
+            if tenant.is_some_and(|tenant| tenant != rules.tenant()) {
+                continue;
+            }
+            let snapshot = Snapshot::take(&rules).await;
+            for (name, definition) in &rules.committed().definitions {
+                if let Some(problem) = snapshot.state(name, definition, 0).problem {
+                    problems.push((rules.tenant().clone(), name.to_string(), problem));
+                }
+            }
+        }
+        problems.sort();
+        problems
+    }
+}

@@ -1,0 +1,288 @@
+//! Validates the actions of a rule.
+
+use serde::{Deserialize, Serialize};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::time::duration::format_ms;
+use tidegate_input::command::MAX_TIMEOUT_MS;
+use tidegate_plugin::DeviceValue;
+
+use super::fields::{ActionSpec, MAX_ACTIONS, RuleSpec, Severity, parse_duration, refuse_combination, refuse_present};
+use super::template::TextTemplate;
+use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part, is_off};
+
+/// Gets the alarms and events that have no other device.
+pub(crate) const FALLBACK_DEVICE: &str = "tidegate-rules";
+const MAX_TEXT_CHARS: usize = 255;
+
+/// One of a rule's two lists of actions. A plugin's actions count as `then`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Branch {
+    Then,
+    Else,
+}
+
+impl Branch {
+    pub(crate) fn of(is_true: bool) -> Self {
+        if is_true { Self::Then } else { Self::Else }
+    }
+}
+
+/// The value that an action sets or stores.
+#[derive(Debug)]
+pub(crate) enum Operand {
+    Constant(DeviceValue),
+    /// An index into the rule's expressions.
+    Computed(usize),
+    FromPlugin,
+}
+
+#[derive(Debug)]
+pub(crate) enum ActionKind {
+    Set { target: ValueRef, to: Operand },
+    Publish { topic: TextTemplate, payload: TextTemplate },
+    Alarm { device: Name, severity: Severity, text: TextTemplate },
+    Event { device: Name, text: TextTemplate },
+    Store { target: ValueRef, to: Operand, unit: Option<String> },
+}
+
+/// What an action changes, for the check of its author's rights.
+#[derive(Debug, PartialEq)]
+pub enum Write<'a> {
+    /// The value is given if it is a constant.
+    Set(&'a ValueRef, Option<&'a DeviceValue>),
+    Store(&'a ValueRef),
+    /// A topic filter.
+    Publish(String),
+    Alarm,
+    Event,
+}
+
+#[derive(Debug)]
+pub struct Action {
+    /// Such as `then[0]` or `actions.heat`.
+    pub(crate) path: String,
+    pub branch: Branch,
+    pub(crate) kind: ActionKind,
+    pub after_ms: Option<i64>,
+    pub(crate) timeout_ms: Option<i64>,
+    /// Whether the branch has an earlier command for the same target, and no later one: the "off" of an off delay.
+    pub(crate) ends_sequence: bool,
+    /// Whether the branch has commands for the same target at other times.
+    pub(crate) is_in_sequence: bool,
+}
+
+impl Action {
+    /// The name by which a plugin chooses the action.
+    pub(crate) fn name(&self) -> &str {
+        self.path.strip_prefix("actions.").unwrap_or_default()
+    }
+
+    pub(crate) fn set_target(&self) -> Option<&ValueRef> {
+        match &self.kind {
+            ActionKind::Set { target, .. } => Some(target),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_computed(&self) -> bool {
+        let (ActionKind::Set { to, .. } | ActionKind::Store { to, .. }) = &self.kind else { return false };
+        matches!(to, Operand::Computed(_))
+    }
+
+    /// The target and the value of a `set` with `to`.
+    pub(crate) fn constant_set(&self) -> Option<(&ValueRef, &DeviceValue)> {
+        let ActionKind::Set { target, to: Operand::Constant(to) } = &self.kind else { return None };
+        Some((target, to))
+    }
+
+    pub(crate) fn switches_off(&self) -> bool {
+        !self.is_in_sequence && self.constant_set().is_some_and(|(_, to)| is_off(to))
+    }
+
+    /// What the action changes, with the path of the field that says so.
+    pub(super) fn write(&self) -> (String, Write<'_>) {
+        let (field, write) = match &self.kind {
+            ActionKind::Set { target, to: Operand::Constant(to) } => ("set", Write::Set(target, Some(to))),
+            ActionKind::Set { target, .. } => ("set", Write::Set(target, None)),
+            ActionKind::Publish { topic, .. } => ("publish", Write::Publish(topic.topic_filter())),
+            ActionKind::Alarm { .. } => ("alarm", Write::Alarm),
+            ActionKind::Event { .. } => ("event", Write::Event),
+            ActionKind::Store { target, .. } => ("store", Write::Store(target)),
+        };
+        (format!("{}.{field}", self.path), write)
+    }
+
+    fn has_same_target(&self, other: &Self) -> bool {
+        match (&self.kind, &other.kind) {
+            (ActionKind::Set { target, .. }, ActionKind::Set { target: other, .. }) => target == other,
+            (ActionKind::Publish { topic, .. }, ActionKind::Publish { topic: other, .. }) => topic == other,
+            _ => false,
+        }
+    }
+}
+
+/// Parses the actions of one rule, and collects its expressions.
+pub(super) struct ActionParser<'a> {
+    spec: &'a RuleSpec,
+    sources: &'a [ValueSource],
+    /// The rule's own device, for `{device}`, alarms and events.
+    pub(crate) device: Option<Name>,
+    /// The path and the source of each expression.
+    pub(crate) expressions: Vec<(String, &'a str)>,
+}
+
+impl<'a> ActionParser<'a> {
+    pub(super) fn new(spec: &'a RuleSpec, sources: &'a [ValueSource]) -> Self {
+        let target_device = |action: &ActionSpec| {
+            let target = action.set.as_ref().or(action.store.as_ref())?;
+            Some(ValueRef::parse("", target, action.device.as_deref()).ok()?.device)
+        };
+        let device = match sources.iter().find(|source| source.address.is_wildcard()).or(sources.first()) {
+            Some(source) => Some(source.address.device.clone()),
+            None => spec.then.iter().chain(&spec.otherwise).chain(spec.actions.values()).find_map(target_device),
+        };
+        Self { spec, sources, device, expressions: Vec::new() }
+    }
+
+    /// Returns the index of the expression.
+    pub(super) fn add_expression(&mut self, path: &str, source: &'a str) -> usize {
+        self.expressions.push((path.to_owned(), source));
+        self.expressions.len() - 1
+    }
+
+    pub(super) fn parse_all(&mut self) -> Result<Vec<Action>, InvalidInput> {
+        let spec = self.spec;
+        if spec.actions.len() > MAX_ACTIONS {
+            return Err(InvalidInput::new("actions", format!("must have at most {MAX_ACTIONS} entries")));
+        }
+        let mut actions = Vec::with_capacity(spec.then.len() + spec.otherwise.len() + spec.actions.len());
+        for (field, branch, list) in [("then", Branch::Then, &spec.then), ("else", Branch::Else, &spec.otherwise)] {
+            for (index, action) in list.iter().enumerate() {
+                let path = format!("{field}[{index}]");
+                actions.push(self.parse(&path, branch, action).map_err(|error| error.within(&path))?);
+            }
+        }
+        mark_sequences(&mut actions);
+        for (name, action) in &spec.actions {
+            check_address_part("actions", name)?;
+            let path = format!("actions.{name}");
+            actions.push(self.parse(&path, Branch::Then, action).map_err(|error| error.within(&path))?);
+        }
+        if actions.is_empty() {
+            let field = if spec.plugin.is_some() { "actions" } else { "then" };
+            return Err(InvalidInput::new(field, "needs an action, such as { set = \"fan/POWER\", to = true }"));
+        }
+        Ok(actions)
+    }
+
+    fn parse(&mut self, path: &str, branch: Branch, spec: &'a ActionSpec) -> Result<Action, InvalidInput> {
+        let kind = self.parse_kind(path, spec)?;
+        check_fields(spec)?;
+        let timeout_ms = parse_duration("timeout", &spec.timeout)?;
+        if timeout_ms > Some(MAX_TIMEOUT_MS) {
+            return Err(InvalidInput::new("timeout", format!("must be at most {}", format_ms(MAX_TIMEOUT_MS))));
+        }
+        let after_ms = parse_duration("after", &spec.after)?;
+        let path = path.to_owned();
+        Ok(Action { path, branch, kind, after_ms, timeout_ms, ends_sequence: false, is_in_sequence: false })
+    }
+
+    fn parse_kind(&mut self, path: &str, spec: &'a ActionSpec) -> Result<ActionKind, InvalidInput> {
+        if let Some(target) = &spec.set {
+            Ok(ActionKind::Set { target: self.target("set", target, spec)?, to: self.operand(path, spec)? })
+        } else if let Some(target) = &spec.store {
+            let target = self.target("store", target, spec)?;
+            Ok(ActionKind::Store { target, to: self.operand(path, spec)?, unit: spec.unit.clone() })
+        } else if let Some(topic) = &spec.publish {
+            let topic = self.check_template("publish", TextTemplate::topic(topic, self.sources))?;
+            let payload = TextTemplate::payload(spec.payload.as_deref().unwrap_or_default(), self.sources);
+            Ok(ActionKind::Publish { topic, payload: self.check_template("payload", payload)? })
+        } else if let Some(text) = &spec.alarm {
+            let text = self.check_template("alarm", TextTemplate::text(text, self.sources))?;
+            let severity = spec.severity.unwrap_or(Severity::Major);
+            Ok(ActionKind::Alarm { device: self.device_of(spec)?, severity, text })
+        } else if let Some(text) = &spec.event {
+            let text = self.check_template("event", TextTemplate::text(text, self.sources))?;
+            Ok(ActionKind::Event { device: self.device_of(spec)?, text })
+        } else {
+            Err(InvalidInput::new("", "needs one of `set`, `publish`, `alarm`, `event` and `store`"))
+        }
+    }
+
+    fn check_template(&self, field: &str, parsed: Result<TextTemplate, String>) -> Result<TextTemplate, InvalidInput> {
+        let template = parsed.map_err(|reason| InvalidInput::new(field, reason))?;
+        if template.names_device() && self.device.is_none() {
+            return Err(InvalidInput::new(field, "has {device}, but the rule reads and sets no value; write the name"));
+        }
+        Ok(template)
+    }
+
+    fn target(&self, field: &str, text: &str, spec: &ActionSpec) -> Result<ValueRef, InvalidInput> {
+        let target = ValueRef::parse(field, text, spec.device.as_deref())?;
+        self.check_wildcard(field, &target.device)?;
+        Ok(target)
+    }
+
+    fn device_of(&self, spec: &ActionSpec) -> Result<Name, InvalidInput> {
+        let Some(device) = &spec.device else {
+            return Ok(self.device.clone().unwrap_or_else(|| FALLBACK_DEVICE.into()));
+        };
+        check_address_part("device", device)?;
+        self.check_wildcard("device", device)?;
+        Ok(device.as_str().into())
+    }
+
+    fn check_wildcard(&self, field: &str, device: &str) -> Result<(), InvalidInput> {
+        if device == WILDCARD && !self.sources.iter().any(|source| source.address.is_wildcard()) {
+            return Err(InvalidInput::new(field, "can have `*` only if `values` has it too, as in \"*/POWER\""));
+        }
+        Ok(())
+    }
+
+    fn operand(&mut self, path: &str, spec: &'a ActionSpec) -> Result<Operand, InvalidInput> {
+        match (&spec.to, &spec.compute) {
+            (Some(_), Some(_)) => Err(InvalidInput::new("compute", "cannot be combined with `to`; remove one")),
+            (Some(DeviceValue::Text(text)), None) if text.chars().count() > MAX_TEXT_CHARS => {
+                Err(InvalidInput::new("to", format!("must have at most {MAX_TEXT_CHARS} characters")))
+            }
+            (Some(value), None) => Ok(Operand::Constant(value.clone())),
+            (None, Some(source)) => Ok(Operand::Computed(self.add_expression(&format!("{path}.compute"), source))),
+            (None, None) if self.spec.plugin.is_some() => Ok(Operand::FromPlugin),
+            (None, None) => Err(InvalidInput::new("to", "is missing; give a value (true for a button), or `compute`")),
+        }
+    }
+}
+
+fn check_fields(spec: &ActionSpec) -> Result<(), InvalidInput> {
+    let kinds = [
+        ("set", spec.set.is_some()),
+        ("store", spec.store.is_some()),
+        ("publish", spec.publish.is_some()),
+        ("alarm", spec.alarm.is_some()),
+        ("event", spec.event.is_some()),
+    ];
+    refuse_combination(&kinds, "write each action in its own braces")?;
+    if spec.set.is_none() && spec.store.is_none() {
+        refuse_present(&[("to", spec.to.is_some()), ("compute", spec.compute.is_some())], "needs `set` or `store`")?;
+    }
+    if spec.publish.is_some() {
+        refuse_present(&[("device", spec.device.is_some())], "cannot be combined with `publish`")?;
+    } else {
+        refuse_present(&[("payload", spec.payload.is_some())], "needs `publish`")?;
+        refuse_present(&[("timeout", spec.timeout.is_some() && spec.set.is_none())], "needs `set` or `publish`")?;
+    }
+    refuse_present(&[("severity", spec.severity.is_some() && spec.alarm.is_none())], "needs `alarm`")?;
+    refuse_present(&[("unit", spec.unit.is_some() && spec.store.is_none())], "needs `store`")
+}
+
+fn mark_sequences(actions: &mut [Action]) {
+    for index in 0..actions.len() {
+        let action = &actions[index];
+        let related = || actions.iter().filter(|other| other.branch == action.branch && other.has_same_target(action));
+        let has_earlier = related().any(|other| other.after_ms < action.after_ms);
+        let has_later = related().any(|other| other.after_ms > action.after_ms);
+        actions[index].ends_sequence = has_earlier && !has_later;
+        actions[index].is_in_sequence = has_earlier || has_later;
+    }
+}

@@ -1,0 +1,201 @@
+//! A validated rule.
+
+use siphasher::sip::SipHasher13;
+use tidegate_base::json::InvalidInput;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_plugin::Expression;
+
+use super::action::{Action, ActionParser, Branch, Write};
+use super::fields::{OnUnknown, RuleSpec, parse_duration};
+use super::trigger::{MIN_INTERVAL_MS, Trigger};
+use super::values::{Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
+
+const MAX_NAME_CHARS: usize = 64;
+/// The parameters that follow the aliases if an expression uses one of them.
+const CLOCK_PARAMETERS: [&str; 2] = ["hour", "weekday"];
+const DEFAULT_MAX_LATE_READING_MS: i64 = 2 * 60_000;
+const DEFAULT_MAX_LATE_TIMER_MS: i64 = 15 * 60_000;
+
+/// A name has no colon, which separates it from the instance in the type of an alarm.
+pub fn check_name(name: &str) -> Result<(), InvalidInput> {
+    if name.is_empty() || name.len() > MAX_NAME_CHARS || !name.chars().all(|c| is_identifier_char(c) || c == '-') {
+        return Err(InvalidInput::new("name", format!("must have 1 to {MAX_NAME_CHARS} letters, digits, '-' and '_'")));
+    }
+    Ok(())
+}
+
+/// See [`RuleSpec`] for the meaning of the fields.
+#[derive(Debug)]
+pub struct Rule {
+    pub name: Name,
+    pub enabled: bool,
+    pub plugin: Option<PluginRef>,
+    /// Tells whether a stored state comes from this definition.
+    pub(crate) fingerprint: u32,
+    pub(crate) sources: Vec<ValueSource>,
+    /// What `{device}` stands for.
+    pub(crate) device: Option<Name>,
+    pub(crate) trigger: Trigger,
+    /// Indexes into the expressions.
+    pub(crate) when: Option<usize>,
+    pub until: Option<usize>,
+    /// Whether the expressions also take the hour and the weekday.
+    pub(crate) reads_clock: bool,
+    pub(crate) hold_ms: Option<i64>,
+    pub(crate) times: u32,
+    pub(crate) max_late_reading_ms: i64,
+    pub(crate) max_late_timer_ms: i64,
+    pub(crate) min_on_ms: Option<i64>,
+    pub(crate) min_off_ms: Option<i64>,
+    /// Whether the rule is active while its condition is unknown. `None` keeps the state.
+    pub(crate) on_unknown: Option<bool>,
+    pub(crate) cooldown_ms: Option<i64>,
+    pub(crate) repeat_ms: Option<i64>,
+    pub(crate) override_ms: Option<i64>,
+    pub actions: Vec<Action>,
+    expressions: Vec<(String, Expression)>,
+}
+
+impl Rule {
+    pub fn new(name: &str, spec: &RuleSpec) -> Result<Self, InvalidInput> {
+        check_name(name)?;
+        let sources = ValueSource::parse_all(spec)?;
+        let trigger = Trigger::parse(spec, &sources)?;
+        let mut parser = ActionParser::new(spec, &sources);
+        let when = spec.when.as_ref().map(|source| parser.add_expression("when", source));
+        let until = spec.until.as_ref().map(|source| parser.add_expression("until", source));
+        let actions = parser.parse_all()?;
+        let parameters = parameters(&sources, &parser.expressions);
+        let expressions = parser.expressions.into_iter().map(|(path, text)| (path, Expression::new(text, &parameters)));
+        let max_late_ms = parse_duration("maxLate", &spec.max_late)?;
+        let rule = Self {
+            name: name.into(),
+            enabled: spec.enabled,
+            plugin: spec.plugin.clone(),
+            fingerprint: fingerprint(spec),
+            device: parser.device,
+            trigger,
+            when,
+            until,
+            reads_clock: parameters.len() > sources.len(),
+            hold_ms: parse_duration("for", &spec.hold)?,
+            times: spec.times.unwrap_or(0),
+            max_late_reading_ms: max_late_ms.unwrap_or(DEFAULT_MAX_LATE_READING_MS),
+            max_late_timer_ms: max_late_ms.unwrap_or(DEFAULT_MAX_LATE_TIMER_MS),
+            min_on_ms: parse_duration("minOn", &spec.min_on)?,
+            min_off_ms: parse_duration("minOff", &spec.min_off)?,
+            on_unknown: spec.on_unknown.filter(|mode| *mode != OnUnknown::Keep).map(|mode| mode == OnUnknown::Then),
+            cooldown_ms: parse_duration("cooldown", &spec.cooldown)?,
+            repeat_ms: parse_duration("repeat", &spec.repeat)?,
+            override_ms: parse_duration("manualOverride", &spec.manual_override)?,
+            actions,
+            expressions: expressions.collect(),
+            sources,
+        };
+        rule.check_effectiveness()?;
+        Ok(rule)
+    }
+
+    /// Refuses fields that could never take effect.
+    fn check_effectiveness(&self) -> Result<(), InvalidInput> {
+        if matches!(self.trigger, Trigger::Condition) && self.sources.is_empty() && !self.reads_clock {
+            return Err(InvalidInput::new("when", "needs `values`, such as { t = \"inside/temperature\" }"));
+        }
+        if self.on_unknown.is_some() && self.sources.iter().all(|source| source.max_age_ms.is_none()) {
+            return Err(InvalidInput::new("onUnknown", "needs `maxAge`, the age at which a value becomes unknown"));
+        }
+        if let Some(branch) = self.on_unknown.map(Branch::of)
+            && let Some(action) = self.actions.iter().find(|action| action.branch == branch && action.is_computed())
+        {
+            let reason = "cannot be evaluated when `onUnknown` runs this action; use `to`";
+            return Err(InvalidInput::new("compute", reason).within(&action.path));
+        }
+        if self.override_ms.is_some() && self.set_targets().next().is_none() {
+            return Err(InvalidInput::new("manualOverride", "needs a `set` action, whose value it watches"));
+        }
+        if self.repeat_ms.is_some_and(|repeat_ms| repeat_ms < MIN_INTERVAL_MS) {
+            return Err(InvalidInput::new("repeat", format!("must be at least {MIN_INTERVAL_MS}ms")));
+        }
+        if let Trigger::Interval { every_ms } = self.trigger
+            && self.when.is_none()
+            && self.plugin.is_none()
+            && let Some(action) = self.actions.iter().find(|action| action.after_ms > Some(every_ms))
+        {
+            let reason = "must not be longer than `every`, because each firing restarts the delay";
+            return Err(InvalidInput::new("after", reason).within(&action.path));
+        }
+        Ok(())
+    }
+
+    /// Each alias with its value.
+    pub fn reads(&self) -> impl Iterator<Item = (&str, &ValueRef)> {
+        self.sources.iter().map(|source| (&*source.alias, &source.address))
+    }
+
+    /// The values that the rule reads or sets.
+    pub(crate) fn watches(&self) -> Vec<&ValueRef> {
+        let mut values: Vec<_> = self.reads().map(|(_, address)| address).chain(self.set_targets()).collect();
+        values.sort_unstable();
+        values.dedup();
+        values
+    }
+
+    pub fn set_targets(&self) -> impl Iterator<Item = &ValueRef> {
+        self.actions.iter().filter_map(Action::set_target)
+    }
+
+    /// Whether the instance has a `set` for this target.
+    pub(crate) fn sets(&self, instance: &Name, target: &ValueRef) -> bool {
+        self.set_targets().any(|own| own.for_instance(instance) == *target)
+    }
+
+    /// What each action changes, with the path of its field.
+    pub fn writes(&self) -> Vec<(String, Write<'_>)> {
+        self.actions.iter().map(Action::write).collect()
+    }
+
+    /// Each expression with the path of its field.
+    pub fn expressions(&self) -> &[(String, Expression)] {
+        &self.expressions
+    }
+
+    pub(crate) fn has_wildcard(&self) -> bool {
+        self.device.as_deref() == Some(WILDCARD)
+    }
+
+    pub fn needs_location(&self) -> bool {
+        matches!(&self.trigger, Trigger::Schedule(schedule) if schedule.needs_location())
+    }
+
+    pub(crate) fn needs_clock(&self) -> bool {
+        self.reads_clock || matches!(self.trigger, Trigger::Schedule(_))
+    }
+
+    pub fn uses_local_time(&self) -> bool {
+        self.needs_clock() || self.sources.iter().any(ValueSource::is_daily)
+    }
+
+    /// The branch that neither the rate limit nor a restart holds up. Without `onUnknown`, it is `else`, unless only
+    /// `then` switches something off.
+    pub(crate) fn safe_branch(&self) -> Branch {
+        let switches_off = |branch| self.actions.iter().any(|action| action.branch == branch && action.switches_off());
+        Branch::of(self.on_unknown.unwrap_or_else(|| switches_off(Branch::Then) && !switches_off(Branch::Else)))
+    }
+}
+
+/// The names that the expressions can use. An alias hides a clock parameter of the same name.
+fn parameters(sources: &[ValueSource], expressions: &[(String, &str)]) -> Vec<String> {
+    let mut names: Vec<_> = sources.iter().map(|source| source.alias.to_string()).collect();
+    let is_alias = |word: &str| sources.iter().any(|source| &*source.alias == word);
+    let mut words = expressions.iter().flat_map(|(_, text)| text.split(|char| !is_identifier_char(char)));
+    if words.any(|word| CLOCK_PARAMETERS.contains(&word) && !is_alias(word)) {
+        names.extend(CLOCK_PARAMETERS.map(|name| if is_alias(name) { format!("${name}") } else { name.to_owned() }));
+    }
+    names
+}
+
+fn fingerprint(spec: &RuleSpec) -> u32 {
+    let behaviour = RuleSpec { description: None, ..spec.clone() };
+    let text = serde_json::to_vec(&behaviour).expect("invariant: a rule is serializable");
+    SipHasher13::new().hash(&text) as u32
+}

@@ -1,0 +1,152 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use tidegate_base::json::InvalidInput;
+use tidegate_base::spec;
+use tidegate_plugin::DeviceValue;
+use tidegate_server::mqtt::topics::filters_overlap;
+
+use super::{ActionKind, Rule, RuleSpec, ValueRef, Write, find_loop};
+
+/// Parses TOML in which `;` also ends a line.
+pub(crate) fn fields(text: &str) -> Value {
+    toml::from_str(&text.replace(';', "\n")).unwrap()
+}
+
+pub(crate) fn parse(name: &str, fields: &Value) -> Result<Rule, InvalidInput> {
+    Rule::new(name, &spec::parse(&fields.to_string())?)
+}
+
+/// The rules in the guide, by name.
+pub(crate) fn guide_rules() -> serde_json::Map<String, Value> {
+    let blocks = include_str!("../../../../../docs/guide/rules.md").split("```toml").skip(1);
+    let site: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
+    fields(&site)["rules"].as_object().unwrap().clone()
+}
+
+/// A valid rule with some fields replaced.
+fn changed(changes: &str) -> Result<Rule, InvalidInput> {
+    let mut rule = fields("values = { temp = 'a/t' }; when = 'temp'; then = [{ event = 'x' }]");
+    rule.as_object_mut().unwrap().append(fields(changes).as_object_mut().unwrap());
+    parse("rule", &rule)
+}
+
+#[test]
+fn the_examples_of_the_guide_are_valid_together_and_are_exported_as_written() {
+    let mut rules = Vec::new();
+    for (name, written) in guide_rules() {
+        assert_eq!(json!(spec::parse::<RuleSpec>(&written.to_string()).unwrap()), written);
+        rules.push(parse(&name, &written).unwrap());
+    }
+    assert!(rules.len() >= 12);
+    assert!(find_loop(&rules).is_none());
+}
+
+#[test]
+fn a_mistake_is_refused_with_its_field_and_a_way_out() {
+    let many_values: String = (0..65).map(|index| format!("values.v{index} = 'a/b';")).collect();
+    let many_actions = format!("then = [{}]", "{ event = 'x' },".repeat(65));
+    let many_placeholders = format!("then = [{{ event = '{}' }}]", "{temp}".repeat(129));
+    for (changes, field, reason) in [
+        ("untill = 'x'", "untill", "did you mean 'until'"),
+        ("for = 120", "for", "such as \"90s\""),
+        ("values = { t = 'temperature' }", "values.t", "DEVICE/VALUE"),
+        ("values = { t = 'plug-*/t' }", "values.t", "use it alone"),
+        ("values = { 'a-b' = 'a/b' }", "values.a-b", "must be an alias"),
+        ("values.t = { value = 'a/b', rate = '1m', increase = 'day' }", "values.t.increase", "second alias"),
+        ("values = {}", "when", "needs `values`"),
+        ("on = 'tmep'", "on", "did you mean 'temp'"),
+        ("on = 'temp'; at = '07:00'", "at", "one rule for each trigger"),
+        ("on = 'temp'; for = '1m'", "for", "only trigger"),
+        ("days = ['mon']", "days", "needs `at`"),
+        ("every = '1ms'", "every", "at least 100ms"),
+        ("onUnknown = 'else'", "onUnknown", "needs `maxAge`"),
+        ("maxAge = '1m'; onUnknown = 'else'; else = [{ set = 'a/b', compute = '0' }]", "else[0].compute", "use `to`"),
+        ("manualOverride = '1h'", "manualOverride", "needs a `set`"),
+        ("plugin = { plugin = 'p' }", "when", "`actions`"),
+        ("then = []", "then", "needs an action"),
+        ("else = [{ set = 'a/b' }]", "else[0].to", "is missing"),
+        ("then = [{ set = '*/b', to = 1 }]", "then[0].set", "only if `values`"),
+        ("then = [{ set = 'a/b', to = 1, alarm = 'x' }]", "then[0].alarm", "its own braces"),
+        ("then = [{ set = 'a/b', to = 1, timeout = '8d' }]", "then[0].timeout", "at most 7d"),
+        ("then = [{ alarm = '{tmep}' }]", "then[0].alarm", "did you mean 'temp'"),
+        ("then = [{ publish = 'a', retain = true }]", "then[0].retain", "never retain"),
+        ("then = [{ publish = 'a/#' }]", "then[0].publish", "wildcards"),
+        ("then = [{ publish = 's/us' }]", "then[0].publish", "reserved"),
+        ("then = [{ publish = 'a', payload = '{t:{temp}}' }]", "then[0].payload", "like JSON"),
+        ("then = [{ event = '{temp.toFixed(1)}' }]", "then[0].event", "{temp:.1f} to round"),
+        (&many_values, "values", "at most 64"),
+        (&many_actions, "then", "at most 64"),
+        (&many_placeholders, "then[0].event", "at most 128"),
+    ] {
+        let error = changed(changes).unwrap_err();
+        assert!(error.field == field && error.reason.contains(reason), "{changes}: {error}");
+    }
+    let forgotten = parse("rule", &fields("values.t = 'a/t'; then = [{ set = 'a/b', to = 1 }]")).unwrap_err();
+    assert_eq!(forgotten.field, "when");
+}
+
+#[test]
+fn an_address_is_split_at_the_last_slash_unless_it_has_two_fields() {
+    let rule = changed("values = { a = 'x/y/t.t', b = { device = 'x', value = 'km/h' } }").unwrap();
+    assert_eq!(rule.watches(), [&ValueRef::new("x", "km/h"), &ValueRef::new("x/y", "t")]);
+}
+
+#[test]
+fn a_value_cannot_complete_a_reserved_topic() {
+    let rule = changed("then = [{ publish = '{device}/us' }]").unwrap();
+    let ActionKind::Publish { topic, .. } = &rule.actions[0].kind else { unreachable!() };
+    assert!(topic.render_topic("s", &[None]).unwrap_err().contains("reserved"));
+}
+
+proptest! {
+    #[test]
+    fn texts_from_devices_stay_text(text in "[\"\\\\/+#{}$,:a\\x00\\n\u{ffff}ü]{0,12}") {
+        let action = r#"{ publish = 'a/x{temp}/{device}', payload = '{"a\"":"<{temp}>","b":{temp},"c":[{device}]}' }"#;
+        let rule = changed(&format!("then = [{action}]")).unwrap();
+        let ActionKind::Publish { topic, payload } = &rule.actions[0].kind else { unreachable!() };
+        let values = [Some(DeviceValue::Text(text.as_str().into()))];
+        let rendered: Value = serde_json::from_str(&payload.render(&text, &values)).unwrap();
+        prop_assert_eq!(rendered, json!({"a\"": format!("<{text}>"), "b": text, "c": [text]}));
+        prop_assert_eq!(rule.writes(), [("then[0].publish".to_owned(), Write::Publish("a/+/+".to_owned()))]);
+        prop_assert!(filters_overlap("a/+/+", &topic.render_topic(&text, &values).unwrap()));
+    }
+}
+
+fn loop_among(rules: &[&str]) -> Option<String> {
+    let rules = rules.iter().enumerate().map(|(index, text)| parse(&index.to_string(), &fields(text)).unwrap());
+    find_loop(&rules.collect::<Vec<_>>()).map(|found| found.rules.join(" "))
+}
+
+#[test]
+fn loops_are_found_but_intended_feedback_is_allowed() {
+    let copy = |from: &str, to: &str| format!("values.x = '{from}'; then = [{{ store = '{to}', compute = 'x' }}]");
+    assert_eq!(loop_among(&[&copy("z/v", "a/v"), &copy("a/v", "b/v"), &copy("b/v", "a/v")]).unwrap(), "1 2");
+    assert_eq!(loop_among(&[&copy("*/v", "sum/v")]).unwrap(), "0");
+    assert_eq!(loop_among(&[&copy("*/v", "*/w"), &copy("a/w", "a/v")]).unwrap(), "0 1");
+    assert_eq!(loop_among(&[&copy("a/v", "b/v"), &copy("b/v", "c/v")]), None);
+
+    let interlock = "values.x = 'pump/on'; when = 'x'; then = [{ set = 'pump/on', to = false }]";
+    let restart = "values.x = 'pump/on'; when = '!x'; then = [{ set = 'pump/on', to = true }]";
+    let toggle =
+        "values = { b = 'button/action', x = 'pump/on' }; on = 'b'; then = [{ set = 'pump/on', compute = '!x' }]";
+    assert_eq!(loop_among(&[interlock, interlock, toggle]), None);
+    assert!(loop_among(&[interlock, restart]).is_some());
+    assert_eq!(loop_among(&[interlock, &format!("{restart}; for = '1m'")]), None);
+    assert_eq!(loop_among(&[interlock, &format!("{restart}; enabled = false")]), None);
+}
+
+#[test]
+fn a_loop_of_ten_thousand_rules_is_found() {
+    let link = |index: usize| {
+        let action = json!({"store": format!("{}/v", (index + 1) % 10_000), "to": 1});
+        let spec = serde_json::from_value(json!({"values": {"x": format!("{index}/v")}, "then": [action]}));
+        Rule::new(&index.to_string(), &spec.unwrap()).unwrap()
+    };
+    let rules: Vec<_> = (0..10_000).map(link).collect();
+    let found = find_loop(&rules).unwrap();
+    assert_eq!(found.rules.len(), 10_000);
+    assert!(found.to_string().len() < 1000);
+    assert!(find_loop(&rules[1..]).is_none());
+}

@@ -1,0 +1,132 @@
+//! Reads the stored values of a rule, in the order of their times.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc;
+use std::time::Instant;
+
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised_thread;
+use tidegate_core::App;
+use tidegate_core::csv_readings::Sample;
+use tidegate_core::devices::address::{address_of, candidates};
+use tidegate_core::devices::value_names;
+use tidegate_core::history_query::page::EntryData;
+use tidegate_core::history_query::reader::{HistoryReader, SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::series_set::SeriesName;
+use tidegate_plugin::DeviceValue;
+use tidegate_store::{LongReads, Snapshot, StoreError};
+
+use super::sample::{Period, SampleSource};
+use crate::spec::{Name, Rule, ValueRef};
+
+/// How many devices a `*` can stand for.
+const MAX_DEVICES: usize = 2_000;
+const READ_AHEAD_SAMPLES: usize = 4_096;
+
+/// The names of the values to read, by the id and the address of their device.
+type ValuesByDevice = BTreeMap<(u64, Name), BTreeSet<Name>>;
+
+/// Blocks the thread, as does reading the samples.
+pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period) -> Result<SampleSource, StoreError> {
+    let mut warnings = Vec::new();
+    let devices = find_devices(app, tenant, rule, &mut warnings).await?;
+    let ids: Vec<u64> = devices.keys().map(|(id, _)| *id).collect();
+    let on_off = value_names::announced_on_off(&app.store, &ids).await?;
+    let mut series = Vec::new();
+    let mut stored = Vec::new();
+    let mut series_of_value = Vec::new();
+    for ((device, address), names) in devices {
+        for value in names {
+            stored.push(StoredValue::Discrete { device, name: String::from(&*value) });
+            if !on_off.contains(&(device, String::from(&*value))) {
+                let numbers = app.long_reads.read_blocking(|snapshot| SeriesName::find(snapshot, device, &value))?;
+                stored.extend(numbers.into_iter().map(|name| StoredValue::Number {
+                    device,
+                    name,
+                    needs_previous: true,
+                }));
+            }
+            series_of_value.resize(stored.len(), series.len());
+            series.push(ValueRef { device: address.clone(), value });
+        }
+    }
+    let reader = HistoryReader::new(stored, &(period.from_ms..period.to_ms + 1), None);
+    let samples = SampleReader { reader, series_of_value }.read_ahead(app.long_reads.clone());
+    Ok(SampleSource { period, series, samples: Box::new(samples), warnings })
+}
+
+struct SampleReader {
+    reader: HistoryReader,
+    /// A series can be stored both as numbers and as changes, which are separate values for the reader.
+    series_of_value: Vec<usize>,
+}
+
+impl SampleReader {
+    /// Reads on another thread, while the rule runs. The thread ends when the samples are dropped.
+    fn read_ahead(mut self, long_reads: LongReads) -> impl Iterator<Item = Result<Sample, StoreError>> {
+        let (sender, batches) = mpsc::sync_channel(1);
+        let read = move || loop {
+            let mut batch = Vec::new();
+            let result = long_reads.read_blocking(|snapshot| self.read_batch(snapshot, &mut batch));
+            let has_more = matches!(result, Ok(true));
+            if let Err(error) = result {
+                batch.push(Err(error));
+            }
+            if sender.send(batch).is_err() || !has_more {
+                return;
+            }
+        };
+        std::thread::spawn(|| supervised_thread("trial history", read));
+        batches.into_iter().flatten()
+    }
+
+    /// Returns whether more samples may follow.
+    fn read_batch(
+        &mut self,
+        snapshot: &Snapshot,
+        batch: &mut Vec<Result<Sample, StoreError>>,
+    ) -> Result<bool, StoreError> {
+        let deadline = Instant::now() + SNAPSHOT_TIME;
+        while batch.len() < READ_AHEAD_SAMPLES && self.reader.fill(snapshot, deadline)? {
+            let Some((entry, _)) = self.reader.pop() else { return Ok(false) };
+            let value = match entry.data {
+                EntryData::Number { number, .. } => DeviceValue::Number(number),
+                EntryData::Change(state) => state.into(),
+                EntryData::Statistics(_) | EntryData::Damaged { .. } => continue,
+            };
+            batch.push(Ok(Sample {
+                time_ms: entry.position.time_ms,
+                series: self.series_of_value[entry.value],
+                value,
+            }));
+        }
+        Ok(true)
+    }
+}
+
+async fn find_devices(
+    app: &App,
+    tenant: &Tenant,
+    rule: &Rule,
+    warnings: &mut Vec<String>,
+) -> sqlx::Result<ValuesByDevice> {
+    let mut devices = ValuesByDevice::new();
+    for (_, read) in rule.reads() {
+        if !read.is_wildcard() {
+            if let [id] = candidates(app, tenant, &read.device).await?[..] {
+                devices.entry((id, read.device.clone())).or_default().insert(read.value.clone());
+            }
+            continue;
+        }
+        let mut ids = value_names::devices_with(&mut *app.long_reads.begin().await?, &[&read.value]).await?;
+        ids.retain(|id| app.inventory.exists(tenant, *id));
+        if ids.len() > MAX_DEVICES {
+            warnings.push(format!("{read} was tried for only {MAX_DEVICES} of its {} devices", ids.len()));
+        }
+        for id in ids.into_iter().take(MAX_DEVICES) {
+            let address = address_of(app, tenant, id).await?;
+            devices.entry((id, address.into())).or_default().insert(read.value.clone());
+        }
+    }
+    Ok(devices)
+}

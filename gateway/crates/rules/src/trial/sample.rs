@@ -1,0 +1,29 @@
+//! The timed values that a trial runs on.
+
+use tidegate_core::csv_readings::Sample;
+use tidegate_store::StoreError;
+
+use crate::spec::ValueRef;
+
+/// The simulated time, including both ends.
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    pub(super) from_ms: i64,
+    pub(super) to_ms: i64,
+}
+
+impl Period {
+    /// Divides the period into `count` equal buckets, and returns the index of the one that contains a time.
+    pub(super) fn bucket(self, time_ms: i64, count: i64) -> i64 {
+        (time_ms - self.from_ms) * count / (self.to_ms - self.from_ms + 1)
+    }
+}
+
+/// Stored history, or a CSV file.
+pub(super) struct SampleSource {
+    pub(super) period: Period,
+    pub(super) series: Vec<ValueRef>,
+    /// Oldest first. Those before the period only give the values at its start.
+    pub(super) samples: Box<dyn Iterator<Item = Result<Sample, StoreError>>>,
+    pub(super) warnings: Vec<String>,
+}
