@@ -26,6 +26,5 @@
 
 pub mod admin;
 pub mod cli;
-pub mod cumulocity;
 pub mod dsh;
 pub mod ngsi;

@@ -27,7 +27,8 @@ use tidegate_server::http::routes::route;
 use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::cors;
 use tidegate_server::http::routes;
-use crate::{cumulocity, dsh, ngsi};
+use crate::dsh;
+use crate::ngsi;
 
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
 
@@ -59,7 +60,7 @@ impl RouteFamily {
 pub(super) fn families() -> [RouteFamily; 4] {
     [
         RouteFamily::new(stateful_routes(), stateless_routes(), Arc::clone),
-        RouteFamily::new(cumulocity::routes::stateful_routes(), cumulocity::routes::stateless_routes(), |app| {
+        RouteFamily::new(tidegate_cumulocity::routes::stateful_routes(), tidegate_cumulocity::routes::stateless_routes(), |app| {
             app.core.clone()
         }),
         RouteFamily::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),

@@ -41,7 +41,7 @@ use tidegate_core::paging::PageRequest;
 use tidegate_core::paging::render_json_page;
 use tidegate_core::response::WriteResponse;
 use tidegate_core::response::read_response;
-use crate::cumulocity::mqtt::DeviceRegistrar;
+use tidegate_cumulocity::mqtt::DeviceRegistrar;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;

@@ -54,7 +54,10 @@ mod tests {
     use tidegate_base::json;
     use tidegate_base::json::JsonFields;
     use tidegate_base::json::JsonLimits;
-    use crate::cumulocity::{alarms, events, measurements, operations};
+    use tidegate_cumulocity::alarms;
+    use tidegate_cumulocity::events;
+    use tidegate_cumulocity::measurements;
+    use tidegate_cumulocity::operations;
     use tidegate_server::mqtt::websocket;
 
     #[tokio::test]

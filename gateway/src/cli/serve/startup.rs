@@ -53,7 +53,7 @@ use tidegate_core::retention_period::RetentionSetting;
 use tidegate_core::subscriptions::startup::activate_stored;
 use tidegate_core::subscriptions::subscription_index::SubscriptionIndex;
 use tidegate_core::subscriptions::subscription_index::build_selector;
-use crate::cumulocity::uplink::CumulocityUplinks;
+use tidegate_cumulocity::uplink::CumulocityUplinks;
 use crate::dsh::access::AccessControl;
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::dsh::kafka::Kafka;

@@ -28,7 +28,7 @@ use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::flag;
 use tidegate_core::parameters::parse_flag;
 use tidegate_core::processing_mode::ProcessingOptions;
-use crate::cumulocity::inventory::search::parse_ids;
+use tidegate_cumulocity::inventory::search::parse_ids;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;

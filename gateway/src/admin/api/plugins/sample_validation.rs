@@ -21,7 +21,7 @@ use tidegate_core::events::event::Event;
 use tidegate_core::measurements::measurement::Measurement;
 use tidegate_core::operations::operation;
 use tidegate_core::operations::storage::check_device;
-use crate::cumulocity::device_data::posted_objects::parse_posted;
+use tidegate_cumulocity::device_data::posted_objects::parse_posted;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 

@@ -32,7 +32,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_value;
 use tidegate_core::paging::MAX_PAGE_BYTES;
 use tidegate_core::subscriptions::errors::not_found;
-use crate::cumulocity::notifications::sample_messages::newest_matching;
+use tidegate_cumulocity::notifications::sample_messages::newest_matching;
 use tidegate_engine::plugin_registry::EMPTY_SETTINGS;
 use tidegate_engine::plugin_registry::RegistryError;
 use tidegate_server::http::caller::Caller;

@@ -1,0 +1,43 @@
+//! The DELETE handlers that the APIs of measurements, events and operations share.
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use hyper::http::Extensions;
+use hyper::{HeaderMap, StatusCode, Uri};
+use tidegate_core::AppState;
+use tidegate_core::device_data::deletion::DeletableObject;
+use tidegate_core::error::ApiError;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::query;
+
+use super::object_api::ApiObject;
+use crate::request::PathId;
+
+/// DELETE: deletes one object.
+pub(crate) async fn delete<T: ApiObject + DeletableObject>(
+    State(app): AppState,
+    caller: Caller,
+    PathId(id): PathId,
+    headers: HeaderMap,
+    extensions: Extensions,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(T::API.admin_role)?.tenant;
+    let mode = T::API.mode(&headers, &extensions)?;
+    T::delete_one(&app, tenant, mode, T::API.id(id)?).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// DELETE: deletes all objects that match the query parameters.
+pub(crate) async fn delete_all<T: ApiObject + DeletableObject>(
+    State(app): AppState,
+    caller: Caller,
+    uri: Uri,
+    headers: HeaderMap,
+    extensions: Extensions,
+) -> Result<Response, ApiError> {
+    let principal = caller.require(T::API.admin_role)?;
+    let mode = T::API.mode(&headers, &extensions)?;
+    let filter = T::API.parse_delete_filter(&app, &query(&uri))?;
+    T::delete_matching(&app, &principal.tenant, mode, filter).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}

@@ -1,0 +1,142 @@
+//! Parses the body of a POST, which is one object or a collection.
+
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_core::device_data::object::ApiNames;
+use tidegate_core::error::ApiError;
+
+use crate::request::parse_elements;
+
+/// The body of a POST: one object or a collection.
+#[derive(Clone, Debug)]
+pub enum PostedObjects<T> {
+    /// `…measurement+json`
+    One(T),
+    /// `…measurementcollection+json`
+    Many(Vec<T>),
+}
+
+impl<T> PostedObjects<T> {
+    /// Returns all objects.
+    #[must_use]
+    pub fn as_slice(&self) -> &[T] {
+        match self {
+            Self::One(object) => std::slice::from_ref(object),
+            Self::Many(objects) => objects,
+        }
+    }
+
+    pub(crate) fn as_mut_slice(&mut self) -> &mut [T] {
+        match self {
+            Self::One(object) => std::slice::from_mut(object),
+            Self::Many(objects) => objects,
+        }
+    }
+
+    /// Adjusts an error for the client: with a single object, the error does not mention an array index.
+    pub(crate) fn locate_error(&self, error: ApiError) -> ApiError {
+        if matches!(self, Self::One(_)) { error.without_index() } else { error }
+    }
+}
+
+/// Parses the body of a POST, which is single or bulk as [`is_bulk`] decides. A bulk request has from zero to
+/// `limits.elements` objects.
+///
+/// # Errors
+/// Names the first invalid field, such as `measurements[3].time` in a bulk request, or all missing mandatory fields.
+pub fn parse_posted<T>(
+    content_type: Option<&str>,
+    body: &[u8],
+    limits: &JsonLimits,
+    names: &ApiNames,
+    parse_one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
+) -> Result<PostedObjects<T>, ApiError> {
+    let fields = JsonFields::parse(body, limits)?;
+    if !is_bulk(content_type, &fields, names) {
+        return Ok(PostedObjects::One(parse_one(&fields)?));
+    }
+    parse_elements(&fields, names.plural, limits.elements, limits, |fields| parse_one(&fields)).map(PostedObjects::Many)
+}
+
+/// Whether a body is a collection, by its media type or by its structure. The structure matters because clients also
+/// send plain `application/json`.
+fn is_bulk(content_type: Option<&str>, fields: &JsonFields<'_>, names: &ApiNames) -> bool {
+    let name = names.collection.as_bytes();
+    let is_name = |part: &[u8]| part[0].eq_ignore_ascii_case(&name[0]) && part.eq_ignore_ascii_case(name);
+    content_type.is_some_and(|media_type| media_type.as_bytes().windows(name.len()).any(is_name))
+        || (fields.get(names.plural).is_some() && fields.get("source").is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use tidegate_core::device_data::object::NewObject;
+    use tidegate_core::measurements::measurement::{NAMES, parse};
+
+    use super::*;
+
+    fn body_with(field: &str) -> String {
+        format!(r#"{{"source":{{"id":"7"}},"type":"t","time":"2021-09-03T12:29:01.664Z",{field}}}"#)
+    }
+
+    fn posted(
+        content_type: Option<&str>,
+        body: &str,
+        limits: &JsonLimits,
+    ) -> Result<PostedObjects<NewObject>, ApiError> {
+        parse_posted(content_type, body.as_bytes(), limits, &NAMES, parse)
+    }
+
+    fn bulk(body: &str, limits: &JsonLimits) -> Result<Vec<NewObject>, ApiError> {
+        posted(Some("application/vnd.com.nsn.cumulocity.measurementCollection+json;ver=0.9"), body, limits)
+            .map(|posted| posted.as_slice().to_vec())
+    }
+
+    #[test]
+    fn bulk_errors_name_the_element() {
+        let good = body_with("\"c\":{}");
+        let bulk = |body: &str| bulk(body, &JsonLimits::default());
+        assert_eq!(bulk(&format!(r#"{{"measurements":[{good}, {good}]}}"#)).unwrap().len(), 2);
+        assert!(bulk(r#"{"measurements":[]}"#).unwrap().is_empty());
+        for (body, text) in [
+            ("{}".to_owned(), "Following mandatory fields should be included: measurements"),
+            (r#"{"measurements":{}}"#.to_owned(), "measurements: must be a JSON array"),
+            (format!(r#"{{"measurements":[{good},7]}}"#), "measurements[1]: must be a JSON object"),
+            (format!(r#"{{"measurements":[{good},{{"time":{{}}}}]}}"#), "measurements[1].time: must be a string"),
+            (
+                r#"{"measurements":[{"type":"t"}]}"#.to_owned(),
+                "measurements[0]: Following mandatory fields should be included: source,time",
+            ),
+        ] {
+            assert_eq!(bulk(&body).unwrap_err().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn the_number_of_elements_is_limited() {
+        let limits = JsonLimits { elements: 2, ..JsonLimits::default() };
+        let body_of = |count| format!("{{\"measurements\":[{}]}}", vec![body_with("\"c\":{}"); count].join(","));
+        assert_eq!(bulk(&body_of(2), &limits).unwrap().len(), 2);
+        let error = bulk(&body_of(3), &limits).unwrap_err();
+        assert_eq!(error.to_string(), "measurements: has more than 2 elements");
+    }
+
+    #[test]
+    fn collection_is_detected_by_media_type_or_structure() {
+        let single = "application/vnd.com.nsn.cumulocity.measurement+json";
+        let collection = "application/vnd.com.nsn.cumulocity.measurementCollection+json;ver=0.9";
+        let single_body = body_with("\"measurements\":{}");
+        for (content_type, body, bulk) in [
+            (None, r#"{"measurements":[]}"#, true),
+            (Some("application/json"), r#"{"measurements":[]}"#, true),
+            (Some(single), r#"{"measurements":[]}"#, true),
+            (Some(collection), r#"{"measurements":[]}"#, true),
+            (None, &single_body, false),
+            (Some(single), &single_body, false),
+        ] {
+            let is_bulk = matches!(posted(content_type, body, &JsonLimits::default()).unwrap(), PostedObjects::Many(_));
+            assert_eq!(is_bulk, bulk, "{content_type:?} {body}");
+        }
+        let error = posted(Some(collection), &single_body, &JsonLimits::default()).unwrap_err();
+        assert_eq!(error.to_string(), "measurements: must be a JSON array");
+    }
+}

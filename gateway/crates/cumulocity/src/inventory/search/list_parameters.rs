@@ -1,0 +1,135 @@
+//! The query parameters that filter and sort managed objects.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidegate_base::json::InvalidInput;
+use tidegate_core::devices::hierarchy::InventoryIndex;
+use tidegate_core::devices::relation::{LinkKind, LinkSide, Relation};
+use tidegate_core::fields::parse_id;
+use tidegate_core::parameters::{QueryParameters, flag, parameter};
+
+use super::full_text::SearchTerms;
+use super::property::{Property, PropertyValue};
+use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
+use crate::device_data::list_parameters::text_parameter;
+
+/// Maximum number of ids in the `ids` parameter.
+const MAX_IDS: usize = 2000;
+
+/// Selects and orders managed objects of a tenant.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct InventoryFilter {
+    /// The conditions that must all hold.
+    pub(crate) conditions: Vec<Expression>,
+    /// `onlyRoots`: only objects without a parent.
+    pub(crate) only_roots: bool,
+    /// The sort keys. Ties are broken by id.
+    pub(crate) order: Vec<SortOrder>,
+}
+
+impl InventoryFilter {
+    /// Selects all objects, newest first.
+    #[must_use]
+    pub(crate) fn newest_first() -> Self {
+        Self { order: vec![SortOrder { property: Property::Id, descending: true }], ..Self::default() }
+    }
+
+    /// Parses the parameters. The first of a repeated parameter wins, and unknown parameters are ignored. As in
+    /// Cumulocity, a query combines only with `text` and `onlyRoots`.
+    ///
+    /// # Errors
+    /// Names the parameter with an invalid value.
+    pub(crate) fn parse(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+        let mut filter = Self::parse_query(query, inventory)?;
+        let terms = text_parameter(query, "text")?.map(|text| SearchTerms::parse(&text)).transpose()?;
+        filter.conditions.extend(terms.map(Expression::TextSearch));
+        filter.only_roots = flag(query, "onlyRoots");
+        if parameter(query, "query").or(parameter(query, "q")).is_some() {
+            return Ok(filter);
+        }
+        for name in ["type", "owner"] {
+            let equals = |text: Box<str>| {
+                Expression::Compare(
+                    Property::from_path(name),
+                    Comparison::Equal,
+                    PropertyValue::Text(text.into_string().into()),
+                )
+            };
+            filter.conditions.extend(text_parameter(query, name)?.map(equals));
+        }
+        filter.conditions.extend(text_parameter(query, "fragmentType")?.map(Expression::Has));
+        if let Some(ids) = text_parameter(query, "ids")? {
+            filter.restrict_to(parse_ids(&ids)?);
+        }
+        for kind in LinkKind::ALL {
+            let name = kind.parent_query_parameter();
+            if let Some(child) = text_parameter(query, name)? {
+                let child =
+                    parse_id(&child).ok_or_else(|| InvalidInput::new(name, "must be an id of decimal digits"))?;
+                let parents = inventory.related(child, Relation { side: LinkSide::Parents, kind }, 0, usize::MAX);
+                filter.restrict_to(parents.objects.into_iter().map(|(id, _)| id).collect());
+            }
+        }
+        Ok(filter)
+    }
+
+    /// Parses the parameters that lists of children also accept: `query`, or else `q`, which matches only devices.
+    ///
+    /// # Errors
+    /// Describes the syntax error and its position.
+    pub(crate) fn parse_query(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+        let (text, only_devices) = match (parameter(query, "query"), parameter(query, "q")) {
+            (Some(text), _) => (text, false),
+            (None, Some(text)) => (text, true),
+            (None, None) => return Ok(Self::default()),
+        };
+        let InventoryQuery { filter, order } = InventoryQuery::parse(text, inventory)?;
+        let device_condition = only_devices.then(|| Expression::Has("c8y_IsDevice".into()));
+        Ok(Self { conditions: device_condition.into_iter().chain(filter).collect(), order, ..Self::default() })
+    }
+
+    /// Restricts the result to these ids.
+    pub(crate) fn restrict_to(&mut self, ids: BTreeSet<u64>) {
+        self.conditions.push(Expression::IdIn(Arc::new(ids)));
+    }
+}
+
+/// Parses comma-separated ids.
+pub fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
+    let mut ids = BTreeSet::new();
+    for id in text.split(',') {
+        ids.insert(
+            parse_id(id.trim())
+                .ok_or_else(|| InvalidInput::new("ids", "must be ids of decimal digits, separated by commas"))?,
+        );
+        if ids.len() > MAX_IDS {
+            return Err(InvalidInput::new("ids", format!("has more than {MAX_IDS} ids")));
+        }
+    }
+    Ok(ids)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn invalid_parameters_are_named() {
+        let ids = (0..=MAX_IDS).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+        for (query, reason) in [
+            ("ids=1,x", "ids: must be ids of decimal digits, separated by commas"),
+            (&format!("ids={ids}"), "ids: has more than 2000 ids"),
+            ("type=", "type: must not be empty"),
+            ("text=", "text: must not be empty"),
+            ("childAssetId=x", "childAssetId: must be an id of decimal digits"),
+            ("query=name", "query: 'eq', 'gt', 'ge', 'lt' or 'le' is expected at character 5"),
+        ] {
+            let pairs: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
+            let error = InventoryFilter::parse(&pairs, &InventoryIndex::default()).unwrap_err();
+            assert_eq!(error.to_string(), reason, "{query}");
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Cumulocity's clients over MQTT: devices, and consumers of Notifications 2.0.
+
+mod consumer_session;
+mod device_identity;
+mod device_session;
+mod json_readers;
+mod json_topics;
+mod limits;
+mod login;
+mod object_batch;
+mod operation_delivery;
+mod publication_queue;
+mod rest_client;
+mod smartrest;
+mod smartrest_topics;
+mod temporary_consumer;
+mod topic_consumer;
+mod topic_names;
+
+pub use self::login::{CumulocitySessionFactory, DeviceRegistrar};
+pub use self::temporary_consumer::remove_temporary_consumers;

@@ -1,0 +1,142 @@
+//! A Notifications 2.0 consumer that receives over MQTT. It is an ordinary consumer of its topic.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidegate_core::App;
+use tidegate_engine::backlog::AttachRequest;
+use tidegate_engine::delivery::Delivery;
+use tidegate_engine::writer::AttachError;
+use tidegate_server::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions};
+use tidegate_server::mqtt::session::{DeliveryTag, OutgoingPublication};
+use tidegate_store::StoreError;
+
+use super::temporary_consumer::{TemporaryConsumer, is_temporary};
+
+/// The MQTT topic of a subscription is this prefix followed by the subscription's name.
+pub(super) const NOTIFICATION_TOPIC_PREFIX: &str = "notification2/";
+/// The tag of messages whose acknowledgement is not tracked. Consumers are numbered from 1.
+pub(super) const UNTRACKED: DeliveryTag = (0, 0);
+
+/// A topic that a client has subscribed to.
+pub(super) struct TopicConsumer {
+    /// Identifies the consumer within its session.
+    pub(super) number: u32,
+    /// The MQTT topic name.
+    pub(super) topic: Arc<str>,
+    /// `None` until the client sends SUBSCRIBE. A token's exclusive consumer is already attached at CONNECT.
+    pub(super) subscription: Option<SubscriptionOptions>,
+    delivery: Delivery,
+    /// Whether the topic may have unread messages.
+    may_have_messages: bool,
+    _temporary: Option<TemporaryConsumer>,
+}
+
+impl TopicConsumer {
+    pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, Reason> {
+        let topic = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
+        let connection = app.writer.attach(request).await.map_err(|error| attach_refusal(&error))?;
+        let (key, name) = (connection.topic().key(), connection.consumer_name());
+        // The consumers of a non-persistent topic end with their connections anyway.
+        let temporary =
+            (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
+        let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
+        Ok(Self { number, topic, subscription: None, delivery, may_have_messages: true, _temporary: temporary })
+    }
+
+    /// Whether the consumer was unsubscribed, which deletes it.
+    pub(super) fn is_unsubscribed(&self) -> bool {
+        self.delivery.connection.unsubscribed().is_cancelled()
+    }
+
+    /// Why the connection is closed once the consumer is unsubscribed.
+    pub(super) fn unsubscribed_reason(&self) -> Reason {
+        Reason::new(ReasonCode::AdministrativeAction, format!("{} was unsubscribed", self.topic))
+    }
+
+    /// Returns the subscription if the client accepts more of its messages.
+    fn open_subscription(&self, send_quota: usize) -> Option<SubscriptionOptions> {
+        self.subscription.filter(|options| options.qos == 0 || send_quota > 0)
+    }
+
+    /// Waits until there may be messages to take. Cancel-safe.
+    pub(super) async fn ready(&mut self, send_quota: usize) {
+        let can_send = self.open_subscription(send_quota).is_some();
+        if self.may_have_messages && can_send {
+            return;
+        }
+        let unsubscribed = self.delivery.connection.unsubscribed().clone();
+        loop {
+            tokio::select! {
+                () = unsubscribed.cancelled() => return,
+                changed = self.delivery.connection.changed() => match changed {
+                    true if can_send => {
+                        self.may_have_messages = true;
+                        return;
+                    }
+                    true => self.may_have_messages = true,
+                    // The topic is gone, so its consumers are disconnected too.
+                    false => return unsubscribed.cancelled().await,
+                },
+            }
+        }
+    }
+
+    /// Returns the next messages, if the client accepts them.
+    pub(super) async fn take_messages(&mut self, send_quota: usize) -> Result<Vec<OutgoingPublication>, Reason> {
+        let Some(options) = self.open_subscription(send_quota).filter(|_| self.may_have_messages) else {
+            return Ok(Vec::new());
+        };
+        let messages = self.delivery.next_messages().await.map_err(|error| read_failure(&error))?;
+        self.may_have_messages = !messages.is_empty();
+        let message = |(id, payload): (u64, String)| OutgoingPublication {
+            topic: self.topic.clone(),
+            payload: payload.into_bytes(),
+            tag: (self.number, id),
+            needs_ack: options.qos > 0,
+            subscription_id: options.identifier,
+        };
+        Ok(messages.into_iter().map(message).collect())
+    }
+
+    /// Waits for the next messages, acknowledges them, and returns their bodies as JSON.
+    pub(super) async fn next_json(&mut self, app: &App) -> Result<Vec<Bytes>, Reason> {
+        while !self.is_unsubscribed() {
+            let (ids, bodies) = self.delivery.next_json().await.map_err(|error| read_failure(&error))?;
+            if !ids.is_empty() {
+                self.acknowledge(app, ids).await;
+                return Ok(bodies);
+            }
+            let unsubscribed = self.delivery.connection.unsubscribed().clone();
+            if unsubscribed.run_until_cancelled(self.delivery.connection.changed()).await != Some(true) {
+                break;
+            }
+        }
+        Err(self.unsubscribed_reason())
+    }
+
+    /// Records the client's acknowledgements.
+    pub(super) async fn acknowledge(&mut self, app: &App, ids: Vec<u64>) {
+        let acknowledged_ids = self.delivery.acknowledge(ids);
+        if !acknowledged_ids.is_empty() {
+            self.may_have_messages = true;
+            let connection = &self.delivery.connection;
+            app.writer
+                .acknowledge(connection.topic().clone(), connection.consumer_name().into(), acknowledged_ids)
+                .await;
+        }
+    }
+}
+
+fn attach_refusal(error: &AttachError) -> Reason {
+    let code = match error {
+        AttachError::TooManyTopics(_) | AttachError::TooManyConsumers(_) => ReasonCode::QuotaExceeded,
+        AttachError::Busy(_) | AttachError::Refused(_) => ReasonCode::ImplementationSpecificError,
+    };
+    Reason::new(code, error.to_string())
+}
+
+fn read_failure(error: &StoreError) -> Reason {
+    tracing::error!(%error, cause = ?error, "failed to read the backlog");
+    "the backlog cannot be read".into()
+}

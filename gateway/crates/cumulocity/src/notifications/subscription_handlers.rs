@@ -1,0 +1,200 @@
+//! `/notification2/subscriptions`, and the update of a subscription, which Cumulocity does not have.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode, Uri};
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::paging::{PageEnvelope, PageRequest};
+use tidegate_core::response::{WriteResponse, read_response};
+use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
+use tidegate_core::subscriptions::subscription::{ROLE, Subscription, SubscriptionContext};
+use tidegate_core::subscriptions::subscription_changes;
+use tidegate_core::{App, AppState};
+use tidegate_engine::subscription_extension::SubscriptionExtension;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+
+use crate::request::PathId;
+
+const PATH: &str = "/notification2/subscriptions";
+
+/// GET `/notification2`: returns the API's links.
+pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
+    caller.require(ROLE)?;
+    let base_url = &caller.base_url;
+    let body = serde_json::json!({
+        "self": format!("{base_url}/notification2"),
+        "notificationSubscriptions": {"self": format!("{base_url}{PATH}"), "subscriptions": null},
+        "notificationSubscriptionsBySource": format!("{base_url}{PATH}?source={{source}}"),
+        "notificationSubscriptionsBySourceAndContext": format!("{base_url}{PATH}?source={{source}}&context={{context}}"),
+        "notificationSubscriptionsByContext": format!("{base_url}{PATH}?context={{context}}"),
+    });
+    Ok(read_response(&headers, "notificationapi", body.to_string().into_bytes()))
+}
+
+/// POST: creates a subscription.
+pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
+    caller.require(ROLE)?;
+    let (Parts { headers, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
+    reject_duplicate_fields(&body, &json_limits(&app.config))?;
+    let (subscription, extension) = Subscription::parse(&body)?;
+    let (subscription, extension) =
+        subscription_changes::create(&app, &caller.principal.tenant, subscription, extension).await?;
+    let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
+    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
+    Ok(response.respond(&headers, || render(&app, &caller, &subscription, &extension).into_bytes()))
+}
+
+/// PUT `/tidegate/v1/subscriptions/{id}`: replaces a subscription's filter, `fragmentsToCopy` and `tidegate`.
+pub(crate) async fn update(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
+    let old = find(&app, tenant, parse_id(&id))?;
+    let orphaned_state = parse_discard_state(&uri)?;
+    reject_duplicate_fields(&body, &json_limits(&app.config))?;
+    let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
+    let extension = subscription_changes::update(&app, tenant, subscription.clone(), extension, orphaned_state).await?;
+    Ok(read_response(&headers, "subscription", render(&app, &caller, &subscription, &extension).into_bytes()))
+}
+
+/// Rejects duplicate fields, which could silently replace a filter.
+fn reject_duplicate_fields(body: &[u8], limits: &JsonLimits) -> Result<(), InvalidInput> {
+    let fields = JsonFields::parse(body, limits)?;
+    for field in fields.iter().filter(|field| field.raw.starts_with('{')) {
+        JsonFields::from_validated(field.raw, limits).map_err(|error| error.within(&field.name))?;
+    }
+    Ok(())
+}
+
+/// GET: returns a page, filtered by `context`, `source`, `subscription` and `typeFilter`.
+pub(crate) async fn list(
+    State(app): AppState,
+    caller: Caller,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let query = query(&uri);
+    let selector = SubscriptionQuery::parse(&query)?;
+    let (name, type_filter) = (parameter(&query, "subscription"), parameter(&query, "typeFilter"));
+    let subscriptions = app.subscription_index.list(tenant, |subscription| {
+        selector.matches(subscription)
+            && name.is_none_or(|name| name == subscription.subscription)
+            && type_filter.is_none_or(|filter| subscription.type_filter.as_deref() == Some(filter))
+    });
+    // Always include totals, because some clients rely on them without asking.
+    let page = PageRequest { with_total_pages: true, ..PageRequest::parse(&query)? };
+    let total = subscriptions.len() as u64;
+    let offset = usize::try_from(page.offset()).unwrap_or(usize::MAX);
+    let on_page: Vec<_> = subscriptions.iter().skip(offset).take(page.size as usize).collect();
+    let url = format!("{}{PATH}", caller.base_url);
+    let has_more = page.offset() + (on_page.len() as u64) < total;
+    let envelope = PageEnvelope { url: &url, query: &query, name: "subscriptions", page, has_more, total: Some(total) };
+    let mut body = Vec::new();
+    let push = |subscription: &Arc<Subscription>, out: &mut Vec<u8>| {
+        out.extend_from_slice(render_active(&app, &caller, subscription).as_bytes());
+    };
+    envelope.render(on_page, push, &mut body);
+    Ok(read_response(&headers, "subscriptioncollection", body))
+}
+
+/// GET: returns one subscription.
+pub(crate) async fn get(
+    State(app): AppState,
+    caller: Caller,
+    PathId(id): PathId,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let subscription = find(&app, tenant, id)?;
+    let body = render_active(&app, &caller, &subscription).into_bytes();
+    Ok(read_response(&headers, "subscription", body))
+}
+
+/// DELETE: deletes one subscription. Its topic and consumers remain.
+pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let id = find(&app, tenant, id)?.id;
+    match subscription_changes::delete(&app, tenant, |subscription| subscription.id == id).await? {
+        0 => Err(not_found()),
+        _ => Ok(StatusCode::NO_CONTENT.into_response()),
+    }
+}
+
+/// DELETE: deletes all subscriptions of a source, or all in the tenant context.
+pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+    caller.require(ROLE)?;
+    let mut selector = SubscriptionQuery::parse(&query(&uri))?;
+    // The context defaults to `mo`.
+    let context = *selector.context.get_or_insert(SubscriptionContext::Mo);
+    match (context, selector.source) {
+        (SubscriptionContext::Mo, None) => {
+            Err(ApiError::unprocessable("source: is required unless 'context' is 'tenant'"))
+        }
+        (SubscriptionContext::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
+        _ => {
+            let tenant = &caller.principal.tenant;
+            subscription_changes::delete(&app, tenant, |subscription| selector.matches(subscription)).await?;
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+    }
+}
+
+fn find(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<Arc<Subscription>, ApiError> {
+    let subscription = id.and_then(|id| app.subscription_index.get(tenant, id));
+    subscription.filter(|subscription| !subscription.belongs_to_output()).ok_or_else(not_found)
+}
+
+fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &SubscriptionExtension) -> String {
+    let name = subscription.source.and_then(|source| app.inventory.name(source));
+    subscription.render(caller.principal.tenant.as_str(), extension, &caller.base_url, name.as_deref())
+}
+
+fn render_active(app: &App, caller: &Caller, subscription: &Subscription) -> String {
+    let route = app.routes.get(&caller.principal.tenant, subscription.id);
+    let extension = route.map(|route| route.extension.clone()).unwrap_or_default();
+    render(app, caller, subscription, &extension)
+}
+
+/// `context` and `source` of a query.
+struct SubscriptionQuery {
+    context: Option<SubscriptionContext>,
+    source: Option<u64>,
+}
+
+impl SubscriptionQuery {
+    fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Self, ApiError> {
+        let context = match parameter(query, "context") {
+            None => None,
+            Some("mo") => Some(SubscriptionContext::Mo),
+            Some("tenant") => Some(SubscriptionContext::Tenant),
+            Some(_) => return Err(ApiError::unprocessable("context: must be 'mo' or 'tenant'")),
+        };
+        let source = parameter(query, "source")
+            .map(|id| parse_id(id).ok_or_else(|| ApiError::unprocessable("source: must be the id of a managed object")))
+            .transpose()?;
+        Ok(Self { context, source })
+    }
+
+    fn matches(&self, subscription: &Subscription) -> bool {
+        !subscription.belongs_to_output()
+            && self.context.is_none_or(|context| context == subscription.context)
+            && self.source.is_none_or(|source| Some(source) == subscription.source)
+    }
+}
