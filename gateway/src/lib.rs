@@ -26,5 +26,4 @@
 
 pub mod admin;
 pub mod cli;
-pub mod dsh;
 pub mod ngsi;

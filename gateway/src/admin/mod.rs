@@ -30,14 +30,14 @@ use tidegate_input::command::Commands;
 use tidegate_rules::runtime::Rules;
 use tidegate_rules::trial::TrialPermits;
 use tidegate_store::DataLoss;
-use crate::{dsh, ngsi};
+use crate::ngsi;
 
 /// Shared state of the admin handlers. Dereferences to [`App`].
 pub struct AdminState {
     /// Devices, their data and subscriptions.
     pub core: Arc<App>,
     /// Streams and the Messaging API.
-    pub dsh: Arc<dsh::DshState>,
+    pub dsh: Arc<tidegate_dsh::DshState>,
     /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::NgsiApp>,
     /// The inputs of all tenants.

@@ -27,7 +27,6 @@ use tidegate_server::http::routes::route;
 use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::cors;
 use tidegate_server::http::routes;
-use crate::dsh;
 use crate::ngsi;
 
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
@@ -63,7 +62,7 @@ pub(super) fn families() -> [RouteFamily; 4] {
         RouteFamily::new(tidegate_cumulocity::routes::stateful_routes(), tidegate_cumulocity::routes::stateless_routes(), |app| {
             app.core.clone()
         }),
-        RouteFamily::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),
+        RouteFamily::new(tidegate_dsh::routes::stateful_routes(), tidegate_dsh::routes::stateless_routes(), |app| app.dsh.clone()),
         RouteFamily::new(ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),
     ]
 }

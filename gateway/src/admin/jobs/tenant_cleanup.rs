@@ -15,7 +15,7 @@ use tidegate_server::access::accounts::RemovedTenant;
 use tidegate_base::clock::Clock;
 use tidegate_core::devices::hierarchy::InventoryIndex;
 use tidegate_core::devices::managed_object as inventory;
-use crate::dsh::streams::StreamRegistry;
+use tidegate_dsh::streams::StreamRegistry;
 use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::backlog::TopicSettings;
 use tidegate_engine::writer::BackgroundJobError;
@@ -133,7 +133,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::dsh::log::sqlite::SqliteLogs;
+    use tidegate_dsh::log::sqlite::SqliteLogs;
     use tidegate_engine::backlog::BacklogLimits;
     use tidegate_engine::backlog::Ledger;
     use tidegate_engine::backlog::TopicKey;

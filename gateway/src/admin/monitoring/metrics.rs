@@ -23,7 +23,8 @@ use tidegate_base::config::FullStorePolicy;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::TenantStatistics;
 use tidegate_core::error::ApiError;
-use crate::dsh::kafka::{ConnectionState, KafkaStatus};
+use tidegate_dsh::kafka::ConnectionState;
+use tidegate_dsh::kafka::KafkaStatus;
 use tidegate_engine::backlog::ConsumerStatistics;
 use tidegate_engine::backlog::OnFull;
 use tidegate_engine::backlog::TopicKey;
@@ -285,7 +286,7 @@ mod tests {
 
     use super::*;
     use tidegate_base::telemetry::render_snapshot;
-    use crate::dsh::kafka::StreamStatus;
+    use tidegate_dsh::kafka::StreamStatus;
     use tidegate_engine::backlog::HeldStatistics;
     use tidegate_engine::backlog::TopicPolicy;
 

@@ -12,8 +12,11 @@ use tidegate_server::access::Role;
 use crate::admin::AdminState;
 use crate::admin::api::tenants::tenant_table;
 use tidegate_core::error::ApiError;
-use crate::dsh::streams::StreamSettings;
-use crate::dsh::streams::handlers::{check_name, check_update, remove_if_exists, store};
+use tidegate_dsh::streams::StreamSettings;
+use tidegate_dsh::streams::handlers::check_name;
+use tidegate_dsh::streams::handlers::check_update;
+use tidegate_dsh::streams::handlers::remove_if_exists;
+use tidegate_dsh::streams::handlers::store;
 use tidegate_server::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::Stream;

@@ -17,7 +17,7 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_base::tls::client_certificates::ClientCaVerifier;
 use tidegate_base::tls;
 use tidegate_base::tls::ServerCertificate;
-use crate::dsh::access::endpoint::TlsPorts;
+use tidegate_dsh::access::endpoint::TlsPorts;
 use tidegate_server::http::accept::ConnectionLimits;
 use tidegate_server::http::listener::HttpListener;
 use tidegate_server::http::response_budget::ResponseBudget;

@@ -48,7 +48,6 @@ use tidegate_server::http::accept::ConnectionLimits;
 use tidegate_server::http::response_budget::ResponseBudget;
 use tidegate_server::http::router_bypass::HttpHandlers;
 use tidegate_store::StoreError;
-use crate::dsh;
 use tidegate_server::mqtt;
 
 /// How long startup waits for plugins to load. This is enough unless one has to be compiled.
@@ -132,7 +131,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let device_sessions = CumulocitySessionFactory::new(app.core.clone(), app.clone(), router.clone(), base_url);
     let mqtt_server = mqtt::MqttServer::new(
         app.core.shared.clone(),
-        vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(device_sessions)],
+        vec![Box::new(tidegate_dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(device_sessions)],
         mqtt::ServerLimits {
             connect_timeout: limits.head_timeout,
             max_keep_alive_seconds: app.config.mqtt.keep_alive_seconds,

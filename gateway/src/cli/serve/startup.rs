@@ -54,11 +54,11 @@ use tidegate_core::subscriptions::startup::activate_stored;
 use tidegate_core::subscriptions::subscription_index::SubscriptionIndex;
 use tidegate_core::subscriptions::subscription_index::build_selector;
 use tidegate_cumulocity::uplink::CumulocityUplinks;
-use crate::dsh::access::AccessControl;
-use crate::dsh::access::endpoint::TlsPorts;
-use crate::dsh::kafka::Kafka;
-use crate::dsh::log::sqlite::SqliteLogs;
-use crate::dsh::streams::StreamRegistry;
+use tidegate_dsh::access::AccessControl;
+use tidegate_dsh::access::endpoint::TlsPorts;
+use tidegate_dsh::kafka::Kafka;
+use tidegate_dsh::log::sqlite::SqliteLogs;
+use tidegate_dsh::streams::StreamRegistry;
 use tidegate_engine::backlog::BacklogLimits;
 use tidegate_engine::backlog::Ledger;
 use tidegate_engine::consumer::GroupLimits;
@@ -90,7 +90,7 @@ use tidegate_rules::trial::TrialPermits;
 use tidegate_store::Installation;
 use tidegate_store::Store;
 use tidegate_store::StoreError;
-use crate::{dsh, ngsi};
+use crate::ngsi;
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
 const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
@@ -115,7 +115,7 @@ pub(super) async fn start_components(
     // The recorder calibrates its clock while the store opens. Do not use a metric before `metrics` is awaited.
     let metrics = tokio::task::spawn_blocking(MetricsExporter::start);
     let clock = Clock::for_data_dir(data_dir);
-    let kafka_client = dsh::kafka::client::create(&config)?;
+    let kafka_client = tidegate_dsh::kafka::client::create(&config)?;
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
     // after the database, so that a key without a database reliably means that the database was lost.
     KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data_dir, kind))?;
@@ -278,7 +278,7 @@ pub(super) async fn start_components(
     let shared = Arc::new(shared);
     destinations::load(&shared).await?;
     let access = AccessControl::load(&shared.config.dsh, &shared.store, messaging_keys, ports, clock.clone()).await?;
-    let dsh = dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
+    let dsh = tidegate_dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
     let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
     let core = App {
         broker: Broker::start(&shared).await?,

@@ -38,7 +38,7 @@ use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_broker::TenantStatistics;
 use tidegate_core::error::ApiError;
-use crate::dsh::live::LatestUsage;
+use tidegate_dsh::live::LatestUsage;
 use tidegate_engine::backlog::ConsumerStatistics;
 use tidegate_engine::backlog::OnFull;
 use tidegate_engine::backlog::TopicKey;

@@ -6,7 +6,9 @@ use std::time::Instant;
 
 use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent};
 use tidegate_base::time::timestamps::format_duration;
-use crate::dsh::kafka::{ConnectionState, DroppedRecords, KafkaStatus};
+use tidegate_dsh::kafka::ConnectionState;
+use tidegate_dsh::kafka::DroppedRecords;
+use tidegate_dsh::kafka::KafkaStatus;
 
 /// Returns the summary and the problems. The most severe problem is first.
 pub(super) fn check_kafka(status: &KafkaStatus, now: Instant) -> (String, StatusProblems) {
@@ -98,7 +100,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::dsh::kafka::StreamStatus;
+    use tidegate_dsh::kafka::StreamStatus;
 
     fn stream(name: &str, spool_records: u64, spool_bytes: usize, lag: u64) -> StreamStatus {
         StreamStatus { name: name.into(), spool_records, spool_bytes, lag, problems: Vec::new(), dropped: Vec::new() }

@@ -1,0 +1,62 @@
+//! The Messaging API of the Data Services Hub (DSH) for MQTT and HTTP clients, and the underlying streams, which local
+//! services use directly.
+
+pub mod access;
+mod data_api;
+mod error;
+pub mod kafka;
+mod limits;
+pub mod live;
+pub mod log;
+pub mod mqtt;
+mod records;
+pub mod routes;
+pub mod streams;
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::State;
+use tidegate_server::http::shared_state::{HandlerState, SharedState};
+use tokio_util::sync::CancellationToken;
+
+use self::access::AccessControl;
+use self::error::Error;
+use self::streams::{Stream, StreamRegistry};
+
+/// Shared state of the DSH handlers.
+pub struct DshState {
+    /// State shared by all protocol families.
+    pub core: Arc<SharedState>,
+    /// The streams of this gateway.
+    pub streams: Arc<StreamRegistry>,
+    /// Access control for external clients.
+    pub access: AccessControl,
+    /// Cancelled when the listeners stop, to end streaming responses.
+    pub closing: CancellationToken,
+}
+
+impl DshState {
+    /// Looks up a stream by name, or returns 404.
+    fn stream(&self, name: &str) -> Result<Arc<Stream>, Error> {
+        self.streams.get(name).ok_or_else(|| Error::not_found("There is no such stream."))
+    }
+}
+
+pub(crate) type DshStateExtractor = State<Arc<DshState>>;
+
+impl Deref for DshState {
+    type Target = SharedState;
+
+    fn deref(&self) -> &SharedState {
+        &self.core
+    }
+}
+
+impl HandlerState for DshState {
+    type Error = Error;
+
+    fn shared(&self) -> &SharedState {
+        &self.core
+    }
+}
