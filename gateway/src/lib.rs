@@ -26,4 +26,3 @@
 
 pub mod admin;
 pub mod cli;
-pub mod ngsi;

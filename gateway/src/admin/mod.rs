@@ -30,7 +30,6 @@ use tidegate_input::command::Commands;
 use tidegate_rules::runtime::Rules;
 use tidegate_rules::trial::TrialPermits;
 use tidegate_store::DataLoss;
-use crate::ngsi;
 
 /// Shared state of the admin handlers. Dereferences to [`App`].
 pub struct AdminState {
@@ -39,7 +38,7 @@ pub struct AdminState {
     /// Streams and the Messaging API.
     pub dsh: Arc<tidegate_dsh::DshState>,
     /// The NGSI-LD API.
-    pub ngsi: Arc<ngsi::NgsiApp>,
+    pub ngsi: Arc<tidegate_ngsi::NgsiApp>,
     /// The inputs of all tenants.
     pub inputs: Arc<Inputs>,
     /// The bridges of all tenants.

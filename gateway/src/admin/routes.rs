@@ -27,7 +27,6 @@ use tidegate_server::http::routes::route;
 use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::cors;
 use tidegate_server::http::routes;
-use crate::ngsi;
 
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
 
@@ -63,7 +62,7 @@ pub(super) fn families() -> [RouteFamily; 4] {
             app.core.clone()
         }),
         RouteFamily::new(tidegate_dsh::routes::stateful_routes(), tidegate_dsh::routes::stateless_routes(), |app| app.dsh.clone()),
-        RouteFamily::new(ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),
+        RouteFamily::new(tidegate_ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),
     ]
 }
 
@@ -79,7 +78,7 @@ pub fn router(app: &Arc<AdminState>) -> Router {
 
 /// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
 pub(super) async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
-    if let Some(response) = ngsi::unknown_paths::response(uri.path(), &headers) {
+    if let Some(response) = tidegate_ngsi::unknown_paths::response(uri.path(), &headers) {
         return response;
     }
     let api = if uri.path().starts_with("/service/") { "microservice" } else { "general" };

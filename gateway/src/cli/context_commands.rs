@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print, print_text, table};
 use tidegate_server::http::request::encode_path_segment;
-use crate::ngsi::tenants::TENANT_HEADER;
+use tidegate_ngsi::tenants::TENANT_HEADER;
 
 const CONTEXTS_PATH: &str = "/ngsi-ld/v1/jsonldContexts";
 

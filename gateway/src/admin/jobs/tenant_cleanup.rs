@@ -20,8 +20,8 @@ use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::backlog::TopicSettings;
 use tidegate_engine::writer::BackgroundJobError;
 use tidegate_engine::writer::Writer;
-use crate::ngsi::subscriptions::is_notification_queue;
-use crate::ngsi::tenants::NgsiTenantData;
+use tidegate_ngsi::subscriptions::is_notification_queue;
+use tidegate_ngsi::tenants::NgsiTenantData;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed run.

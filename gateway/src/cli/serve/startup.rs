@@ -80,7 +80,7 @@ use tidegate_server::http::shared_state::SharedState;
 use tidegate_input::command::Commands;
 use tidegate_input::InputContext;
 use tidegate_input::Inputs;
-use crate::ngsi::tenants::NgsiTenantData;
+use tidegate_ngsi::tenants::NgsiTenantData;
 use tidegate_engine::output::PushManager;
 use tidegate_plugin::loading::compiler::Compiler;
 use tidegate_plugin::PluginLimits;
@@ -90,7 +90,6 @@ use tidegate_rules::trial::TrialPermits;
 use tidegate_store::Installation;
 use tidegate_store::Store;
 use tidegate_store::StoreError;
-use crate::ngsi;
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
 const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
@@ -279,7 +278,7 @@ pub(super) async fn start_components(
     destinations::load(&shared).await?;
     let access = AccessControl::load(&shared.config.dsh, &shared.store, messaging_keys, ports, clock.clone()).await?;
     let dsh = tidegate_dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
-    let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
+    let ngsi = tidegate_ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
     let core = App {
         broker: Broker::start(&shared).await?,
         shared,

@@ -46,7 +46,7 @@ use tidegate_engine::backlog::TopicStatistics;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;
-use crate::ngsi::subscriptions::NgsiSubscription;
+use tidegate_ngsi::subscriptions::NgsiSubscription;
 use tidegate_plugin::PluginId;
 use tidegate_plugin::QuarantineEntry;
 use tidegate_store::refresh_damaged_chunks;

@@ -1,0 +1,42 @@
+//! The routes of the NGSI-LD API.
+
+use std::sync::Arc;
+
+use axum::routing::{get, post};
+use tidegate_server::http::routes::{HttpRoute, route};
+
+use super::NgsiApp;
+use super::context::handlers as contexts;
+use super::entities::batch_operations::{batch_operation, query};
+use super::entities::purge::purge;
+use super::entities::{discovery, handlers as entities};
+use super::subscriptions::handlers as subscriptions;
+
+/// All NGSI-LD routes. Their handlers take locks or change in-memory state, so they must run to completion.
+pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
+    let collection = get(entities::list).post(entities::create).delete(purge);
+    let entity = get(entities::get).put(entities::replace).patch(entities::merge).delete(entities::delete);
+    let attributes = post(entities::append).patch(entities::update);
+    let attribute = axum::routing::put(entities::replace_attribute)
+        .patch(entities::patch_attribute)
+        .delete(entities::delete_attribute);
+    let subscription = get(subscriptions::get).patch(subscriptions::update).delete(subscriptions::delete);
+    [
+        route("/ngsi-ld/v1/entities", "GET, POST, DELETE", collection),
+        route("/ngsi-ld/v1/entities/{id}", "GET, PUT, PATCH, DELETE", entity),
+        route("/ngsi-ld/v1/entities/{id}/attrs", "POST, PATCH", attributes),
+        route("/ngsi-ld/v1/entities/{id}/attrs/{name}", "PUT, PATCH, DELETE", attribute),
+        route("/ngsi-ld/v1/entityOperations/query", "POST", post(query)),
+        route("/ngsi-ld/v1/entityOperations/{operation}", "POST", post(batch_operation)),
+        route("/ngsi-ld/v1/types", "GET", get(discovery::list_types)),
+        route("/ngsi-ld/v1/types/{*type}", "GET", get(discovery::get_type)),
+        route("/ngsi-ld/v1/attributes", "GET", get(discovery::list_attributes)),
+        route("/ngsi-ld/v1/attributes/{*name}", "GET", get(discovery::get_attribute)),
+        route("/ngsi-ld/v1/subscriptions", "GET, POST", get(subscriptions::list).post(subscriptions::create)),
+        route("/ngsi-ld/v1/subscriptions/{id}", "GET, PATCH, DELETE", subscription),
+        route("/ngsi-ld/v1/jsonldContexts", "GET, POST", get(contexts::list).post(contexts::create)),
+        route("/ngsi-ld/v1/jsonldContexts/{*id}", "GET, DELETE", get(contexts::get).delete(contexts::delete)),
+        route("/ngsi-ld/v1/info/sourceIdentity", "GET", get(super::source_identity::get)),
+    ]
+    .into_iter()
+}
