@@ -24,5 +24,4 @@
 //!
 //! `gateway/ARCHITECTURE.md` explains the reasons for this structure.
 
-pub mod admin;
 pub mod cli;

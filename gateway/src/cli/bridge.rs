@@ -11,7 +11,7 @@ use super::client::{ClientArgs, GatewayClient};
 use super::field_assignments::FieldAssignments;
 use super::secrets::read_secret;
 use super::terminal::{cell, escape_line, print, print_result, table};
-use crate::admin::api::mqtt::bridges::BRIDGES_PATH;
+use tidegate_admin::api::mqtt::bridges::BRIDGES_PATH;
 use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate bridge`

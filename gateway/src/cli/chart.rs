@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print_result, table};
-use crate::admin::api::devices::CHARTS_PATH;
+use tidegate_admin::api::devices::CHARTS_PATH;
 use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate chart`

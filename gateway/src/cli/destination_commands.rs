@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::client::ClientArgs;
 use super::terminal::{cell, print, table};
-use crate::admin::api::destinations::DESTINATIONS_PATH;
+use tidegate_admin::api::destinations::DESTINATIONS_PATH;
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_server::http::request::encode_path_segment;
 

@@ -188,7 +188,7 @@ pub fn main() -> ExitCode {
         Some(Command::Destination(args)) => run(destination_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),
-        Some(Command::Schema) => terminal::print_text(&format!("{:#}", crate::admin::site::schema::schema())),
+        Some(Command::Schema) => terminal::print_text(&format!("{:#}", tidegate_admin::site::schema::schema())),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{print, text};
-use crate::admin::api::storage::retention::{ExpiringHistory, RETENTION_PATH};
-use crate::admin::monitoring::status::format_bytes;
+use tidegate_admin::api::storage::retention::ExpiringHistory;
+use tidegate_admin::api::storage::retention::RETENTION_PATH;
+use tidegate_admin::monitoring::status::format_bytes;
 
 const NO_FORECAST: &str = "known after about six hours of new readings";
 

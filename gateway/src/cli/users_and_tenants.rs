@@ -23,7 +23,7 @@ use tidegate_server::access::UserRow;
 use tidegate_server::access::generate_password;
 use tidegate_server::access::hash_user_password;
 use tidegate_server::access::is_guest;
-use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::json;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::manage::TargetArgs;
 use super::values::fetch_device;
-use crate::admin::api::devices::PINS_PATH;
+use tidegate_admin::api::devices::PINS_PATH;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, print_result, table};
 

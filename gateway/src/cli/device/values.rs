@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::admin::api::devices::DEVICES_PATH;
+use tidegate_admin::api::devices::DEVICES_PATH;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, text};
 use tidegate_server::http::request::encode_path_segment;

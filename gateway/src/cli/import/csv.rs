@@ -12,8 +12,8 @@ use hyper::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::admin::api::history_query::HISTORY_PATH;
-use crate::admin::api::storage::retention::RETENTION_PATH;
+use tidegate_admin::api::history_query::HISTORY_PATH;
+use tidegate_admin::api::storage::retention::RETENTION_PATH;
 use tidegate_base::text::shorten;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use tidegate_base::time::timestamps::DAY_MS;

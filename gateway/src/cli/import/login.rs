@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::ensure;
 
 use tidegate_server::access::DEFAULT_TENANT;
-use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
 use crate::cli::client::{ClientArgs, GatewayClient};
 use crate::cli::secrets::read_variable;
 use crate::cli::terminal::eprint;

@@ -3,8 +3,8 @@
 use anyhow::Context as _;
 use serde_json::Value;
 
-use crate::admin::api::inputs::discovery::ENTITY_STATES;
-use crate::admin::api::inputs::input_json::InputJson;
+use tidegate_admin::api::inputs::discovery::ENTITY_STATES;
+use tidegate_admin::api::inputs::input_json::InputJson;
 use tidegate_base::json::JsonFields;
 use tidegate_base::json::JsonLimits;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};

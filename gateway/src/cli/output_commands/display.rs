@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, table, text};
 

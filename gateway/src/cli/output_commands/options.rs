@@ -7,7 +7,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
 
-use crate::admin::api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;

@@ -26,7 +26,7 @@ pub(super) struct InputSample {
     pub(super) line: usize,
     /// The 1-based position in that list.
     pub(super) element: Option<usize>,
-    /// The input for [`crate::admin::api::plugins::samples::parse_message_or_body`].
+    /// The input for [`tidegate_admin::api::plugins::samples::parse_message_or_body`].
     pub(super) text: String,
 }
 

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::admin::api::plugins::sample_runner::{Sample, SampleRunner};
-use crate::admin::api::plugins::samples::{TrialOutcome, VerdictCounts};
+use tidegate_admin::api::plugins::sample_runner::Sample;
+use tidegate_admin::api::plugins::sample_runner::SampleRunner;
+use tidegate_admin::api::plugins::samples::TrialOutcome;
+use tidegate_admin::api::plugins::samples::VerdictCounts;
 use tidegate_base::raw_message::RawMessage;
 use crate::cli::terminal::print;
 use tidegate_plugin::model::exchange::format_bytes;

@@ -14,7 +14,9 @@ use self::options::RuleOptions;
 use self::trial::TrialArgs;
 use super::client::{self, ClientArgs, GatewayClient};
 use super::terminal::{print, print_result};
-use crate::admin::api::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
+use tidegate_admin::api::rules::RULES_PATH;
+use tidegate_admin::api::rules::SITE_SETTINGS_PATH;
+use tidegate_admin::api::rules::spec_fields;
 use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate rule`

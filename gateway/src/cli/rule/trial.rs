@@ -9,7 +9,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::display::{LocalTimes, firing_table, print_warnings};
-use crate::admin::api::rules::TRIALS_PATH;
+use tidegate_admin::api::rules::TRIALS_PATH;
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use crate::cli::client::GatewayClient;

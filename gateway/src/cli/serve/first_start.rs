@@ -11,8 +11,8 @@ use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::access::Roles;
 use tidegate_server::access::generate_password;
 use tidegate_server::access::hash_password;
-use crate::admin::AdminState;
-use crate::admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_admin::AdminState;
+use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
 
 /// The administrator account created on the first start.
 pub(super) struct FirstAdmin {

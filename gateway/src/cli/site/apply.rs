@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::SITE_PATH;
 use super::reader::SiteFile;
-use crate::admin::site::FieldError;
+use tidegate_admin::site::FieldError;
 use crate::cli::client::{self, ClientArgs};
 use crate::cli::input_commands::warn_of_shared_filters;
 use crate::cli::terminal::{eprint, print, text};

@@ -10,8 +10,9 @@ use clap::Args;
 use serde_json::Value;
 
 use super::SITE_PATH;
-use crate::admin::site::PLUGIN_CONTENT;
-use crate::admin::site::toml_writer::{format_site, secret_variables};
+use tidegate_admin::site::PLUGIN_CONTENT;
+use tidegate_admin::site::toml_writer::format_site;
+use tidegate_admin::site::toml_writer::secret_variables;
 use tidegate_base::telemetry::escape_controls;
 use crate::cli::client::ClientArgs;
 use crate::cli::terminal::{eprint, print, text};

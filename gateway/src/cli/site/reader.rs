@@ -13,8 +13,9 @@ use serde_json::{Map, Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::admin::site::toml_writer::format_key;
-use crate::admin::site::{FieldError, PLUGIN_CONTENT};
+use tidegate_admin::site::toml_writer::format_key;
+use tidegate_admin::site::FieldError;
+use tidegate_admin::site::PLUGIN_CONTENT;
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use tidegate_base::text::text_encoding::read_text;
@@ -366,7 +367,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admin::site::toml_writer::format_site;
+    use tidegate_admin::site::toml_writer::format_site;
 
     fn parse_in(directory: &Path, text: &str) -> Result<SiteFile, Vec<String>> {
         SiteFile::parse("site.toml", text.to_owned(), directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))

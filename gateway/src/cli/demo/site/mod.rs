@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::pump::Pump;
 use super::gateway_process::{ADMIN_USER, GatewayProcess};
 use super::print_line;
-use crate::admin::api::devices::PINS_PATH;
+use tidegate_admin::api::devices::PINS_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_base::random::random_fraction;
 use crate::cli::client::GatewayClient;

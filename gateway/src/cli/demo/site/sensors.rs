@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tokio::time::interval;
 
 use super::{SEND_INTERVAL, rounded, wave};
-use crate::admin::api::devices::DEVICES_PATH;
+use tidegate_admin::api::devices::DEVICES_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_base::random::random_fraction;
 use tidegate_base::time::timestamps::format_ms;

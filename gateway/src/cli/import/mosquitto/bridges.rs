@@ -11,7 +11,7 @@ use super::config::{BridgeSection, MosquittoConfig};
 use super::listeners::DEFAULT_PORT;
 use super::other_options::{explain_skipped, resembles_bridge_option};
 use super::source::{Findings, PathResolver, SourceLine, describe_failure, parse_bool, read_text, split_word, words};
-use crate::admin::api::import::document::ImportedBridge;
+use tidegate_admin::api::import::document::ImportedBridge;
 use tidegate_broker::is_reserved;
 use tidegate_server::mqtt::topics::check_filter;
 

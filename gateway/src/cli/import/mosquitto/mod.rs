@@ -24,7 +24,9 @@ use anyhow::{Context as _, ensure};
 use self::config::MosquittoConfig;
 pub(super) use self::source::Findings;
 use self::source::{PathResolver, read_lines};
-use crate::admin::api::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
+use tidegate_admin::api::import::document::ImportedBridge;
+use tidegate_admin::api::import::document::ImportedMessage;
+use tidegate_admin::api::import::document::ImportedUser;
 
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct ReadOptions {

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::source::{Findings, describe_failure, open};
-use crate::admin::api::import::document::ImportedMessage;
+use tidegate_admin::api::import::document::ImportedMessage;
 use tidegate_base::clock::Clock;
 
 const MAGIC: [u8; 15] = *b"\x00\xb5\x00mosquitto db";

@@ -15,7 +15,7 @@ use super::source::{Findings, SourceLine, describe_failure, read_lines};
 use tidegate_server::access::ANONYMOUS_USER;
 use tidegate_server::access::UNKNOWN_USER;
 use tidegate_server::access::is_guest;
-use crate::admin::api::import::document::ImportedUser;
+use tidegate_admin::api::import::document::ImportedUser;
 use tidegate_broker::TopicPermissions;
 
 /// A listener on which a user could log in, and the user's password and rights there.

@@ -1,0 +1,151 @@
+//! `/tidegate/v1/allowed-destinations`: lists, stores and removes the entries of [`AllowedDestinations`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing;
+use hyper::StatusCode;
+use hyper::header::CONTENT_TYPE;
+use serde_json::json;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::net::allowed_destinations::{AllowedDestinations, Destination};
+use tidegate_base::net::outgoing_connections::{is_private, lookup};
+use tidegate_core::error::ApiError;
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::problem::{Problem, ProblemKind};
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::shared_state::SharedState;
+use tidegate_store::{Statement, StoreError, Value};
+
+use crate::{AdminState, AdminStateExtractor};
+
+pub const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";
+pub(crate) const MAX_DESTINATIONS: usize = 1_000;
+const ROLE: Role = Role::TidegateOperator;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    [
+        route(DESTINATIONS_PATH, "GET", routing::get(list)),
+        route(format!("{DESTINATIONS_PATH}/{{destination}}"), "PUT, DELETE", routing::put(put).delete(delete)),
+    ]
+    .into_iter()
+}
+
+pub(crate) fn allowed(app: &SharedState) -> &AllowedDestinations {
+    app.push_manager.connector().destinations()
+}
+
+/// Activates the stored destinations. Call this before outputs, inputs and bridges start.
+pub async fn load(app: &SharedState) -> Result<(), StoreError> {
+    let query = sqlx::query_scalar::<_, String>("SELECT destination FROM allowed_destination");
+    for text in query.fetch_all(&app.store).await? {
+        match text.parse() {
+            Ok(destination) => allowed(app).insert(destination),
+            Err(reason) => tracing::warn!(destination = text, reason, "ignoring a damaged allowed destination"),
+        }
+    }
+    Ok(())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    caller.require(ROLE)?;
+    let settings = &app.config.push;
+    let destinations: Vec<_> = allowed(&app).list().iter().map(Destination::to_string).collect();
+    let networks: Vec<_> = settings.allowed_networks.iter().flat_map(|list| list.split(',')).map(str::trim).collect();
+    let body =
+        json!({"destinations": destinations, "locked": settings.lock_destinations, "configuredNetworks": networks});
+    Ok(([(CONTENT_TYPE, "application/json")], body.to_string()).into_response())
+}
+
+async fn put(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(text): PathParams<String>,
+) -> Result<StatusCode, ApiError> {
+    caller.require(ROLE)?;
+    allow(&app, &caller, &parse(&text)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(text): PathParams<String>,
+) -> Result<StatusCode, ApiError> {
+    caller.require(ROLE)?;
+    let destination = parse(&text)?;
+    let _guard = allowed(&app).update_lock.lock().await;
+    if allowed(&app).get(&destination).is_none() {
+        return Err(ApiError::not_found("general", format!("{destination} is not an allowed destination.")));
+    }
+    let sql = "DELETE FROM allowed_destination WHERE destination = ?";
+    app.writer.delete_rows(vec![statement(sql, &destination)]).await?;
+    allowed(&app).remove(&destination);
+    tracing::info!(%destination, user = &*caller.principal.user, "removed an allowed destination");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn parse(text: &str) -> Result<Destination, InvalidInput> {
+    text.parse().map_err(|reason| InvalidInput::new("destination", reason))
+}
+
+/// Checks a destination and stores it.
+pub(crate) async fn allow(app: &AdminState, caller: &Caller, destination: &Destination) -> Result<(), ApiError> {
+    check(app, caller, destination).await?;
+    store(app, caller, destination).await
+}
+
+/// Checks that the caller can allow a destination. The lookup only tells the user early that the entry would not help.
+/// It may fail, because each connection checks its own address.
+pub(crate) async fn check(app: &AdminState, caller: &Caller, destination: &Destination) -> Result<(), ApiError> {
+    caller.require(ROLE)?;
+    check_without_lookup(app, destination)?;
+    match tokio::time::timeout(LOOKUP_TIMEOUT, lookup(&destination.host, destination.port)).await {
+        Ok(Ok(addresses)) if !addresses.iter().any(|address| is_private(address.ip())) => Err(not_private(destination)),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn check_without_lookup(app: &AdminState, destination: &Destination) -> Result<(), ApiError> {
+    if app.config.push.lock_destinations {
+        let message = "push.lock_destinations is set: add the address to push.allowed_networks in the configuration \
+                       file, and restart the gateway.";
+        return Err(Problem::new(ProblemKind::Forbidden, message).into());
+    }
+    if destination.may_be_private() { Ok(()) } else { Err(not_private(destination)) }
+}
+
+fn not_private(destination: &Destination) -> ApiError {
+    ApiError::unprocessable(format!(
+        "{destination} is not in a private network. A public address needs TLS, or the setting push.allow_plain. \
+         Link-local, cloud metadata and other special addresses need the setting push.allowed_networks."
+    ))
+}
+
+/// Stores and activates a destination that has been checked.
+pub(crate) async fn store(app: &AdminState, caller: &Caller, destination: &Destination) -> Result<(), ApiError> {
+    let _guard = allowed(app).update_lock.lock().await;
+    if allowed(app).get(destination).is_some() {
+        return Ok(());
+    }
+    if allowed(app).count() >= MAX_DESTINATIONS {
+        return Err(ApiError::unprocessable(format!(
+            "At most {MAX_DESTINATIONS} destinations can be allowed. Remove one, or put the whole network into the \
+             setting push.allowed_networks."
+        )));
+    }
+    let sql = "INSERT OR IGNORE INTO allowed_destination(destination) VALUES(?)";
+    app.writer.commit_rows(vec![statement(sql, destination)]).await?;
+    allowed(app).insert(destination.clone());
+    tracing::info!(%destination, user = &*caller.principal.user, "allowed a destination");
+    Ok(())
+}
+
+fn statement(sql: &'static str, destination: &Destination) -> Statement {
+    Statement { sql, values: vec![Value::Text(destination.to_string())] }
+}

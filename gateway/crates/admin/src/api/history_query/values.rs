@@ -1,0 +1,210 @@
+//! Finds the requested values, with their kinds, units and columns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use hyper::StatusCode;
+use tidegate_base::reading::ValueName;
+use tidegate_base::text::{join_with_or, suggestion};
+use tidegate_core::App;
+use tidegate_core::devices::address::value_address;
+use tidegate_core::devices::{listing, value_names};
+use tidegate_core::error::ApiError;
+use tidegate_core::history_query::aggregate::Aggregate;
+use tidegate_core::history_query::aggregate::Aggregate::{Count, First, Increase, Last, Max, Mean, Min};
+use tidegate_core::history_query::latest::LatestSearch;
+use tidegate_core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::series_set::{SeriesName, SeriesSet};
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_store::{Snapshot, StoreError};
+
+use super::parameters::{HistoryRequest, RequestedValue};
+
+/// A state fills every step, so unlike with numbers, the stored data does not limit the size of the response.
+const MAX_STATE_STEPS: i64 = 2_000_000;
+/// Whether a discrete value is a text, and the time of its first change. Decoders read the choice `off` as on/off, so
+/// the current state alone does not show the kind.
+const DISCRETE: &str = "SELECT max(json_type(json) = 'text'),
+       ifnull((SELECT min(time) FROM value_change WHERE source = ?1 AND name = ?2), min(time))
+     FROM (SELECT time, json FROM discrete_value WHERE source = ?1 AND name = ?2 UNION ALL
+       SELECT * FROM (SELECT time, json FROM value_change WHERE source = ?1 AND name = ?2 ORDER BY time DESC LIMIT 100))";
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum ValueKind {
+    Number,
+    OnOff,
+    Text,
+}
+
+pub(super) struct ResolvedValue {
+    /// `DEVICE/VALUE`, with the device as the client has addressed it.
+    pub(super) address: String,
+    pub(super) stored: StoredValue,
+    pub(super) kind: ValueKind,
+    pub(super) unit: String,
+    /// The name and the aggregate of each column.
+    pub(super) columns: Vec<(String, Option<Aggregate>)>,
+}
+
+/// What a device has stored under one name.
+struct Candidates {
+    device: u64,
+    name: String,
+    series: Vec<SeriesName>,
+    /// The kind, and the time of the first change.
+    discrete: Option<(ValueKind, i64)>,
+}
+
+/// Checks access to the devices. The results have the order of the request.
+pub(super) async fn resolve(
+    app: &App,
+    caller: &Caller,
+    request: &HistoryRequest,
+) -> Result<Vec<ResolvedValue>, ApiError> {
+    let all_candidates = find_candidates(app, caller, &request.values).await?;
+    let mut values = Vec::new();
+    let mut column_names = BTreeSet::new();
+    for (requested, candidates) in request.values.iter().zip(all_candidates) {
+        let address = value_address(&requested.device, &candidates.name);
+        let (stored, kind) = choose(app, request, requested, &address, candidates).await?;
+        let columns = match request.steps {
+            Some(_) => aggregate_columns(&address, kind, &requested.aggregates)?,
+            None => vec![(address.clone(), None)],
+        };
+        for (name, _) in &columns {
+            if !column_names.insert(name.clone()) {
+                return Err(ApiError::unprocessable(format!(
+                    "value: {name} is given twice; name it once, with all its aggregates"
+                )));
+            }
+        }
+        values.push(ResolvedValue { address, stored, kind, unit: String::new(), columns });
+    }
+    if !request.is_csv {
+        add_units(app, &mut values, request.period().end).await?;
+    }
+    Ok(values)
+}
+
+async fn find_candidates(app: &App, caller: &Caller, values: &[RequestedValue]) -> Result<Vec<Candidates>, ApiError> {
+    let mut names = Vec::new();
+    for value in values {
+        let device = listing::resolve(app, caller, Role::MeasurementRead, &value.device).await.map_err(|error| {
+            let message = format!("{}: {error}", value.device);
+            error.with_message(message)
+        })?;
+        let name = ValueName { fragment: value.fragment.as_ref().unwrap_or(&value.name), series: &value.name };
+        names.push((device, name.to_string()));
+    }
+    let load_all = |snapshot: &Snapshot| names.into_iter().map(|(device, name)| load(snapshot, device, name)).collect();
+    Ok(app.long_reads.read_step(load_all).await?)
+}
+
+fn load(snapshot: &Snapshot, device: u64, name: String) -> Result<Candidates, StoreError> {
+    let mut statement = snapshot.prepare_cached(DISCRETE)?;
+    let (is_text, first_ms): (Option<bool>, Option<i64>) =
+        statement.query_row((device.cast_signed(), &name), |row| Ok((row.get(0)?, row.get(1)?)))?;
+    let kind = is_text.map(|is_text| if is_text { ValueKind::Text } else { ValueKind::OnOff });
+    Ok(Candidates { device, series: SeriesName::find(snapshot, device, &name)?, name, discrete: kind.zip(first_ms) })
+}
+
+/// Numbers take precedence, so that a sensor which reports `unavailable` keeps its chart.
+async fn choose(
+    app: &App,
+    request: &HistoryRequest,
+    requested: &RequestedValue,
+    address: &str,
+    Candidates { device, name, mut series, discrete }: Candidates,
+) -> Result<(StoredValue, ValueKind), ApiError> {
+    if let Some(fragment) = &requested.fragment {
+        series.retain(|series| series.fragment == *fragment);
+    }
+    if let Some((kind, first_ms)) = discrete
+        && (series.is_empty()
+            || value_names::announced_on_off(&app.store, &[device]).await?.contains(&(device, name.clone())))
+    {
+        check_state_steps(request, address, first_ms, app.clock.now_ms())?;
+        return Ok((StoredValue::Discrete { device, name }, kind));
+    }
+    if let [SeriesName { fragment, series }, _, ..] = &series[..] {
+        let message = format!(
+            "{address} is the name of several values. Choose one by its fragment, as in value={}/{series}&fragment={fragment}.",
+            requested.device
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, "value/Ambiguous", message));
+    }
+    if series.is_empty() {
+        let known = value_names::of_device(&app.store, device).await?;
+        // A value that is only known from a retained message exists, and has an empty history.
+        if requested.fragment.is_some() || known.iter().all(|(other, _)| *other != name) {
+            let mut hint = suggestion(&name, known.iter().map(|(other, _)| other.as_str()));
+            if hint.is_empty() {
+                hint.push_str("; `tidegate device list --values` shows the names.");
+            }
+            return Err(ApiError::not_found("value", format!("{address}: The device has no such value{hint}")));
+        }
+    }
+    let name = series.pop().unwrap_or(SeriesName { fragment: name.clone(), series: name });
+    let needs_previous = requested.aggregates.contains(&Increase);
+    Ok((StoredValue::Number { device, name, needs_previous }, ValueKind::Number))
+}
+
+fn check_state_steps(request: &HistoryRequest, address: &str, first_ms: i64, now_ms: i64) -> Result<(), ApiError> {
+    let period = request.period();
+    let duration_ms = period.end.min(now_ms) - period.start.max(first_ms);
+    if request.steps.as_ref().is_some_and(|steps| duration_ms / steps.typical_ms() > MAX_STATE_STEPS) {
+        return Err(ApiError::unprocessable(format!(
+            "step: {address} would fill more than {MAX_STATE_STEPS} steps; use a longer step or a shorter period"
+        )));
+    }
+    Ok(())
+}
+
+fn aggregate_columns(
+    address: &str,
+    kind: ValueKind,
+    chosen: &[Aggregate],
+) -> Result<Vec<(String, Option<Aggregate>)>, ApiError> {
+    let (default, supported): (&[Aggregate], &[Aggregate]) = match kind {
+        ValueKind::Number => (&[Mean, Min, Max], &Aggregate::ALL),
+        ValueKind::OnOff => (&[Mean], &[Mean, Min, Max, Count, First, Last]),
+        ValueKind::Text => (&[Last], &[Count, First, Last]),
+    };
+    if let Some(other) = chosen.iter().find(|aggregate| !supported.contains(aggregate)) {
+        return Err(ApiError::unprocessable(format!(
+            "aggregate: {address} is not a number, and has no {}; use {}",
+            other.name(),
+            join_with_or(supported.iter().map(|aggregate| aggregate.name()))
+        )));
+    }
+    Ok(match if chosen.is_empty() { default } else { chosen } {
+        [only] => vec![(address.to_owned(), Some(*only))],
+        several => {
+            several.iter().map(|aggregate| (format!("{address}:{}", aggregate.name()), Some(*aggregate))).collect()
+        }
+    })
+}
+
+/// Gives each number the unit of its last reading before `end_ms`.
+async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Result<(), StoreError> {
+    let mut all_series: BTreeMap<u64, SeriesSet> = BTreeMap::new();
+    for (index, value) in values.iter().enumerate() {
+        if let StoredValue::Number { device, name, .. } = &value.stored {
+            all_series.entry(*device).or_default().insert(name.clone(), index);
+        }
+    }
+    for (device, series) in all_series {
+        let mut search = LatestSearch::new(device, series, end_ms);
+        let mut is_finished = false;
+        while !is_finished {
+            let advance =
+                move |snapshot: &Snapshot| Ok((search.advance(snapshot, Instant::now() + SNAPSHOT_TIME)?, search));
+            (is_finished, search) = app.long_reads.read_step(advance).await?;
+        }
+        for (index, reading) in search.found.by_value {
+            values[index].unit = reading.unit;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Imports a bridge, and allows its private address if the caller may do so.
+
+use tidegate_broker::bridge::BridgeDefinition;
+use tidegate_core::error::ApiError;
+use tidegate_server::http::caller::Caller;
+
+use super::document::{ImportOutcome, ImportedBridge, ItemResult};
+use crate::AdminState;
+use crate::api::destinations;
+use crate::api::mqtt::bridges;
+
+pub(super) async fn import(
+    app: &AdminState,
+    caller: &Caller,
+    bridge: ImportedBridge,
+    is_dry_run: bool,
+) -> Result<ItemResult, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let definition = match BridgeDefinition::parse(&bridge.name, bridge.definition, None) {
+        Ok(definition) => definition,
+        Err(error) => return Ok(ImportOutcome::Refused.with_note(error.to_string())),
+    };
+    if let Some(existing) = app.bridges.definition(tenant, &bridge.name) {
+        if existing.fields == definition.fields {
+            return Ok(ImportOutcome::Unchanged.into());
+        }
+        let name = bridge.name;
+        return Ok(ImportOutcome::Conflict.with_note(format!(
+            "the gateway has another bridge of this name; to replace it, run 'tidegate bridge delete {name}' and \
+             import again"
+        )));
+    }
+    if let Err(error) = app.bridges.check(tenant, &definition) {
+        return Ok(ImportOutcome::Refused.with_note(error.to_string()));
+    }
+    // The address comes first, because a repeated import skips a bridge that exists.
+    let note = allow_address(app, caller, &definition, is_dry_run).await?;
+    if !is_dry_run {
+        bridges::store(app, tenant, definition).await?;
+    }
+    Ok(ItemResult { outcome: ImportOutcome::Created, note })
+}
+
+/// Returns a note unless the address was allowed already. A bridge to a forbidden address is still created, so that its
+/// messages are queued until somebody allows it.
+async fn allow_address(
+    app: &AdminState,
+    caller: &Caller,
+    definition: &BridgeDefinition,
+    is_dry_run: bool,
+) -> Result<Option<String>, ApiError> {
+    let Err(refusal) = app.bridges.check_address(definition) else { return Ok(None) };
+    let Some(destination) = &refusal.allowable_destination else {
+        return Ok(Some(format!("it cannot connect yet: {refusal}")));
+    };
+    if let Err(error) = destinations::check(app, caller, destination).await {
+        return Ok(Some(format!("it cannot connect until {destination} is allowed: {}", error.message)));
+    }
+    if !is_dry_run {
+        destinations::allow(app, caller, destination).await?;
+    }
+    Ok(Some(format!("allows connections to {destination}")))
+}

@@ -1,0 +1,251 @@
+//! `/tidegate/v1/live`: one endless response with a JSON line for each overview, MQTT message, message of a topic, or
+//! report of a device's values.
+//!
+//! The stream polls its sources, and only when the connection asks for more data. So a slow client gets a smaller
+//! sample, and nothing waits for it.
+//!
+//! NGSI-LD's topics cannot be watched, because they have other access rules.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::{StreamExt as _, stream};
+use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
+use hyper::{HeaderMap, Uri};
+use serde::Serialize;
+use serde_json::Value;
+use tidegate_base::json::InvalidInput;
+use tidegate_broker::{LastMessage, RecentCursor};
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_engine::backlog::TopicWatcher;
+use tidegate_server::access::{AuthError, Principal};
+use tidegate_server::http::caller::{Caller, bearer_token};
+use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::request::{parameter, query};
+use tidegate_server::mqtt::topics::check_filter;
+use tokio::time::{Instant, sleep};
+
+use super::device_values::WatchedDevices;
+use super::mqtt_topics::{self, render_message};
+use super::topic_messages::{self, RenderedMessage};
+use crate::api::overview;
+use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
+use crate::{AdminState, AdminStateExtractor};
+
+const LIMITS: StreamLimits = StreamLimits {
+    per_user: 8,
+    per_tenant: 32,
+    total: usize::MAX,
+    name: "live streams",
+    advice: "Close one, such as a console tab.",
+};
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Without messages to poll, the stream wakes up this often to check the login.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const OVERVIEW_INTERVAL: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// A poll's MQTT messages are sampled down to about this size.
+const MAX_MQTT_BYTES: usize = 256 << 10;
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Line<'a> {
+    Ready,
+    Heartbeat,
+    Skipped { count: u64 },
+    Overview { overview: Value },
+    Mqtt(Value),
+    Values(Value),
+    Message(&'a RenderedMessage),
+}
+
+impl Line<'_> {
+    fn render(&self) -> String {
+        serde_json::to_string(self).expect("invariant: all variants are objects with string keys") + "\n"
+    }
+}
+
+/// GET: streams lines until the client disconnects or loses access, or the gateway stops.
+pub(super) async fn open(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let query = query(&uri);
+    let user = &caller.principal;
+    reject_unknown_parameters(&query, &["overview", "mqtt", "topic", "persistence", "values", "device"])?;
+    let flag = |name: &str| {
+        let text = parameter(&query, name).unwrap_or("false");
+        text.parse::<bool>().map_err(|_| InvalidInput::new(name, "must be true or false"))
+    };
+    let wants_overview = flag("overview")?;
+    let wants_values = flag("values")?;
+    let device = parameter(&query, "device");
+    if device.is_some() && !wants_values {
+        return Err(InvalidInput::new("device", "needs values=true").into());
+    }
+    let (filter, topic) = (parameter(&query, "mqtt"), parameter(&query, "topic"));
+    if !wants_overview && !wants_values && filter.is_none() && topic.is_none() {
+        return Err(ApiError::unprocessable(
+            "Select what to stream with overview=true, values=true, mqtt=FILTER or topic=NAME.",
+        ));
+    }
+    authorize(user, filter.is_some(), topic.is_some())?;
+    filter.map(check_filter).transpose().map_err(|reason| mqtt_topics::invalid_filter("mqtt", reason))?;
+    let persistence = parameter(&query, "persistence").unwrap_or("persistent");
+    if !["persistent", "non-persistent"].contains(&persistence) {
+        return Err(InvalidInput::new("persistence", "must be persistent or non-persistent").into());
+    }
+    let topic = topic.map(|name| topic_messages::readable_topic(user, persistence, name)).transpose()?;
+    let values = if wants_values { Some(WatchedDevices::open(&app, &caller, device).await?) } else { None };
+    let permit = app.live_streams.acquire(user, &LIMITS)?;
+    let mut first_lines = Line::Ready.render();
+    if wants_overview {
+        first_lines += &Line::Overview { overview: overview::render(&app, user).await? }.render();
+    }
+    let live = LiveStream {
+        token: bearer_token(&headers).map(Box::from),
+        next_overview: wants_overview.then(|| Instant::now() + OVERVIEW_INTERVAL),
+        mqtt: filter.map(|filter| app.broker.recent_cursor(&user.tenant, filter)),
+        topic: topic.map(|topic| app.topics.watchers().watch(topic)),
+        values,
+        caller,
+        app,
+        _permit: permit,
+    };
+    let later_lines = stream::unfold(live, async |mut live| Some((live.next_lines().await?, live)));
+    let lines = stream::iter([first_lines]).chain(later_lines).map(Ok::<_, Infallible>);
+    let headers = [
+        (CONTENT_TYPE, "application/x-ndjson"),
+        (CACHE_CONTROL, "no-store"),
+        (CONNECTION, "close"),
+        // Otherwise nginx, as a reverse proxy, holds lines back until its buffer is full.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
+    ];
+    let mut response = (headers, Body::from_stream(lines)).into_response();
+    response.extensions_mut().insert(EndlessResponse);
+    Ok(response)
+}
+
+/// The overview needs no role, because it contains only the parts that the user may see.
+fn authorize(user: &Principal, reads_mqtt: bool, reads_topic: bool) -> Result<(), AuthError> {
+    if reads_mqtt {
+        user.require(mqtt_topics::ROLE)?;
+    }
+    if reads_topic { topic_messages::authorize(user) } else { Ok(()) }
+}
+
+struct LiveStream {
+    app: Arc<AdminState>,
+    /// The user at the time of the request.
+    caller: Caller,
+    /// The token of the request, unless it had a password.
+    token: Option<Box<[u8]>>,
+    next_overview: Option<Instant>,
+    mqtt: Option<RecentCursor>,
+    topic: Option<TopicWatcher>,
+    values: Option<WatchedDevices>,
+    _permit: StreamPermit,
+}
+
+impl LiveStream {
+    /// Returns the next lines, or `None` to end the response.
+    async fn next_lines(&mut self) -> Option<String> {
+        let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        let has_messages = self.mqtt.is_some() || self.topic.is_some() || self.values.is_some();
+        let interval = if has_messages { POLL_INTERVAL } else { IDLE_INTERVAL };
+        loop {
+            self.app.dsh.closing.run_until_cancelled(sleep(interval)).await?;
+            let user = self.current_user()?;
+            let mut lines = self.mqtt_lines() + &self.topic_lines();
+            lines += &self.value_lines(&user).await.ok()?;
+            if self.next_overview.is_some_and(|due| due <= Instant::now()) {
+                self.next_overview = Some(Instant::now() + OVERVIEW_INTERVAL);
+                lines += &Line::Overview { overview: overview::render(&self.app, &user).await.ok()? }.render();
+            }
+            if !lines.is_empty() {
+                return Some(lines);
+            }
+            if heartbeat_at <= Instant::now() {
+                return Some(Line::Heartbeat.render());
+            }
+        }
+    }
+
+    /// The user with the current roles, or `None` if the login or a required role is gone.
+    fn current_user(&self) -> Option<Principal> {
+        let app = &self.app;
+        let user = match &self.token {
+            Some(token) => app.login_tokens.verify(token, &app.auth, app.clock.now_ms()).ok()?,
+            None => app.auth.refresh(&self.caller.principal)?,
+        };
+        authorize(&user, self.mqtt.is_some(), self.topic.is_some()).ok()?;
+        Some(user)
+    }
+
+    fn mqtt_lines(&mut self) -> String {
+        let Some(cursor) = &mut self.mqtt else { return String::new() };
+        let (messages, skipped) = self.app.broker.poll_recent(cursor);
+        render_mqtt_poll(messages, skipped)
+    }
+
+    async fn value_lines(&self, user: &Principal) -> Result<String, ApiError> {
+        let Some(watched) = &self.values else { return Ok(String::new()) };
+        let caller = Caller { principal: user.clone(), base_url: self.caller.base_url.clone() };
+        let (reports, skipped) = watched.poll(&self.app, &caller).await?;
+        let lines = reports.into_iter().map(|report| Line::Values(report).render());
+        Ok(skipped_line(skipped).into_iter().chain(lines).collect())
+    }
+
+    fn topic_lines(&self) -> String {
+        let watched = self.topic.as_ref().map(TopicWatcher::take).unwrap_or_default();
+        let messages = watched.messages.iter().map(|message| RenderedMessage::new(message.id, &message.stored));
+        skipped_line(watched.skipped)
+            .into_iter()
+            .chain(messages.map(|message| Line::Message(&message).render()))
+            .collect()
+    }
+}
+
+/// Renders the newest of `messages` that fit into [`MAX_MQTT_BYTES`], and adds the others to `skipped`.
+fn render_mqtt_poll(mut messages: Vec<LastMessage>, skipped: u64) -> String {
+    let (mut newest_first, mut bytes) = (Vec::new(), 0);
+    while bytes < MAX_MQTT_BYTES
+        && let Some(message) = messages.pop()
+    {
+        bytes += newest_first.push_mut(Line::Mqtt(render_message(&message)).render()).len();
+    }
+    skipped_line(skipped + messages.len() as u64).into_iter().chain(newest_first.into_iter().rev()).collect()
+}
+
+fn skipped_line(count: u64) -> Option<String> {
+    (count > 0).then(|| Line::Skipped { count }.render())
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_server::mqtt::message::ApplicationMessage;
+
+    use super::*;
+
+    #[test]
+    fn mqtt_poll_keeps_the_newest_256_kib() {
+        let message = |number: usize| {
+            let message =
+                ApplicationMessage { topic: format!("t{number}"), payload: vec![b'x'; 4_096], ..Default::default() };
+            LastMessage { message: Arc::new(message), payload_bytes: 4_096, client_id: None, time_ms: 0 }
+        };
+        let text = render_mqtt_poll((0..100).map(message).collect(), 5);
+        let lines: Vec<_> = text.lines().collect();
+        let shown = lines.len() - 1;
+        assert!((MAX_MQTT_BYTES..MAX_MQTT_BYTES + 4_400).contains(&text.len()), "{} bytes", text.len());
+        assert_eq!(lines[0], format!(r#"{{"type":"skipped","count":{}}}"#, 105 - shown));
+        assert!(lines[shown].contains(r#""topic":"t99""#));
+    }
+}

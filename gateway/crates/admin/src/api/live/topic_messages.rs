@@ -1,0 +1,126 @@
+//! `/tidegate/v1/topics/{persistence}/{topic}/messages`: the messages in a topic's backlog.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use hyper::Uri;
+use hyper::header::CONTENT_TYPE;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_server::access::{AuthError, Principal, Role};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::{PathParams, parameter, query};
+
+use crate::AdminStateExtractor;
+use crate::api::support::pagination::parse_limit;
+use crate::api::topics::topic_key;
+
+/// A longer body is truncated, and becomes a string.
+const MAX_BODY_BYTES: usize = 64 << 10;
+
+/// GET: returns the oldest messages that wait for `subscriber`, or else the newest ones, without consuming them.
+pub(super) async fn list(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams((persistence, name)): PathParams<(String, String)>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    authorize(&caller.principal)?;
+    let key = readable_topic(&caller.principal, &persistence, &name)?;
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["subscriber", "limit"])?;
+    let (subscriber, limit) = (parameter(&query, "subscriber"), parse_limit(parameter(&query, "limit"))? as usize);
+    app.writer.flush_acknowledgements().await;
+    let stored = match app.topics.get_including_idle(&key) {
+        Some(topic) => topic.peek(subscriber, limit, &app.bodies).await?,
+        None => subscriber.is_none().then(Vec::new),
+    };
+    let stored =
+        stored.ok_or_else(|| ApiError::not_found("reliable-notification", "The topic has no such consumer."))?;
+    let messages: Vec<_> = stored.iter().map(|(id, stored)| RenderedMessage::new(Some(*id), stored)).collect();
+    let messages = serde_json::to_string(&messages).expect("invariant: strings and JSON always serialize");
+    Ok(([(CONTENT_TYPE, "application/json")], format!("{{\"messages\":{messages}}}")).into_response())
+}
+
+pub(super) fn authorize(user: &Principal) -> Result<(), AuthError> {
+    if user.allows(Role::Notification2Admin) { Ok(()) } else { user.require(Role::TidegateNotificationRead) }
+}
+
+/// Checking the name excludes the topics of NGSI-LD. They have other access rules, and the mirror's topic holds the
+/// messages of all tenants.
+pub(super) fn readable_topic(user: &Principal, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
+    let key = topic_key(&user.tenant, persistence, name)?;
+    check_name("topic", key.owning_output().unwrap_or(name))?;
+    Ok(key)
+}
+
+/// The JSON form of a stored message. It has no line breaks.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RenderedMessage {
+    path: String,
+    action: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_id: Option<String>,
+    /// JSON with its numbers as they were written. Other text becomes a string, and binary data a Base64 string.
+    body: Box<RawValue>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    truncated: bool,
+}
+
+impl RenderedMessage {
+    pub(super) fn new(id: Option<u64>, stored: &Bytes) -> Self {
+        let body_start = find_blank_line(stored).end;
+        let ParsedNotification { description, action, media_type, .. } =
+            ParsedNotification::parse(&stored.slice(..body_start));
+        let body_end = stored.len().min(body_start + MAX_BODY_BYTES);
+        let (text, truncated) = (String::from_utf8_lossy(&stored[body_start..body_end]), body_end < stored.len());
+        let may_be_json = !truncated && media_type != "application/octet-stream";
+        // In valid JSON, a line break can only be white space.
+        let json = serde_json::from_str::<&RawValue>(&text).ok().filter(|_| may_be_json);
+        let body = match json {
+            Some(json) => RawValue::from_string(json.get().replace(['\n', '\r'], " ")),
+            None => to_raw_value(&text),
+        };
+        Self {
+            path: String::from_utf8_lossy(&description).into_owned(),
+            action: String::from_utf8_lossy(&action).into_owned(),
+            message_id: id.map(|id| id.to_string()),
+            body: body.expect("invariant: the body is valid JSON or a string"),
+            truncated,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use tidegate_base::message::Message;
+    use tidegate_base::notification_frame::encode_message;
+
+    use super::*;
+
+    #[test]
+    fn every_body_becomes_one_line_of_json() {
+        let render =
+            |body: &[u8]| RenderedMessage::new(None, &encode_message(&Message::example(Bytes::new()), "events", body));
+        for (body, expected) in [
+            (&b"{\"a\":\r\n1.10}"[..], r#"{"a":  1.10}"#),
+            (b"\"a\nb\"", r#""\"a\nb\"""#),
+            (b"", r#""""#),
+            // The Base64 text of these bytes would also be a JSON number.
+            (b"\xd7\x6d\xf8", r#""1234""#),
+        ] {
+            assert_eq!(render(body).body.get(), expected);
+        }
+        let long = render(&vec![b'1'; MAX_BODY_BYTES + 1]);
+        assert_eq!((long.truncated, long.body.get().len()), (true, MAX_BODY_BYTES + 2));
+    }
+}

@@ -1,0 +1,45 @@
+//! `/tidegate/v1/mqtt/messages`: publishes to the broker. The caller's topic permissions apply, so it needs no role.
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use hyper::http::request::Parts;
+use serde_json::json;
+use tidegate_base::json;
+use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_broker::check_ordinary_topic;
+use tidegate_core::error::ApiError;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::request::{json_limits, read_body};
+use tidegate_server::mqtt::message::ApplicationMessage;
+
+use crate::AdminStateExtractor;
+use crate::api::inputs::raw_json::parse_payload;
+
+/// POST `{"topic", "payload" or "payloadBase64", "qos", "retain"}`.
+pub(crate) async fn publish(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (Parts { headers, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let message = parse_message(&JsonFields::parse(&body, &json_limits(&app.config))?)?;
+    let receivers = app.broker.publish_as(&caller.principal, message).await?;
+    Ok(ok(&json!({"receivers": receivers})))
+}
+
+fn parse_message(fields: &JsonFields<'_>) -> Result<ApplicationMessage, InvalidInput> {
+    fields.reject_unknown(&["topic", "payload", "payloadBase64", "qos", "retain"])?;
+    let topic = fields.get("topic").ok_or_else(|| InvalidInput::new("topic", "is required, such as 'hall/lamp'"))?;
+    let topic = json::string(topic, "topic")?.into_owned();
+    check_ordinary_topic(&topic).map_err(|reason| InvalidInput::new("topic", reason))?;
+    let qos = fields.get("qos").map_or(Some(1), |raw| raw.parse::<u32>().ok());
+    Ok(ApplicationMessage {
+        topic,
+        payload: parse_payload(fields)?,
+        qos: qos.filter(|qos| *qos <= 2).ok_or_else(|| InvalidInput::new("qos", "must be 0, 1 or 2"))?,
+        retain: fields.get("retain").map_or(Ok(false), |raw| json::boolean(raw, "retain"))?,
+        ..ApplicationMessage::default()
+    })
+}

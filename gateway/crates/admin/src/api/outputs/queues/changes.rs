@@ -1,0 +1,163 @@
+//! Creates, updates and deletes an output together with its queue.
+//!
+//! The caller must hold the tenant's site lock, and run these futures to completion.
+
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use tidegate_base::process::fault_points;
+use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::subscription_changes;
+use tidegate_core::subscriptions::subscription_changes::SubscriptionError;
+use tidegate_engine::backlog::{TopicKey, TopicSettings};
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::pipeline::OrphanedState;
+use tidegate_server::access::AuthError;
+
+use super::limits::check_counts;
+use super::spec::OutputQueueSpec;
+use crate::AdminState;
+use crate::api::topics::store_settings;
+
+/// The desired state of an output. The caller has checked the user's roles.
+pub(crate) struct OutputDefinition {
+    pub(crate) target: PushTarget,
+    pub(crate) paused: bool,
+    /// Present if the output owns its queue.
+    pub(crate) own_queue: Option<OwnQueue>,
+}
+
+/// The desired state of an output's own queue.
+pub(crate) struct OwnQueue {
+    pub(crate) spec: OutputQueueSpec,
+    pub(crate) settings: TopicSettings,
+}
+
+pub(crate) async fn create(
+    app: &AdminState,
+    topic: Arc<TopicKey>,
+    name: &str,
+    OutputDefinition { target, paused, own_queue }: OutputDefinition,
+) -> Result<Arc<PushConsumer>, ApiError> {
+    let tenant = &topic.tenant;
+    app.push_manager.check_target(tenant, &target)?;
+    if own_queue.is_some() {
+        if app.push_manager.list(tenant).iter().any(|output| output.topic == topic) {
+            let message = format!("The output '{name}' already exists. Change it, or choose another name.");
+            return Err(ApiError::new(StatusCode::CONFLICT, "output/Duplicate", message));
+        }
+        // A failed write may have interrupted the deletion of an earlier output of this name.
+        remove_subscription(app, &topic).await?;
+        check_counts(app, tenant)?;
+    }
+    let id = app.ids.allocate(1, &app.writer).await?;
+    let create_parts = async {
+        if let Some(queue) = &own_queue {
+            store_subscription(app, id, &topic, &queue.spec, OrphanedState::Refuse).await?;
+            store_settings(app, &topic, |_| Ok(queue.settings)).await?;
+            fault_points::point("output-queue-created");
+        }
+        let _subscription_guard = app.subscription_lock.lock().await;
+        // The tenant may have been removed since the caller authenticated.
+        if !app.auth.has_tenant(tenant) {
+            return Err(ApiError::from(AuthError::BadCredentials));
+        }
+        Ok(app.push_manager.create(id, topic.clone(), name.into(), target, paused).await?)
+    };
+    let created = create_parts.await;
+    if created.is_err() {
+        remove_unfinished(app, &topic).await;
+    }
+    created
+}
+
+/// The steps that can refuse the request come first, so that only a crash or a failed write leaves it partly applied.
+/// Unchanged parts are not written, so that the target can still be corrected while the store is full.
+pub(crate) async fn update(
+    app: &AdminState,
+    output: &Arc<PushConsumer>,
+    OutputDefinition { target, paused, own_queue }: OutputDefinition,
+    orphaned_state: OrphanedState,
+) -> Result<(), ApiError> {
+    let PushConsumer { id, topic, .. } = &**output;
+    if let Some(OwnQueue { spec, settings }) = own_queue {
+        if target.to_stored_json() != output.settings().target.to_stored_json() {
+            app.push_manager.check_target(&topic.tenant, &target)?;
+        }
+        let active = OutputQueueSpec::of(app, output).unwrap_or_default();
+        if active.to_subscription(*id, topic) != spec.to_subscription(*id, topic) {
+            store_subscription(app, *id, topic, &spec, orphaned_state).await?;
+        }
+        if settings != app.topics.topic_settings(topic) {
+            store_settings(app, topic, |_| Ok(settings)).await?;
+        }
+    }
+    let _subscription_guard = app.subscription_lock.lock().await;
+    Ok(app.push_manager.update(output, target, paused).await?)
+}
+
+/// Removes a consumer of any kind, and the queue if the consumer owns it. Returns whether the consumer existed.
+pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str) -> Result<bool, ApiError> {
+    let existed = app.writer.unsubscribe(topic.clone(), consumer).await?;
+    if topic.owning_output() == Some(consumer) {
+        fault_points::point("output-unsubscribed");
+        remove_subscription(app, topic).await?;
+    }
+    Ok(existed)
+}
+
+/// Removes what a crash has left of outputs that were being created or deleted. Runs before clients can connect.
+///
+/// It asks the database and not the push manager, so that an output that failed to resume keeps its messages.
+pub async fn remove_leftovers(app: &AdminState) -> sqlx::Result<()> {
+    let sql = "SELECT tenant, body ->> 'subscription' FROM subscription
+               UNION SELECT tenant, name FROM topic_setting
+               EXCEPT SELECT tenant, topic FROM push";
+    let without_output: Vec<(String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+    for (tenant, name) in without_output {
+        let topic = TopicKey { tenant: tenant.as_str().into(), name: name.into(), non_persistent: false };
+        remove_unfinished(app, &Arc::new(topic)).await;
+    }
+    Ok(())
+}
+
+async fn remove_unfinished(app: &AdminState, topic: &Arc<TopicKey>) {
+    if let Some(output) = topic.owning_output()
+        && let Err(error) = delete(app, topic, output).await
+    {
+        tracing::warn!(%error, output, "cannot remove an unfinished output; the next start tries again");
+    }
+}
+
+/// Removes a queue's subscription and settings.
+async fn remove_subscription(app: &AdminState, queue: &Arc<TopicKey>) -> Result<(), ApiError> {
+    subscription_changes::delete(app, &queue.tenant, |subscription| *subscription.subscription == *queue.name).await?;
+    if app.topics.topic_settings(queue) != TopicSettings::default() {
+        store_settings(app, queue, |_| Ok(TopicSettings::default())).await?;
+    }
+    Ok(())
+}
+
+/// Creates or updates the subscription that feeds a queue.
+async fn store_subscription(
+    app: &AdminState,
+    id: u64,
+    queue: &TopicKey,
+    spec: &OutputQueueSpec,
+    orphaned_state: OrphanedState,
+) -> Result<(), ApiError> {
+    let tenant = &queue.tenant;
+    let (subscription, extension) = spec.to_subscription(id, queue);
+    let mut stored = if app.subscription_index.get(tenant, id).is_some() {
+        subscription_changes::update(app, tenant, subscription, extension, orphaned_state).await.map(drop)
+    } else {
+        subscription_changes::create(app, tenant, subscription, extension).await.map(drop)
+    };
+    // Rewrite the paths in the error: a subscription nests these fields, but an output has them at its top level.
+    if let Err(SubscriptionError::Invalid(invalid)) = &mut stored {
+        invalid.field = invalid.field.trim_start_matches("tidegate.").to_owned();
+        invalid.reason = invalid.reason.replace("subscriptionFilter.", "");
+    }
+    Ok(stored?)
+}

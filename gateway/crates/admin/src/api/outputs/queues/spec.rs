@@ -1,0 +1,169 @@
+//! The fields with which an output selects its messages and limits its queue.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::config::allowed_range;
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
+use tidegate_base::spec;
+use tidegate_core::App;
+use tidegate_core::api::Api;
+use tidegate_core::subscriptions::device_selector::DeviceSelector;
+use tidegate_core::subscriptions::subscription::{Subscription, SubscriptionContext, check_quotes};
+use tidegate_engine::backlog::TopicKey;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::target_options::PushTarget;
+use tidegate_engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
+use tidegate_plugin::BuiltInPlugin;
+
+/// The error for one of these fields in an output that reads a subscription's topic.
+pub(crate) const NOT_WITH_SUBSCRIPTION: &str =
+    "cannot be combined with 'subscription'; set it in the subscription or its topic, or create an output without one";
+/// The error for `nonPersistent` in an output with its own queue.
+pub(crate) const ALWAYS_PERSISTENT: &str = "is not for an output with its own queue, which is always on disk";
+
+/// What an output sends, and how much its queue on disk keeps. A full queue drops its oldest messages.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct OutputQueueSpec {
+    /// The kinds of data to send. `managedobjects` means new, changed and deleted devices. Default: `measurements`, and
+    /// with the format `cumulocity` also `events`, `alarms` and `managedobjects`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = Api::ALL.len()))]
+    #[schemars(extend("items" = {"type": "string", "enum": Api::ALL.map(Api::as_str)}))]
+    pub(crate) apis: Vec<String>,
+    /// Sends only data of this type, or of several, as in `'climate' or 'power'`. Default: all types.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) type_filter: Option<String>,
+    /// Sends only the data of the device with this id, such as `inside` or `id:42`. The device does not have to exist
+    /// yet. Default: all devices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = MAX_NAME_CHARS))]
+    pub(crate) device: Option<String>,
+    /// The type of the external id in `device`. Needed only if that is not the id that the device list shows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = MAX_NAME_CHARS))]
+    pub(crate) device_id_type: Option<String>,
+    /// Plugins that decide, in this order, whether a message is sent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_PLUGINS_PER_LIST))]
+    pub(crate) filters: Vec<PluginRef>,
+    /// Plugins that change or aggregate the messages, in this order, before they enter the queue.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_PLUGINS_PER_LIST))]
+    pub(crate) transforms: Vec<PluginRef>,
+    /// What happens to a message on which one of these plugins fails. Default: `hold`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) on_fault: Option<OnFault>,
+    /// The size of the queue. Default: 256 MiB, but at most a quarter of `store.max_bytes`. For a user without
+    /// `ROLE_TIDEGATE_OPERATOR`, `backlog.quota_bytes` is both the default and the maximum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = max_of("backlog.quota_bytes")))]
+    pub(crate) quota_bytes: Option<u64>,
+    /// How long a message may wait in the queue. Default: `backlog.ttl_seconds`. More needs `ROLE_TIDEGATE_OPERATOR`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = max_of("backlog.ttl_seconds")))]
+    pub(crate) ttl_seconds: Option<u64>,
+}
+
+fn max_of(setting: &str) -> u64 {
+    *allowed_range(setting).end()
+}
+
+impl OutputQueueSpec {
+    pub fn field_names() -> Vec<&'static str> {
+        static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(spec::schema::<OutputQueueSpec>);
+        spec::field_names(&SCHEMA)
+    }
+
+    /// Parses a JSON object that has only these fields.
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidInput> {
+        let parsed: Self = spec::parse(text)?;
+        if parsed.device_id_type.is_some() && parsed.device.is_none() {
+            return Err(InvalidInput::new("deviceIdType", "needs 'device'"));
+        }
+        if let Some(type_filter) = &parsed.type_filter {
+            check_quotes(type_filter).map_err(|reason| InvalidInput::new("typeFilter", reason))?;
+        }
+        if parsed.transforms.iter().any(|named| named.plugin == BuiltInPlugin::FragmentsToCopy.name()) {
+            return Err(InvalidInput::new("transforms", "cannot have 'fragments-to-copy'; use a script instead"));
+        }
+        Ok(parsed)
+    }
+
+    /// Applies those fields of a request that belong to this struct. Null resets a field. It works on text, so that
+    /// the numbers in a plugin's settings keep their digits.
+    pub(crate) fn with_changes(&self, request: &JsonFields<'_>) -> Result<Self, InvalidInput> {
+        let current = serde_json::to_string(self).expect("invariant: the fields serialize");
+        let current = JsonFields::from_validated(&current, &JsonLimits::default())?;
+        let merged: BTreeMap<&str, &str> =
+            current.iter().chain(request).map(|field| (&*field.name, field.raw)).collect();
+        let to_text = |name: &str| Some(format!("\"{name}\":{}", merged.get(name)?));
+        let fields: Vec<_> = Self::field_names().into_iter().filter_map(to_text).collect();
+        Self::parse(&format!("{{{}}}", fields.join(",")))
+    }
+
+    /// The active fields of an output, if it owns its queue.
+    pub(crate) fn of(app: &App, output: &PushConsumer) -> Option<Self> {
+        output.topic.owning_output()?;
+        let tenant = &output.topic.tenant;
+        let policy = app.topics.policy(&output.topic);
+        let limits =
+            Self { quota_bytes: Some(policy.quota_bytes), ttl_seconds: Some(policy.ttl_seconds), ..Self::default() };
+        // The recovery of a damaged database can lose the subscription. The next update creates it again.
+        let Some((subscription, route)) =
+            app.subscription_index.get(tenant, output.id).zip(app.routes.get(tenant, output.id))
+        else {
+            return Some(limits);
+        };
+        let device = subscription.device.as_ref();
+        Some(Self {
+            apis: subscription.apis.clone().unwrap_or_default(),
+            type_filter: subscription.type_filter.clone(),
+            device: device.map(|device| device.address.clone()),
+            device_id_type: device.and_then(|device| device.id_type.clone()),
+            filters: route.extension.filters.clone(),
+            transforms: route.extension.transforms.clone(),
+            on_fault: route.extension.on_fault,
+            ..limits
+        })
+    }
+
+    /// Fills in `apis`, whose default depends on the target.
+    pub(crate) fn with_default_apis(mut self, target: &PushTarget) -> Self {
+        if self.apis.is_empty() {
+            self.apis.push(Api::Measurements.as_str().to_owned());
+            if target.is_uplink() {
+                self.apis.extend([Api::Events, Api::Alarms, Api::ManagedObjects].map(|api| api.as_str().to_owned()));
+            }
+        }
+        self
+    }
+
+    /// The subscription that feeds the queue of the output `id`.
+    pub(crate) fn to_subscription(&self, id: u64, queue: &TopicKey) -> (Subscription, SubscriptionExtension) {
+        let inventory_updates = self.apis.iter().any(|api| api == Api::ManagedObjects.as_str());
+        let subscription = Subscription {
+            id,
+            context: SubscriptionContext::Tenant,
+            source: None,
+            device: self.device.clone().map(|address| DeviceSelector { address, id_type: self.device_id_type.clone() }),
+            subscription: queue.name.to_string(),
+            non_persistent: false,
+            apis: Some(self.apis.clone()),
+            type_filter: self.type_filter.clone(),
+            fragments_to_copy: None,
+            inventory_updates,
+        };
+        let extension = SubscriptionExtension {
+            inventory_updates: inventory_updates.then_some(true),
+            filters: self.filters.clone(),
+            transforms: self.transforms.clone(),
+            on_fault: self.on_fault,
+            ..SubscriptionExtension::default()
+        };
+        (subscription, extension)
+    }
+}

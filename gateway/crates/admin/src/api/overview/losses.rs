@@ -1,0 +1,171 @@
+//! Lists the messages that were dropped or refused, and those that are held, by origin and reason.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::{MESSAGES_DROPPED, REQUESTS_REFUSED, RefusalReason, objects_evicted, refusal_summaries};
+use tidegate_broker::TenantStatistics;
+use tidegate_engine::backlog::TopicStatistics;
+use tidegate_engine::output::PushConsumer;
+use tidegate_input::{Input, InputStatistics};
+use tidegate_server::access::{Principal, Role};
+
+use super::counters::{CounterId, CounterReading, Series};
+use super::history::Rates;
+use crate::api::topics::round_to_hundredths;
+use crate::monitoring::status::{reads_statistics, sees_all_tenants};
+
+const MAX_LISTED_LOSSES: usize = 20;
+/// The only count that survives a restart.
+pub(super) const DEAD_LETTERS_FULL: &str = "dead_letters_full";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LossKind {
+    /// The messages are still stored.
+    Held,
+    Dropped,
+    Refused,
+}
+
+/// The part of the gateway that counts a loss.
+#[derive(Clone, Hash)]
+enum LossOrigin {
+    Input(Arc<str>),
+    /// Only persistent topics hold messages.
+    Topic(Box<str>),
+    Output(u64, Box<str>),
+    Sessions,
+    Publications,
+    Consumers,
+    Requests,
+    Store,
+}
+
+/// The messages of one origin and reason.
+pub(super) struct Loss {
+    /// `None` if the count covers the whole gateway.
+    pub(super) tenant: Option<Tenant>,
+    origin: LossOrigin,
+    kind: LossKind,
+    /// As in the metrics, where there is one.
+    pub(super) reason: &'static str,
+    count: u64,
+}
+
+impl Loss {
+    /// `None` for held messages, which are part of the backlog.
+    pub(super) fn counter(&self) -> Option<CounterReading> {
+        let series = match self.kind {
+            LossKind::Held => return None,
+            LossKind::Dropped => Series::Dropped,
+            LossKind::Refused => Series::Refused,
+        };
+        let id = CounterId::new(series, (&self.tenant, &self.origin, self.reason));
+        Some(CounterReading { tenant: self.tenant.clone(), id, value: self.count })
+    }
+
+    fn is_visible_to(&self, user: &Principal) -> bool {
+        match self.origin {
+            LossOrigin::Input(_) => user.allows(Role::TidegateInputAdmin) || sees_all_tenants(user),
+            LossOrigin::Output(..) => user.allows(Role::Notification2Admin) || reads_statistics(user),
+            _ => reads_statistics(user),
+        }
+    }
+}
+
+/// Turns the counts that are not 0 into losses.
+fn nonzero(
+    tenant: Option<&Tenant>,
+    origin: impl Fn() -> LossOrigin,
+    counts: impl IntoIterator<Item = (LossKind, &'static str, u64)>,
+) -> Vec<Loss> {
+    let counts = counts.into_iter().filter(|(.., count)| *count > 0);
+    counts
+        .map(|(kind, reason, count)| Loss { tenant: tenant.cloned(), origin: origin(), kind, reason, count })
+        .collect()
+}
+
+pub(super) fn of_input(input: &Input, statistics: &InputStatistics) -> Vec<Loss> {
+    let counts = [
+        (LossKind::Held, "fault", statistics.held_messages as u64),
+        (LossKind::Dropped, "fault", statistics.dropped_on_fault),
+        (LossKind::Dropped, "quota", statistics.dropped_for_quota),
+        (LossKind::Dropped, "discarded", statistics.discarded),
+        (LossKind::Refused, "quota", statistics.refused),
+    ];
+    nonzero(Some(&input.queue.tenant), || LossOrigin::Input(input.queue.name.clone()), counts)
+}
+
+pub(super) fn of_topic(TopicStatistics { key, held, .. }: &TopicStatistics) -> Option<Loss> {
+    let held = (LossKind::Held, "plugin_fault", held.values().map(|held| held.messages).sum());
+    nonzero(Some(&key.tenant), || LossOrigin::Topic(key.name.clone()), [held]).pop()
+}
+
+pub(super) fn of_output(output: &PushConsumer) -> Vec<Loss> {
+    let dead_letters = output.dead_letters.totals();
+    let counts = [
+        (LossKind::Held, "dead_letter", dead_letters.count),
+        (LossKind::Dropped, DEAD_LETTERS_FULL, dead_letters.dropped),
+        (LossKind::Dropped, "skipped", output.skipped()),
+    ];
+    nonzero(Some(&output.topic.tenant), || LossOrigin::Output(output.id, output.consumer.clone()), counts)
+}
+
+pub(super) fn of_broker(broker: &TenantStatistics) -> Vec<Loss> {
+    let counts = broker.drops.iter().map(|dropped| (LossKind::Dropped, dropped.reason.as_str(), dropped.count));
+    nonzero(Some(&broker.tenant), || LossOrigin::Sessions, counts)
+}
+
+/// The losses that are counted for the whole gateway, and the refused publications of all tenants.
+pub(super) fn of_gateway() -> Vec<Loss> {
+    let with_kind = |kind| move |(reason, count)| (kind, reason, count);
+    let dropped = MESSAGES_DROPPED.counts().into_iter().map(with_kind(LossKind::Dropped));
+    let refused = REQUESTS_REFUSED.counts().into_iter().map(with_kind(LossKind::Refused));
+    let mut losses = nonzero(None, || LossOrigin::Consumers, dropped);
+    losses.extend(nonzero(None, || LossOrigin::Requests, refused));
+    losses.extend(nonzero(None, || LossOrigin::Store, [(LossKind::Dropped, "evicted", objects_evicted())]));
+    // A row with a warning was stored.
+    for summary in refusal_summaries().into_iter().filter(|summary| summary.reason != RefusalReason::RowWarning) {
+        let count = (LossKind::Refused, summary.reason.as_str(), summary.count);
+        losses.extend(nonzero(summary.tenant.as_ref(), || LossOrigin::Publications, [count]));
+    }
+    losses
+}
+
+/// Lists held messages first, since they can still be saved, then growing counts, and then the largest.
+pub(super) fn render(losses: &[Loss], user: &Principal, rates: &Rates) -> Value {
+    let with_rate = |loss| (loss, Loss::counter(loss).map(|counter| rates.of(counter.id)));
+    let mut losses: Vec<_> = losses.iter().filter(|loss| loss.is_visible_to(user)).map(with_rate).collect();
+    losses.sort_by_key(|(loss, rate)| {
+        (Reverse((loss.kind == LossKind::Held, rate.is_some_and(|rate| rate > 0.0), loss.count)), loss.reason)
+    });
+    let items = losses.iter().take(MAX_LISTED_LOSSES).map(|(loss, rate)| render_loss(loss, *rate));
+    json!({"total": losses.len(), "items": items.collect::<Value>()})
+}
+
+fn render_loss(Loss { origin, kind, reason, count, .. }: &Loss, rate: Option<f64>) -> Value {
+    let mut item = match origin {
+        LossOrigin::Input(name) => json!({"origin": "input", "name": **name}),
+        LossOrigin::Topic(name) => json!({"origin": "topic", "name": name}),
+        LossOrigin::Output(id, name) => json!({"origin": "output", "name": name, "id": id.to_string()}),
+        LossOrigin::Sessions => json!({"origin": "sessions"}),
+        LossOrigin::Publications => json!({"origin": "publications"}),
+        LossOrigin::Consumers => json!({"origin": "consumers"}),
+        LossOrigin::Requests => json!({"origin": "requests"}),
+        LossOrigin::Store => json!({"origin": "store"}),
+    };
+    item["kind"] = match kind {
+        LossKind::Held => "held",
+        LossKind::Dropped => "dropped",
+        LossKind::Refused => "refused",
+    }
+    .into();
+    item["reason"] = (*reason).into();
+    item["count"] = (*count).into();
+    if let Some(rate) = rate {
+        item["rate"] = round_to_hundredths(rate).into();
+    }
+    item
+}

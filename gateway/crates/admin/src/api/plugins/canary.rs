@@ -1,0 +1,209 @@
+//! `/tidegate/v1/subscriptions/{id}/canary`: rolls out a new version of a subscription's plugin to a share of the
+//! sources first.
+//!
+//! Versions switch atomically between messages: each message looks up its route once and keeps it to the end.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::fault_points;
+use tidegate_base::telemetry::canaries_rolled_back;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::subscription::ROLE;
+use tidegate_core::subscriptions::subscription_changes::update_statement;
+use tidegate_engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
+use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_plugin::World;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::canary_response::CanaryView;
+use super::input_canary;
+use crate::{AdminState, AdminStateExtractor};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// GET: returns the canary and its comparison with the current version, or the last rollback.
+pub(crate) async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let route = find_route(&app, &caller, &id)?;
+    if route.canary.is_none() && route.extension.rolled_back.is_none() {
+        return Err(no_canary());
+    }
+    Ok(canary_response(&app, &caller, &route, None))
+}
+
+/// PUT: starts a canary, replacing any existing one.
+pub(crate) async fn update(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let (Parts { headers, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let old_route = find_route(&app, &caller, &id)?;
+    let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
+    let mut canary = request.into_canary(&old_route.extension, app.clock.now_ms())?;
+    // Load the plugin before taking the lock, so that other requests do not wait for it.
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
+    let instance = loader.load_canary(old_route.id, &mut canary).await?;
+    if canary.place.world == World::Transform
+        && let Some(current) = old_route.transforms.get(canary.place.at)
+    {
+        check_shared_state(current, &instance)?;
+    }
+    if old_route.extension.plugin_at(canary.place) == Some(&canary.named) {
+        let message = format!("is already the subscription's version at {}", canary.place);
+        return Err(InvalidInput::new("version", message).into());
+    }
+    let _subscription_guard = app.subscription_lock.lock().await;
+    if !Arc::ptr_eq(&find_route(&app, &caller, &id)?, &old_route) {
+        let message = "The subscription was changed by another request. Try again.";
+        return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message));
+    }
+    loader.ensure_not_deleted([&canary.named]).await?;
+    let route = store_and_activate(&app, tenant, old_route.with_canary(canary, instance)).await?;
+    Ok(canary_response(&app, &caller, &route, old_route.extension.canary.as_ref()))
+}
+
+/// DELETE: ends the canary and returns all sources to the current version.
+pub(crate) async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let _subscription_guard = app.subscription_lock.lock().await;
+    let route = find_route(&app, &caller, &id)?;
+    if route.canary.is_none() {
+        return Err(no_canary());
+    }
+    store_and_activate(&app, &caller.principal.tenant, route.without_canary(None)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// POST: makes the canary the current version. Messages held by the old version are evaluated again.
+pub(crate) async fn promote(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let _subscription_guard = app.subscription_lock.lock().await;
+    let route = find_route(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
+    let route = store_and_activate(&app, tenant, route).await?;
+    let (pipeline, tenant, id) = (app.pipeline.clone(), tenant.clone(), route.id);
+    tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Rolls back the canaries of subscriptions and inputs that fail too often. Runs until the gateway stops.
+pub async fn roll_back_failing_canaries(app: Arc<AdminState>) {
+    let limits = CanaryLimits {
+        min_messages: app.config.plugins.canary_messages,
+        max_fault_percent: app.config.plugins.canary_fault_percent,
+    };
+    let stopping = app.stopping.clone();
+    // An input changes only between two batches. A slow decoder must not delay other rollbacks, so each has a task.
+    let mut input_rollbacks: HashMap<u64, JoinHandle<()>> = HashMap::new();
+    while stopping.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
+        for route in app.routes.routes_with_canaries() {
+            if let Some(canary) = &route.canary
+                && let Some(reason) = canary.statistics().rollback_reason(limits)
+            {
+                roll_back(&app, &route, reason).await;
+            }
+        }
+        input_rollbacks.retain(|_, task| !task.is_finished());
+        for input in app.inputs.list(None) {
+            let active = input.active();
+            if let Some(reason) = active.canary.as_ref().and_then(|canary| canary.statistics().rollback_reason(limits))
+            {
+                input_rollbacks
+                    .entry(input.queue.id)
+                    .or_insert_with(|| tokio::spawn(input_canary::roll_back(app.clone(), input, active, reason)));
+            }
+        }
+    }
+}
+
+async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, reason: String) {
+    let tenant = &failing_route.topic.tenant;
+    let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing_route.extension.canary else {
+        return;
+    };
+    let _subscription_guard = app.subscription_lock.lock().await;
+    if !app.routes.get(tenant, failing_route.id).is_some_and(|route| Arc::ptr_eq(&route, failing_route)) {
+        return;
+    }
+    let rolled_back =
+        CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
+    match store_and_activate(app, tenant, failing_route.without_canary(Some(rolled_back))).await {
+        Ok(_) => {
+            canaries_rolled_back().increment(1);
+            tracing::error!(%tenant, subscription = failing_route.id, plugin, version, reason, "canary rolled back");
+        }
+        Err(error) => tracing::warn!(%error, "failed to store the rollback; the canary stays active"),
+    }
+}
+
+/// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
+fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)
+}
+
+fn no_canary() -> ApiError {
+    ApiError::not_found("reliable-notification", "The subscription has no canary.")
+}
+
+/// Stores the changed subscription and activates its route. The caller must hold the subscription lock.
+async fn store_and_activate(
+    app: &AdminState,
+    tenant: &Tenant,
+    route: SubscriptionRoute,
+) -> Result<Arc<SubscriptionRoute>, ApiError> {
+    let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
+    let route = Arc::new(route);
+    let statement = update_statement(tenant, &subscription, &route.extension);
+    fault_points::point("canary-changing");
+    app.writer.commit_rows(vec![statement]).await?;
+    fault_points::point("canary-changed");
+    // Deleting the source device also deletes the subscription, which may have happened during the commit.
+    if app.routes.replace(route.clone()) { Ok(route) } else { Err(not_found()) }
+}
+
+fn canary_response(
+    app: &AdminState,
+    caller: &Caller,
+    route: &SubscriptionRoute,
+    replaced: Option<&CanarySpec>,
+) -> Response {
+    let canary = route.extension.canary.as_ref();
+    let view = CanaryView {
+        link: format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id),
+        canary,
+        active: route.canary.as_ref(),
+        current: canary.and_then(|canary| route.extension.plugin_at(canary.place)),
+        replaced,
+        rolled_back: route.extension.rolled_back.as_ref(),
+    };
+    view.render(app.clock.now_ms())
+}

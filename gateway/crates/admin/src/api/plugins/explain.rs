@@ -1,0 +1,303 @@
+//! `/tidegate/v1/subscriptions/{id}/explain`: a dry run that shows how the engine would process one message.
+//!
+//! The console composes a trace from the `explain` routes, so roles apply to each step, and there is no second dry run
+//! that could diverge from the engine.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Parts;
+use serde::Serialize;
+use serde_json::Value;
+use tidegate_base::json::JsonFields;
+use tidegate_base::message::Message;
+use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::subscriptions::errors::not_found;
+use tidegate_core::subscriptions::subscription_index::source_ancestors;
+use tidegate_engine::consumer::slot_of;
+use tidegate_engine::plugin_state::StateTable;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::OnFault;
+use tidegate_plugin::{PluginFault, Verdict, World};
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::{PathParams, json_limits, read_body};
+
+use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
+use super::sample_validation::{self, ValidationFailure};
+use super::samples;
+use super::samples::{EmittedMessage, MessageMeta, RenderedBody};
+use super::trial::{acquire_permit, reached_limit};
+use crate::api::topics;
+use crate::{AdminState, AdminStateExtractor};
+
+/// The response body.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Explanation<'a> {
+    message: MessageMeta<'a>,
+    /// Whether the message was validated like a POST to its API.
+    validated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<ValidationFailure>,
+    index: SubscriptionMatch,
+    /// The result of each plugin that the message reached, in execution order. After a processor, each plugin has a
+    /// step for every emitted message.
+    steps: Vec<PluginStep>,
+    /// Always `fresh`: the plugins ran on new instances that have seen no other message.
+    instances: &'static str,
+    on_fault: OnFault,
+    outcome: &'static str,
+    /// The body that is forwarded, if there is exactly one.
+    #[serde(flatten)]
+    content: RenderedBody,
+    /// All forwarded messages, if the subscription has processors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forwarded: Option<Vec<EmittedMessage>>,
+    /// The forwarded frames, one for each message and entry of `index.types`.
+    frames: Vec<FramePreview>,
+    /// Whether the topic has a consumer, and so would store the message.
+    wanted: bool,
+    /// Whether the message would queue behind a held message from the same source.
+    waits: bool,
+    /// Whether the frames fit into the topic's quota.
+    fits: bool,
+    topic: Value,
+}
+
+/// The result of matching the message against the subscription index.
+#[derive(Serialize)]
+struct SubscriptionMatch {
+    /// The notification types under which the message matches. Empty if it does not match.
+    types: Vec<&'static str>,
+    /// The reason why it does not match.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+/// A frame's headers, without the acknowledgement id and message id.
+#[derive(Serialize)]
+struct FramePreview {
+    headers: Vec<String>,
+    /// The size of the whole frame.
+    bytes: usize,
+}
+
+/// POST: explains one message, given in the format of plugin samples.
+pub(crate) async fn explain(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(Role::Notification2Admin)?.tenant;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
+    let _permit = acquire_permit(&app, tenant)?;
+    let limits = json_limits(&app.config);
+    let sample = JsonFields::parse(&body, &limits)?;
+    let message = Arc::new(samples::parse_message(tenant, &sample, &limits)?);
+    let request_body = sample_validation::request_body(&sample, &message);
+    let refusal = match request_body {
+        Some(body) => sample_validation::validate_sample(&app.core, &caller, &message, body).await?,
+        None => None,
+    };
+    let index = match_index(&app, &route, &message)?;
+    let states = initial_states(&app, &uri, route.id).await?;
+    let mut dry_run = DryRun::new(&app, &route, &states);
+    let mut forwarded = Vec::new();
+    if refusal.is_some() {
+        dry_run.outcome = "refused";
+    } else if !index.types.is_empty() {
+        forwarded = dry_run.run_plugins(&message).await?;
+    }
+    let encoded_frames: Vec<_> =
+        forwarded.iter().flat_map(|traced| index.types.iter().map(move |kind| traced.encode(kind))).collect();
+    let frames: Vec<_> = encoded_frames.iter().map(|frame| FramePreview::from_stored(frame)).collect();
+    if frames.iter().any(|frame| frame.bytes > app.config.limits.frame_bytes) {
+        dry_run.outcome = "too-large";
+    }
+    let policy = app.topics.policy(&route.topic);
+    let used_bytes = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
+    let added_bytes: usize = encoded_frames.iter().map(Bytes::len).sum();
+    let explanation = Explanation {
+        message: MessageMeta::from_message(&message),
+        validated: request_body.is_some(),
+        refusal,
+        index,
+        steps: dry_run.steps,
+        instances: "fresh",
+        on_fault: route.extension.on_fault.unwrap_or_default(),
+        outcome: dry_run.outcome,
+        content: match &forwarded[..] {
+            [only] => RenderedBody::from_bytes(&only.message.body),
+            _ => RenderedBody::default(),
+        },
+        forwarded: route
+            .has_processors()
+            .then(|| forwarded.iter().map(|traced| EmittedMessage::new(&traced.message)).collect()),
+        frames,
+        wanted: app.topics.contains(&route.topic),
+        waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
+        fits: route.topic.non_persistent || used_bytes + added_bytes as u64 <= policy.quota_bytes,
+        topic: topics::render_with_consumers(&app, &caller, &route.topic),
+    };
+    let explanation = serde_json::to_vec(&explanation).expect("invariant: an explanation serializes");
+    Ok(([(CONTENT_TYPE, "application/json")], explanation).into_response())
+}
+
+/// Matches the message against the subscription, and explains a mismatch.
+fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -> Result<SubscriptionMatch, ApiError> {
+    let tenant = &route.topic.tenant;
+    let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
+    if let Some(device) = subscription.device.as_ref().filter(|device| !device.selects(&app.inventory, message)) {
+        let reason = format!("the output sends only the data of the device '{}'", device.address);
+        return Ok(SubscriptionMatch { types: Vec::new(), reason: Some(reason) });
+    }
+    let ancestors = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
+    let Ok(matching) =
+        app.subscription_index.matching(message, |_, _| false, |_| true, || Ok::<_, Infallible>(ancestors.clone()));
+    let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| kind).collect();
+    Ok(SubscriptionMatch { types, reason: subscription.mismatch_reason(message, &ancestors) })
+}
+
+/// The explained message, or one that plugins have made of it.
+struct TracedMessage {
+    message: Arc<Message>,
+    /// Whether a processor has changed the API, which then replaces the type under which the original matched.
+    has_other_api: bool,
+}
+
+impl TracedMessage {
+    fn replaced_by(&self, message: Arc<Message>) -> Self {
+        Self { has_other_api: self.has_other_api || message.api != self.message.api, message }
+    }
+
+    fn encode(&self, matched_kind: &str) -> Bytes {
+        let kind = if self.has_other_api { self.message.api.as_str() } else { matched_kind };
+        encode_message(&self.message, kind, &self.message.body)
+    }
+}
+
+/// Takes a message through the plugins of a subscription.
+struct DryRun<'a> {
+    app: &'a AdminState,
+    route: &'a SubscriptionRoute,
+    states: &'a StateTable,
+    steps: Vec<PluginStep>,
+    outcome: &'static str,
+    started: Instant,
+    /// The size of `steps` in the response.
+    bytes: usize,
+}
+
+impl<'a> DryRun<'a> {
+    fn new(app: &'a AdminState, route: &'a SubscriptionRoute, states: &'a StateTable) -> Self {
+        Self { app, route, states, steps: Vec::new(), outcome: "not-selected", started: Instant::now(), bytes: 0 }
+    }
+
+    /// Runs the plugins in order, until no message is left. Returns the messages that are forwarded.
+    async fn run_plugins(&mut self, message: &Arc<Message>) -> Result<Vec<TracedMessage>, ApiError> {
+        let mut messages = vec![TracedMessage { message: message.clone(), has_other_api: false }];
+        for world in [World::Filter, World::Transform] {
+            for (step, instance) in self.route.instances(world).iter().enumerate() {
+                let canary = self.route.canary_for(world, step, &message.source);
+                let canary =
+                    canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true, self.states, step));
+                let current = FreshInstance::new(self.app, instance, false, self.states, step);
+                messages = self.run_step(current, canary, messages).await?;
+                if messages.is_empty() {
+                    return Ok(messages);
+                }
+            }
+        }
+        self.outcome = "forwarded";
+        Ok(messages)
+    }
+
+    /// Runs one plugin on each message. If no message results, `outcome` says why.
+    async fn run_step(
+        &mut self,
+        mut current: FreshInstance<'a>,
+        mut canary: Option<FreshInstance<'a>>,
+        messages: Vec<TracedMessage>,
+    ) -> Result<Vec<TracedMessage>, ApiError> {
+        let mut results = Vec::new();
+        for (index, traced) in messages.into_iter().enumerate() {
+            // Only processors can make an explanation arbitrarily long.
+            if let Some(reason) = reached_limit(self.started, self.bytes).filter(|_| index > 0) {
+                let text =
+                    format!("The processors emit too much to explain: {reason}. Use 'tidegate plugin try' on them.");
+                return Err(ApiError::unprocessable(text));
+            }
+            let canary_result = match &mut canary {
+                Some(canary) => Some(self.run_plugin(canary, &traced.message, results.len()).await?),
+                None => None,
+            };
+            let result = match canary_result {
+                Some(Ok(verdict)) => Ok(verdict),
+                Some(Err(_)) | None => self.run_plugin(&mut current, &traced.message, results.len()).await?,
+            };
+            match result {
+                Ok(Verdict::Pass) => results.push(traced),
+                Ok(Verdict::Drop) => self.outcome = "dropped",
+                Ok(Verdict::Body(body)) => {
+                    results.push(traced.replaced_by(Arc::new(Message { body, ..(*traced.message).clone() })));
+                }
+                Ok(Verdict::Results(outcome)) => {
+                    self.outcome = "consumed";
+                    results.extend(outcome.messages.iter().map(|message| traced.replaced_by(message.clone())));
+                }
+                Err(fault) => match self.route.on_fault(&fault) {
+                    OnFault::Pass => results.push(traced),
+                    OnFault::Drop => self.outcome = "dropped",
+                    OnFault::Hold => {
+                        // The original is held, so none of its results is forwarded.
+                        self.outcome = "held";
+                        return Ok(Vec::new());
+                    }
+                },
+            }
+        }
+        Ok(results)
+    }
+
+    /// `earlier_results` is the number of messages that this step has already produced.
+    async fn run_plugin(
+        &mut self,
+        instance: &mut FreshInstance<'a>,
+        message: &Arc<Message>,
+        earlier_results: usize,
+    ) -> Result<Result<Verdict, PluginFault>, ApiError> {
+        let (mut step, mut result) = instance.run_message(message).await?;
+        let limit = self.app.config.plugins.results_per_message;
+        if matches!(&result, Ok(Verdict::Results(outcome)) if earlier_results + outcome.messages.len() > limit) {
+            let text = format!("more than {limit} results for one original message (plugins.results_per_message)");
+            let fault = PluginFault::Output(text.into());
+            step.outcome.set_fault(&fault);
+            result = Err(fault);
+        }
+        self.bytes += serde_json::to_vec(&step).expect("invariant: a step serializes").len();
+        self.steps.push(step);
+        Ok(result)
+    }
+}
+
+impl FramePreview {
+    fn from_stored(stored: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(stored);
+        let header_text = text.split("\n\n").next().unwrap_or_default();
+        Self {
+            headers: header_text.lines().map(str::to_owned).collect(),
+            bytes: stored.len() + MAX_DELIVERY_HEADER_BYTES,
+        }
+    }
+}

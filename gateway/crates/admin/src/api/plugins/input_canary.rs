@@ -1,0 +1,133 @@
+//! `/tidegate/v1/inputs/{name}/canary`: rolls out a new version of an input's decoder to a share of the sources first.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::telemetry::canaries_rolled_back;
+use tidegate_core::error::ApiError;
+use tidegate_engine::canary::{StartCanaryRequest, check_shared_state};
+use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
+use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_input::{ActiveInput, Input};
+use tidegate_plugin::World;
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::request::{PathParams, json_limits, read_body};
+
+use super::canary_response::CanaryView;
+use crate::api::inputs::{INPUTS_PATH, find_input};
+use crate::{AdminState, AdminStateExtractor};
+
+/// GET: returns the canary and its comparison with the current version, or the last rollback.
+pub(crate) async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let active = find_input(&app, &caller, &name)?.active();
+    if active.canary.is_none() && active.spec.rolled_back.is_none() {
+        return Err(no_canary());
+    }
+    Ok(canary_response(&app, &caller, &name, &active, None))
+}
+
+/// PUT: starts a canary, replacing any existing one.
+pub(crate) async fn update(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(Role::TidegateInputAdmin)?.tenant;
+    let (Parts { headers, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let input = find_input(&app, &caller, &name)?;
+    let before = input.active();
+    if before.decoder.plugin().world() == World::Driver {
+        let text = "An input with a driver cannot have a canary, because two versions cannot share its connection. \
+                    Change the version of its driver instead.";
+        return Err(ApiError::unprocessable(text));
+    }
+    let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
+    let mut canary = request.into_decoder_canary(&before.spec.decoder, app.clock.now_ms())?;
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
+    let instance = loader.load_canary(input.queue.id, &mut canary).await?;
+    check_shared_state(&before.decoder, &instance)?;
+    before.spec.check_commands(&app, &caller.principal, instance.command_topics())?;
+    if before.spec.decoder == canary.named {
+        return Err(InvalidInput::new("version", "is already the input's version, with the same settings").into());
+    }
+    let after = app.inputs.change_canary(&input, &before, before.with_canary(canary, instance)).await?;
+    Ok(canary_response(&app, &caller, &name, &after, before.spec.canary.as_ref()))
+}
+
+/// DELETE: ends the canary and returns all sources to the current version.
+pub(crate) async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let input = find_input(&app, &caller, &name)?;
+    let before = input.active();
+    if before.canary.is_none() {
+        return Err(no_canary());
+    }
+    app.inputs.change_canary(&input, &before, before.without_canary(None)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// POST: makes the canary the current version. As after any change, the input then retries its held messages.
+pub(crate) async fn promote(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let input = find_input(&app, &caller, &name)?;
+    let before = input.active();
+    let promoted = before.with_canary_promoted().ok_or_else(no_canary)?;
+    promoted.spec.check_commands(&app, &caller.principal, promoted.decoder.command_topics())?;
+    app.inputs.change_canary(&input, &before, promoted).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Removes the canary of `failing`, unless the input has changed in the meantime.
+pub(super) async fn roll_back(app: Arc<AdminState>, input: Arc<Input>, failing: Arc<ActiveInput>, reason: String) {
+    let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.spec.canary else { return };
+    let rolled_back =
+        CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
+    match app.inputs.change_canary(&input, &failing, failing.without_canary(Some(rolled_back))).await {
+        Ok(_) => {
+            canaries_rolled_back().increment(1);
+            let (tenant, input) = (&input.queue.tenant, &input.queue.name);
+            tracing::error!(%tenant, %input, plugin, version, reason, "canary rolled back");
+        }
+        Err(error) if error.is_conflict() => {}
+        Err(error) => tracing::warn!(%error, "failed to store the rollback; the canary stays active"),
+    }
+}
+
+fn no_canary() -> ApiError {
+    ApiError::not_found("input", "The input has no canary.")
+}
+
+fn canary_response(
+    app: &AdminState,
+    caller: &Caller,
+    name: &str,
+    input: &ActiveInput,
+    replaced: Option<&CanarySpec>,
+) -> Response {
+    let view = CanaryView {
+        link: format!("{}{INPUTS_PATH}/{name}/canary", caller.base_url),
+        canary: input.spec.canary.as_ref(),
+        active: input.canary.as_deref(),
+        current: Some(&input.spec.decoder),
+        replaced,
+        rolled_back: input.spec.rolled_back.as_ref(),
+    };
+    view.render(app.clock.now_ms())
+}

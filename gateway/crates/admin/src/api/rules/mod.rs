@@ -1,0 +1,33 @@
+//! The HTTP API of rules, and the checks that it shares with the site file.
+
+mod device_checks;
+pub(crate) mod firings;
+pub(crate) mod handlers;
+mod likely_mistakes;
+mod rights;
+pub(crate) mod trials;
+pub(crate) mod validation;
+
+use serde_json::Value;
+use tidegate_core::error::ApiError;
+use tidegate_server::access::Role;
+
+pub const RULES_PATH: &str = "/tidegate/v1/rules";
+pub const TRIALS_PATH: &str = "/tidegate/v1/rule-trials";
+pub const SITE_SETTINGS_PATH: &str = "/tidegate/v1/site/settings";
+
+const ROLE: Role = Role::TidegateRuleAdmin;
+/// What responses add to a rule. A request may have these fields too, so that a client can send back what it has read.
+const RESPONSE_FIELDS: [&str; 4] = ["name", "self", "status", "warnings"];
+
+/// The definition of a rule, from a response.
+pub fn spec_fields(mut rule: Value) -> Value {
+    if let Value::Object(fields) = &mut rule {
+        fields.retain(|name, _| !RESPONSE_FIELDS.contains(&name.as_str()));
+    }
+    rule
+}
+
+fn no_such_rule() -> ApiError {
+    ApiError::not_found("rule", "There is no such rule. `tidegate rule list` lists the rules.")
+}

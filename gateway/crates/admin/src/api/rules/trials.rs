@@ -1,0 +1,179 @@
+//! `POST /tidegate/v1/rule-trials`: tries a rule on stored history or on a CSV file.
+//!
+//! A trial computes for seconds, so it has a thread of its own, from reading the body on. It ends when the client
+//! disconnects or the gateway stops.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::stream;
+use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Parts;
+use serde_json::{Value, json};
+use tidegate_base::json;
+use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::message::Tenant;
+use tidegate_base::text::suggestion;
+use tidegate_core::error::ApiError;
+use tidegate_core::parameters::parse_flag;
+use tidegate_rules::spec::{Rule, check_name};
+use tidegate_rules::trial::{RuleTrialRequest, Trial};
+use tidegate_server::access::{Principal, Role};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::{BodyLimit, json_limits, query, read_body};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
+use super::{ROLE, no_such_rule};
+use crate::site::field_errors::{DocumentError, FieldErrors, SitePath};
+use crate::{AdminState, AdminStateExtractor};
+
+const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// With `progress=true`, the response is lines of JSON: `{"percent":40}` while the trial runs, and then the report.
+pub(crate) async fn create(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, DocumentError> {
+    caller.require(ROLE)?;
+    let wants_progress = parse_flag(&query(request.uri()), "progress")?;
+    let mut trial = RunningTrial::start(app, caller.principal, request);
+    // A trial that is refused ends without any progress, and its error needs a status.
+    if !wants_progress || trial.percent.changed().await.is_err() {
+        return Ok(ok(&trial.result().await?));
+    }
+    let lines = stream::unfold(Some(trial), async |trial: Option<RunningTrial>| {
+        let (line, trial) = trial?.next_line().await;
+        Some((Ok::<_, Infallible>(format!("{line}\n")), trial))
+    });
+    let mut response = ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response();
+    response.extensions_mut().insert(EndlessResponse);
+    Ok(response)
+}
+
+/// Dropping it cancels the trial.
+struct RunningTrial {
+    thread: JoinHandle<Result<Value, DocumentError>>,
+    percent: watch::Receiver<i64>,
+}
+
+impl RunningTrial {
+    fn start(app: Arc<AdminState>, principal: Principal, request: Request) -> Self {
+        let (progress, percent) = watch::channel(0);
+        let thread = spawn_blocking(move || {
+            Handle::current().block_on(async {
+                tokio::select! {
+                    result = run(&app, &principal, request, &progress) => result,
+                    _ = app.stopping.run_until_cancelled(progress.closed()) => {
+                        Err(Problem::unavailable("The gateway is stopping.").into())
+                    }
+                }
+            })
+        });
+        Self { thread, percent }
+    }
+
+    async fn result(&mut self) -> Result<Value, DocumentError> {
+        (&mut self.thread).await.map_err(|_| Problem::internal("the trial failed"))?
+    }
+
+    /// Also returns the trial, unless this is the last line.
+    async fn next_line(mut self) -> (Value, Option<Self>) {
+        if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, self.result()).await {
+            return (result.unwrap_or_else(|error| json!({"message": error.to_string()})), None);
+        }
+        let percent = *self.percent.borrow();
+        (json!({"percent": percent}), Some(self))
+    }
+}
+
+async fn run(
+    app: &AdminState,
+    principal: &Principal,
+    request: Request,
+    progress: &watch::Sender<i64>,
+) -> Result<Value, DocumentError> {
+    let _permit = app.rule_trials.acquire(&principal.tenant)?;
+    let mut warnings = FieldErrors::default();
+    let trial = prepare(app, principal, request, &mut warnings).await?;
+    let report = trial.run(progress).await?;
+    for message in &report.warnings {
+        warnings.add(&SitePath::default(), message);
+    }
+    let mut response = report.to_json();
+    response["warnings"] = json!(warnings.into_vec());
+    Ok(response)
+}
+
+/// Reads and checks the request. The body's memory is free again before the trial runs.
+async fn prepare(
+    app: &AdminState,
+    principal: &Principal,
+    request: Request,
+    warnings: &mut FieldErrors,
+) -> Result<Trial, DocumentError> {
+    let tenant = &principal.tenant;
+    let (Parts { headers, .. }, body) = request.into_parts();
+    let limit =
+        BodyLimit { bytes: app.config.limits.bulk_bytes.saturating_mul(2), setting: Some("twice limits.bulk_bytes") };
+    let body = read_body(app, &headers, body, limit).await?;
+    let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
+    check_fields(&fields, app.config.limits.body_bytes)?;
+    let calendar = match fields.get("site") {
+        Some(raw) => parse_settings(raw).map_err(|error| DocumentError::invalid(error.within("site")))?.1,
+        None => app.rules.calendar(tenant),
+    };
+    let mut rule = find_rule(app, tenant, &fields)?;
+    rule.enabled = true;
+    let candidate = Candidate { path: SitePath::default().join("rule"), rule, is_changed: true };
+    let mut errors = FieldErrors::default();
+    let mut validator = RuleValidator { app, principal, calendar: &calendar, errors: &mut errors, warnings };
+    validator.check_for_running(std::slice::from_ref(&candidate)).await;
+    errors.into_result()?;
+    let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
+    let request =
+        RuleTrialRequest { rule: candidate.rule, calendar, from: text("from")?, to: text("to")?, csv: text("csv")? };
+    if request.csv.is_none() {
+        principal.require(Role::MeasurementRead)?;
+    }
+    Ok(Trial::prepare(app, tenant, request).await?)
+}
+
+fn check_fields(fields: &JsonFields<'_>, max_bytes: usize) -> Result<(), InvalidInput> {
+    for field in fields {
+        if !FIELDS.contains(&&*field.name) {
+            return Err(InvalidInput::new(
+                &field.name,
+                format!("is not a known field{}", suggestion(&field.name, FIELDS)),
+            ));
+        }
+        if field.name != "csv" && field.raw.len() > max_bytes {
+            return Err(InvalidInput::new(&field.name, format!("has more than {max_bytes} bytes (limits.body_bytes)")));
+        }
+    }
+    Ok(())
+}
+
+fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Result<Rule, DocumentError> {
+    let name = fields.get("name").map(|raw| json::string(raw, "name")).transpose()?;
+    let Some(raw) = fields.get("rule") else {
+        let name = name.ok_or_else(|| ApiError::unprocessable("Give the `name` of a stored rule, or a `rule`."))?;
+        let spec = app.rules.get(tenant, &name).ok_or_else(no_such_rule)?;
+        return Ok(Rule::new(&name, &spec)?);
+    };
+    let name = name.as_deref().unwrap_or("trial");
+    check_name(name).map_err(DocumentError::invalid)?;
+    let (_, rule) = parse_rule(name, raw).map_err(|error| DocumentError::invalid(error.within("rule")))?;
+    Ok(rule)
+}

@@ -1,0 +1,170 @@
+//! Checks rules before they are stored, for the API and the site file alike.
+//!
+//! A rule that stays as it is, or is only disabled, is never refused for what has happened since it was written. So a
+//! rule can always be switched off, and a gateway always starts with the site file that it last applied.
+
+use std::collections::BTreeMap;
+
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::spec;
+use tidegate_core::error::ApiError;
+use tidegate_rules::calendar::{Calendar, SiteSettings};
+use tidegate_rules::spec::{Rule, RuleSpec, Write, find_loop};
+use tidegate_server::access::Principal;
+use tokio::task::coop::consume_budget;
+
+pub(crate) use super::device_checks::PlannedCommands;
+use super::device_checks::{DeviceChecks, Finding};
+use super::likely_mistakes::{comparison_with_text, likely_mistakes};
+use super::rights::check_rights;
+use crate::AdminState;
+use crate::site::field_errors::{FieldErrors, SitePath};
+
+/// A rule that is valid in itself.
+pub(crate) struct Candidate {
+    pub(crate) path: SitePath,
+    pub(crate) rule: Rule,
+    /// See [`is_changed`].
+    pub(crate) is_changed: bool,
+}
+
+pub(crate) fn parse_rule(name: &str, text: &str) -> Result<(RuleSpec, Rule), InvalidInput> {
+    let spec = spec::parse(text)?;
+    let rule = Rule::new(name, &spec)?;
+    Ok((spec, rule))
+}
+
+pub(crate) fn parse_settings(text: &str) -> Result<(SiteSettings, Calendar), InvalidInput> {
+    let settings = spec::parse(text)?;
+    let calendar = Calendar::new(&settings)?;
+    Ok((settings, calendar))
+}
+
+/// Whether `spec` does anything that `stored` does not.
+pub(crate) fn is_changed(stored: Option<&RuleSpec>, spec: &RuleSpec) -> bool {
+    let Some(mut stored) = stored.cloned() else { return true };
+    stored.enabled &= spec.enabled;
+    stored != *spec
+}
+
+/// Refuses settings with which one of the rules would never fire.
+pub(crate) fn check_location<'a>(
+    calendar: &Calendar,
+    rules: impl IntoIterator<Item = &'a Rule>,
+) -> Result<(), InvalidInput> {
+    match rules.into_iter().find(|rule| rule.needs_location() && !calendar.has_location()) {
+        Some(rule) => {
+            Err(InvalidInput::new("latitude", format!("is missing, but the rule '{}' follows the sun", rule.name)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Collects the errors and warnings of rules.
+pub(crate) struct RuleValidator<'a> {
+    pub(crate) app: &'a AdminState,
+    pub(crate) principal: &'a Principal,
+    /// The calendar that the rules will run with.
+    pub(crate) calendar: &'a Calendar,
+    pub(crate) errors: &'a mut FieldErrors,
+    pub(crate) warnings: &'a mut FieldErrors,
+}
+
+impl RuleValidator<'_> {
+    /// Runs all checks. `kept` are the other rules that will run. Fails if the user lacks a right.
+    pub(crate) async fn check_for_storing(
+        &mut self,
+        candidates: &[Candidate],
+        kept: &[&Rule],
+        planned: &PlannedCommands,
+    ) -> Result<(), ApiError> {
+        for candidate in candidates.iter().filter(|candidate| candidate.is_changed) {
+            check_rights(self.app, self.principal, &candidate.rule)?;
+        }
+        self.check_for_running(candidates).await;
+        self.check_loops(candidates, kept);
+        let mut devices = DeviceChecks::new(self.app, self.principal, planned);
+        devices.expect_stored_values(candidates.iter().map(|candidate| &candidate.rule));
+        for candidate in candidates {
+            self.check_devices(&mut devices, candidate).await?;
+            consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// The checks that a trial needs too.
+    pub(super) async fn check_for_running(&mut self, candidates: &[Candidate]) {
+        check_expressions(self.app, &self.principal.tenant, candidates, self.errors).await;
+        for Candidate { path, rule, .. } in candidates.iter().filter(|candidate| candidate.rule.enabled) {
+            for mistake in likely_mistakes(rule) {
+                self.warnings.add_invalid(path, mistake);
+            }
+            if rule.needs_location() && !self.calendar.has_location() {
+                self.errors.add(&path.join("at"), "follows the sun; set the site's latitude and longitude first");
+            }
+        }
+        let with_local_time = candidates.iter().find(|candidate| candidate.rule.uses_local_time());
+        if let Some(Candidate { path, .. }) = with_local_time.filter(|_| !self.calendar.has_zone()) {
+            self.warnings.add(path, "local times are in UTC until you set the site's timeZone");
+        }
+    }
+
+    fn check_loops(&mut self, candidates: &[Candidate], kept: &[&Rule]) {
+        let rules = candidates.iter().map(|candidate| &candidate.rule).chain(kept.iter().copied());
+        let Some(found) = find_loop(rules) else { return };
+        let changed = candidates.iter().filter(|candidate| candidate.is_changed);
+        let paths: BTreeMap<_, _> = changed.map(|candidate| (&candidate.rule.name, &candidate.path)).collect();
+        // A rule outside the loop can also be its cause, by keeping it from settling.
+        let path = found.rules.iter().find_map(|name| paths.get(name)).or(paths.values().next());
+        if let Some(path) = path {
+            self.errors.add(path, found.to_string());
+        }
+    }
+
+    async fn check_devices(&mut self, devices: &mut DeviceChecks<'_>, candidate: &Candidate) -> Result<(), ApiError> {
+        for (alias, value) in candidate.rule.reads() {
+            let finding = devices.check_read(value).await?;
+            self.report(candidate, &format!("values.{alias}"), finding);
+            if let Some(field) = comparison_with_text(&candidate.rule, alias).filter(|_| devices.is_never_text(value)) {
+                let message = format!("compares `{alias}` with a text, but it is on/off or a number; on is `true`");
+                self.report(candidate, field, Some(Finding::Warning(message)));
+            }
+        }
+        for (field, write) in candidate.rule.writes() {
+            let finding = match write {
+                Write::Set(target, to) => devices.check_set(target, to).await?,
+                Write::Store(target) => devices.check_store(target).await?,
+                _ => None,
+            };
+            self.report(candidate, &field, finding);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, candidate: &Candidate, field: &str, finding: Option<Finding>) {
+        let (list, message) = match finding {
+            Some(Finding::Error(message)) if candidate.is_changed => (&mut *self.errors, message),
+            Some(Finding::Error(message) | Finding::Warning(message)) => (&mut *self.warnings, message),
+            None => return,
+        };
+        list.add_invalid(&candidate.path, InvalidInput::new(field, message));
+    }
+}
+
+async fn check_expressions(app: &AdminState, tenant: &Tenant, candidates: &[Candidate], errors: &mut FieldErrors) {
+    let mut fields = Vec::new();
+    let mut expressions = Vec::new();
+    for candidate in candidates.iter().filter(|candidate| candidate.is_changed) {
+        for (field, expression) in candidate.rule.expressions() {
+            fields.push((&candidate.path, field));
+            expressions.push(expression.clone());
+        }
+    }
+    let results = app.plugins.check_expressions(tenant, &expressions).await;
+    for ((path, field), result) in fields.into_iter().zip(results) {
+        if let Err(error) = result {
+            errors.add_invalid(path, InvalidInput::new(field, error));
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Limits the number of streamed responses of one kind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidegate_server::access::Principal;
+use tidegate_server::http::problem::{Problem, ProblemKind};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) struct StreamLimits {
+    pub(crate) per_user: usize,
+    pub(crate) per_tenant: usize,
+    pub(crate) total: usize,
+    /// What the error calls the streams, and the sentence that ends it.
+    pub(crate) name: &'static str,
+    pub(crate) advice: &'static str,
+}
+
+#[derive(Default)]
+pub struct OpenStreams {
+    /// Once for each stream.
+    users: Mutex<Vec<Arc<Principal>>>,
+    closed: Notify,
+}
+
+/// Counts as an open stream until it is dropped.
+pub(crate) struct StreamPermit {
+    streams: Arc<OpenStreams>,
+    user: Arc<Principal>,
+}
+
+impl OpenStreams {
+    pub(crate) fn acquire(self: &Arc<Self>, user: &Principal, limits: &StreamLimits) -> Result<StreamPermit, Problem> {
+        let mut open = self.users.lock();
+        let in_tenant = || open.iter().filter(|other| other.tenant == user.tenant);
+        let (owner, limit) = if in_tenant().filter(|other| other.user == user.user).count() >= limits.per_user {
+            ("user", limits.per_user)
+        } else if in_tenant().count() >= limits.per_tenant {
+            ("tenant", limits.per_tenant)
+        } else if open.len() >= limits.total {
+            ("gateway", limits.total)
+        } else {
+            let user = Arc::new(user.clone());
+            open.push(user.clone());
+            return Ok(StreamPermit { streams: self.clone(), user });
+        };
+        let message = format!("A {owner} may have at most {limit} {}. {}", limits.name, limits.advice);
+        Err(Problem::new(ProblemKind::TooManyRequests, message))
+    }
+
+    /// Like [`OpenStreams::acquire`], but waits for other streams to close.
+    pub(crate) async fn acquire_within(
+        self: &Arc<Self>,
+        user: &Principal,
+        limits: &StreamLimits,
+        timeout: Duration,
+    ) -> Result<StreamPermit, Problem> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let closed = self.closed.notified();
+            let result = self.acquire(user, limits);
+            if result.is_ok() || timeout_at(deadline, closed).await.is_err() {
+                return result;
+            }
+        }
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        self.streams.users.lock().retain(|other| !Arc::ptr_eq(other, &self.user));
+        self.streams.closed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use futures_util::FutureExt as _;
+    use tidegate_base::message::Tenant;
+    use tidegate_server::http::caller::Caller;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn tenants_share_the_total_and_a_waiter_gets_the_next_permit() {
+        let limits = StreamLimits { per_user: 2, per_tenant: 2, total: 1, name: "stream", advice: "Wait." };
+        let [north, south] = ["north", "south"].map(|name| Caller::internal(&Tenant::from(name), "").principal);
+        let streams = Arc::new(OpenStreams::default());
+        let permit = streams.acquire(&north, &limits).unwrap();
+        assert_eq!(
+            streams.acquire(&south, &limits).err().unwrap().message,
+            "A gateway may have at most 1 stream. Wait."
+        );
+
+        let mut waiter = Box::pin(streams.acquire_within(&south, &limits, Duration::from_secs(60)));
+        assert!(waiter.as_mut().now_or_never().is_none());
+        drop(permit);
+        assert!(waiter.await.is_ok());
+    }
+}

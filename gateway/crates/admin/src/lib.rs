@@ -1,0 +1,90 @@
+//! Administration: the `/tidegate/v1` API, users, health, metrics, the top-level router and background maintenance
+//! jobs.
+
+pub mod api;
+mod console;
+mod cumulocity_api;
+pub mod jobs;
+pub mod monitoring;
+mod openapi;
+pub mod routes;
+pub mod site;
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::State;
+use tidegate_base::locks::{KeyedLocks, KeyedSemaphore};
+use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::MetricsExporter;
+use tidegate_broker::bridge::Bridges;
+use tidegate_core::App;
+use tidegate_core::error::ApiError;
+use tidegate_core::history::sealing::compaction::Compactions;
+use tidegate_input::Inputs;
+use tidegate_input::command::Commands;
+use tidegate_rules::runtime::Rules;
+use tidegate_rules::trial::TrialPermits;
+use tidegate_server::http::shared_state::{HandlerState, SharedState};
+use tidegate_store::DataLoss;
+
+/// Shared state of the admin handlers. Dereferences to [`App`].
+pub struct AdminState {
+    /// Devices, their data and subscriptions.
+    pub core: Arc<App>,
+    /// Streams and the Messaging API.
+    pub dsh: Arc<tidegate_dsh::DshState>,
+    /// The NGSI-LD API.
+    pub ngsi: Arc<tidegate_ngsi::NgsiApp>,
+    /// The inputs of all tenants.
+    pub inputs: Arc<Inputs>,
+    /// The bridges of all tenants.
+    pub bridges: Arc<Bridges>,
+    /// The commands that are pending.
+    pub commands: Arc<Commands>,
+    /// The rules and site settings of all tenants.
+    pub rules: Arc<Rules>,
+    /// Limits concurrent trials of rules.
+    pub rule_trials: TrialPermits,
+    /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
+    pub account_locks: KeyedLocks<Tenant>,
+    /// Per-tenant locks for applying and exporting a site file, and for changing outputs. Take one before any other
+    /// lock.
+    pub site_locks: KeyedLocks<Tenant>,
+    /// Limits concurrent plugin trials.
+    pub trial_permits: KeyedSemaphore<Tenant>,
+    /// Requests compactions from the sealing job.
+    pub compactions: Compactions,
+    /// The open live streams.
+    pub live_streams: Arc<api::support::stream_limits::OpenStreams>,
+    /// The running history queries.
+    pub history_queries: Arc<api::support::stream_limits::OpenStreams>,
+    /// The traffic of the last hour, and cached totals.
+    pub overview: api::overview::OverviewState,
+    /// Renders `/metrics`.
+    pub metrics: MetricsExporter,
+    /// A description of the listeners, for the status report.
+    pub listeners: String,
+    /// Data loss detected at startup, for the status report.
+    pub data_loss: Option<DataLoss>,
+    /// The settings that are missing after a restore, for the status report.
+    pub restore_check: monitoring::restore_check::RestoreCheck,
+}
+
+pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;
+
+impl Deref for AdminState {
+    type Target = App;
+
+    fn deref(&self) -> &App {
+        &self.core
+    }
+}
+
+impl HandlerState for AdminState {
+    type Error = ApiError;
+
+    fn shared(&self) -> &SharedState {
+        &self.core.shared
+    }
+}

@@ -1,0 +1,159 @@
+//! The health of external destinations: the endpoints and brokers of push consumers and NGSI-LD subscriptions.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use serde_json::Map;
+use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
+use tidegate_base::time::timestamps;
+use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::dead_letters::DeadLetterTotals;
+use tidegate_engine::output::loop_detection::FeedbackLoop;
+use tidegate_ngsi::subscriptions::{CONSUMER, NgsiSubscription};
+
+use crate::AdminState;
+
+/// A snapshot of the delivery state of external destinations.
+pub(crate) struct EndpointHealth {
+    /// The push consumers, oldest first.
+    pub(crate) outputs: Vec<OutputHealth>,
+    /// NGSI-LD subscriptions, by topic.
+    pub(crate) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
+    /// The destinations whose last delivery attempt failed.
+    pub(crate) failing: Vec<FailingEndpoint>,
+}
+
+/// The state of a push consumer, apart from failed deliveries.
+pub(crate) struct OutputHealth {
+    pub(crate) id: u64,
+    pub(crate) topic: Arc<TopicKey>,
+    pub(crate) consumer: Box<str>,
+    pub(crate) paused: bool,
+    pub(crate) dead_letters: DeadLetterTotals,
+    /// Messages that the output's format could not express, since startup.
+    pub(crate) skipped: u64,
+    /// Why an uplink cannot exchange operations.
+    pub(crate) operations_error: Option<String>,
+    pub(crate) feedback_loop: Option<FeedbackLoop>,
+    /// Whether one message may be blocking an output that has no dead letters.
+    pub(crate) needs_dead_letters: bool,
+}
+
+impl OutputHealth {
+    fn new(push_consumer: &PushConsumer) -> Self {
+        let paused = push_consumer.settings().paused;
+        Self {
+            id: push_consumer.id,
+            topic: push_consumer.topic.clone(),
+            consumer: push_consumer.consumer.clone(),
+            paused,
+            dead_letters: push_consumer.dead_letters.totals(),
+            skipped: push_consumer.skipped(),
+            operations_error: push_consumer.operations_error().filter(|_| !paused),
+            feedback_loop: push_consumer.feedback_loop(),
+            needs_dead_letters: !paused && push_consumer.status.failures().needs_dead_letters,
+        }
+    }
+}
+
+/// A consumer whose endpoint or broker is not accepting messages.
+pub(crate) struct FailingEndpoint {
+    pub(crate) topic: Arc<TopicKey>,
+    pub(crate) consumer: Box<str>,
+    /// The address and the details of the failure. Contains no secrets.
+    pub(crate) description: String,
+}
+
+impl EndpointHealth {
+    /// Collects the state of each tenant that appears in `topics`.
+    pub(crate) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
+        let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
+        let mut push_consumers: Vec<_> = tenants.iter().flat_map(|tenant| app.push_manager.list(tenant)).collect();
+        push_consumers.sort_by_key(|push_consumer| push_consumer.id);
+        let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
+        let subscriptions: HashMap<_, _> =
+            subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();
+        let failing = push_consumers.iter().filter_map(|push_consumer| failing_push_consumer(push_consumer));
+        let failing = failing
+            .chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, &app.clock)));
+        let outputs = push_consumers.iter().map(|push_consumer| OutputHealth::new(push_consumer)).collect();
+        Self { failing: failing.collect(), outputs, subscriptions }
+    }
+
+    /// Returns the topic and name of each failing consumer.
+    pub(crate) fn failing_consumers(&self) -> HashSet<(&TopicKey, &str)> {
+        self.failing.iter().map(|failing| (&*failing.topic, &*failing.consumer)).collect()
+    }
+
+    /// Returns the topic and name of each paused consumer.
+    pub(crate) fn paused_consumers(&self) -> impl Iterator<Item = (&TopicKey, &str)> {
+        self.outputs.iter().filter(|output| output.paused).map(|output| (&*output.topic, &*output.consumer))
+    }
+}
+
+fn failing_push_consumer(push_consumer: &PushConsumer) -> Option<FailingEndpoint> {
+    // A paused output makes no attempts, so its last error may be outdated.
+    let settings = Some(push_consumer.settings()).filter(|settings| !settings.paused)?;
+    let failures = push_consumer.status.failures();
+    let address = redact_uri(settings.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
+    let description = format!(
+        "{address} since {}: {}",
+        timestamps::format_ms(failures.since_ms?),
+        failures.last_error.unwrap_or_default()
+    );
+    Some(FailingEndpoint { topic: push_consumer.topic.clone(), consumer: push_consumer.consumer.clone(), description })
+}
+
+/// Cuts the description of a failure after the HTTP status, where the endpoint's own text begins.
+pub(crate) fn without_response_body(description: &str) -> &str {
+    let body_start = description.find(" answered ").and_then(|start| Some(start + description[start..].find(": ")?));
+    &description[..body_start.unwrap_or(description.len())]
+}
+
+/// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.
+fn redact_uri(uri: &str) -> String {
+    let (scheme, rest) = uri.split_at(uri.find("://").map_or(0, |index| index + "://".len()));
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    format!("{scheme}{host}")
+}
+
+fn failing_subscription(subscription: &NgsiSubscription, clock: &Clock) -> Option<FailingEndpoint> {
+    let settings = subscription.settings();
+    let mut status_fields = Map::new();
+    subscription.status().write_fields(&mut status_fields);
+    let is_failing =
+        status_fields.get("status").is_some_and(|status| status == "failed") && settings.spec.is_running(clock);
+    let last_failure = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
+    let description = format!(
+        "{}, last failed at {last_failure}; search the log for {} to see the cause",
+        settings.spec.endpoint.push_endpoint(),
+        subscription.topic.name
+    );
+    is_failing.then(|| FailingEndpoint { topic: subscription.topic.clone(), consumer: CONSUMER.into(), description })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::redact_uri;
+
+    #[test]
+    fn redacted_uri_has_only_scheme_host_and_port() {
+        for (uri, expected) in [
+            ("https://hook.example/secret?key=1", "https://hook.example"),
+            ("http://ann:pw@[::1]:8080", "http://[::1]:8080"),
+            ("mqtts://ann:p@w@broker:8883/plant/1", "mqtts://broker:8883"),
+            ("http://hook?key=a@b", "http://hook"),
+        ] {
+            assert_eq!(redact_uri(uri), expected);
+        }
+    }
+
+    #[test]
+    fn redacted_uri_names_only_the_endpoint() {
+        assert_eq!(redact_uri("mqtts://user:secret@broker:8883/topic?key=secret"), "mqtts://broker:8883");
+        assert_eq!(redact_uri("stream:weather/{source}"), "stream:weather");
+    }
+}

@@ -1,0 +1,45 @@
+//! The `bridges` lines of the status. What a bridge's queue drops is in the `mqtt` lines, as for any session.
+
+use tidegate_base::text::shorten;
+use tidegate_broker::bridge::BridgeSummary;
+use tidegate_server::access::{Principal, Role};
+
+use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, percent, pluralize, tenant_suffix};
+
+/// A reason can quote a topic that is longer than a screen.
+const MAX_REASON_CHARS: usize = 400;
+
+/// Returns the summary and the problems of the bridges, as `viewer` may see them.
+pub(super) fn check_bridges(bridges: &[BridgeSummary], viewer: &Principal) -> (String, StatusProblems) {
+    if bridges.is_empty() {
+        return Default::default();
+    }
+    let queued: usize = bridges.iter().map(|bridge| bridge.status.queued).sum();
+    let summary = format!("{}, {}", pluralize(bridges.len(), "bridge"), pluralize(queued, "queued message"));
+    (summary, bridges.iter().flat_map(|bridge| check_bridge(bridge, viewer)).collect())
+}
+
+fn check_bridge(BridgeSummary { tenant, definition, status }: &BridgeSummary, viewer: &Principal) -> StatusProblems {
+    let name = format!("{}{}", definition.name, tenant_suffix(tenant, viewer));
+    // The metrics and statistics roles may not read addresses and topics.
+    let reads_bridges = viewer.allows(Role::TidegateMqttAdmin) || viewer.allows(Role::TidegateConfigRead);
+    let sees_reason = (*tenant == viewer.tenant && reads_bridges) || viewer.allows(Role::TidegateOperator);
+    let mut problems = StatusProblems::new();
+    let mut report = |state, count: String, reason: &str| {
+        let reason = shorten(if sees_reason { reason } else { "see `tidegate bridge show`" }, MAX_REASON_CHARS);
+        problems.push((state, format!("{name} ({count}): {reason}")));
+    };
+    if let Some(error) = &status.error {
+        report("failing", pluralize(status.queued, "queued message"), error);
+    }
+    if let Some(reason) = &status.last_drop
+        && status.last_drop_at.is_some_and(|time| time.elapsed() < REFUSAL_WARNING_PERIOD)
+    {
+        report("dropping", format!("{} dropped", status.dropped), reason);
+    }
+    let used = percent(status.queued_bytes as u64, definition.queue_bytes as u64);
+    if used >= NEARLY_FULL_PERCENT {
+        report("filling", format!("{used}% of queueBytes"), "a full queue drops its oldest messages; raise the limit");
+    }
+    problems
+}

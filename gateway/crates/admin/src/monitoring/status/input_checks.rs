@@ -1,0 +1,223 @@
+//! The `inputs` lines of the status: held, dropped and refused messages, and inputs that cannot read, store or
+//! keep up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_base::text::shorten;
+use tidegate_base::time::timestamps::format_duration;
+use tidegate_input::{Input, InputStatistics};
+use tidegate_server::access::{Principal, Role};
+
+use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix};
+
+/// Decoders choose their error texts, which can be longer than a screen.
+const MAX_REASON_CHARS: usize = 160;
+/// The states of inputs, most severe first.
+const STATES: [&str; 5] = ["failing", "dropped", "refused", "behind", "held"];
+
+/// Returns the summary and the problems of `inputs`, as `viewer` may see them.
+pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, StatusProblems) {
+    if inputs.is_empty() {
+        return (String::new(), Vec::new());
+    }
+    let (mut problems, mut waiting, mut decoded, mut dropped, mut refused) = (Vec::new(), 0, 0, 0, 0);
+    let mut set_aside = 0;
+    for input in inputs {
+        let (tenant, name, statistics) = (&input.queue.tenant, &input.queue.name, input.queue.statistics());
+        // Errors can quote payloads, which the metrics and statistics roles may not read.
+        let sees_errors = (*tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
+            || viewer.allows(Role::TidegateOperator);
+        let suffix = tenant_suffix(tenant, viewer);
+        let peer = input.active().spec.source.peer_name();
+        let found = check_input(name, peer, &statistics, sees_errors, now_ms).into_iter();
+        problems.extend(found.map(|(state, text)| (state, format!("{name}{suffix}: {text}"))));
+        waiting += statistics.waiting_messages;
+        decoded += statistics.decoded;
+        dropped += statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.discarded;
+        refused += statistics.refused;
+        set_aside += statistics.set_aside_messages;
+    }
+    problems.sort_by_key(|(state, _)| STATES.iter().position(|known| known == state));
+    let mut summary = format!(
+        "{}, {} waiting; since startup {decoded} decoded, {dropped} dropped, {refused} refused",
+        pluralize(inputs.len(), "input"),
+        pluralize(waiting, "message")
+    );
+    if set_aside > 0 {
+        summary += &format!("; {} set aside", pluralize(set_aside, "message"));
+    }
+    let with_notices = inputs.iter().filter(|input| !input.queue.notices.list().is_empty());
+    let names: Vec<_> = with_notices.map(|input| input.queue.name.to_string()).collect();
+    if !names.is_empty() {
+        summary += &format!("; notices for {}: see `tidegate input show NAME`", abbreviate_list(&names));
+    }
+    (summary, problems)
+}
+
+/// The most severe state of an input's problems, if it has any.
+pub(crate) fn input_state(statistics: &InputStatistics, now_ms: i64) -> Option<&'static str> {
+    let problems = check_input("", "", statistics, false, now_ms);
+    STATES.into_iter().find(|known| problems.iter().any(|(state, _)| state == known))
+}
+
+/// `peer` is what the input reads, such as `broker`.
+fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors: bool, now_ms: i64) -> StatusProblems {
+    let cause =
+        |error: &str| if sees_errors { format!(": {}", shorten(error, MAX_REASON_CHARS)) } else { String::new() };
+    let recent = |time_ms: i64| {
+        let age = Duration::from_millis(now_ms.abs_diff(time_ms));
+        (age < REFUSAL_WARNING_PERIOD).then(|| format!("{} ago", format_duration(age.as_secs())))
+    };
+    let messages = |count: u64| pluralize(usize::try_from(count).unwrap_or(usize::MAX), "message");
+    let mut problems = check_entities(name, statistics);
+    if let Some(error) = &statistics.store_error {
+        problems.push(("failing", format!("cannot store decoded objects, and keeps trying{}", cause(error))));
+    }
+    if let Some(error) = &statistics.connection_error {
+        problems.push(("failing", format!("cannot read its {peer}, and keeps trying{}", cause(error))));
+    } else if let Some(driver) = &statistics.driver
+        && let Some(first) = driver.problems.first()
+    {
+        let count = pluralize(driver.problems.len(), "problem");
+        let text = format!("the driver reports {count}{}; see `tidegate input show {name}`", cause(first));
+        problems.push(("failing", text));
+    }
+    // While the store fails, messages wait however fast the decoder is.
+    if statistics.store_error.is_none()
+        && let Some(wait) = statistics.behind_by
+    {
+        let text = format!(
+            "{} waiting, the oldest for {}: the decoder does not keep up; see `tidegate input samples {name}` for what \
+             arrives",
+            pluralize(statistics.waiting_messages, "message"),
+            format_duration(wait.as_secs())
+        );
+        problems.push(("behind", text));
+    }
+    let fault = statistics.last_fault.as_ref();
+    let reason = fault.map(|fault| cause(&fault.reason)).unwrap_or_default();
+    let (count, size) = (pluralize(statistics.held_messages, "message"), format_bytes(statistics.bytes));
+    if statistics.held_messages > statistics.set_aside_messages {
+        problems.push(("held", format!("{count} held ({size}){reason}; see `tidegate input held {name}`")));
+    } else if statistics.set_aside_messages > 0
+        // Messages that were set aside block nothing, so they are only reported for a while.
+        && let Some(age) = statistics.last_held_ms.and_then(recent)
+    {
+        let text = format!(
+            "{count} held ({size}) while later ones continue; the last one was set aside {age}{reason}; see \
+             `tidegate input held {name}`"
+        );
+        problems.push(("held", text));
+    } else if statistics.dropped_on_fault > 0
+        && let Some(age) = fault.and_then(|fault| recent(fault.time_ms))
+    {
+        let text = format!(
+            "{} dropped since startup because decoding failed, most recently {age}{reason}; see `tidegate input show \
+             {name}`",
+            messages(statistics.dropped_on_fault)
+        );
+        problems.push(("dropped", text));
+    }
+    if let Some(age) = statistics.last_full_ms.and_then(recent) {
+        let counts = [("dropped", statistics.dropped_for_quota), ("refused", statistics.refused)];
+        let sender = statistics.offender.as_deref().filter(|_| sees_errors);
+        let sender = sender.map(|sender| format!("; the largest sender{}", cause(sender))).unwrap_or_default();
+        let (limit, advice) = if statistics.is_shared_limit {
+            ("all inputs together were full", "raise store.max_bytes or limits.input_messages".to_owned())
+        } else {
+            ("the input was full", format!("raise the quota with `tidegate input update {name} --quota-bytes N`"))
+        };
+        for (state, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            let text = format!(
+                "{} {state} since startup because {limit}, most recently {age}{sender}: clear its held messages, or \
+                 {advice}",
+                messages(count)
+            );
+            problems.push((state, text));
+        }
+    }
+    problems
+}
+
+/// Unusable entities are no problem, because many devices announce kinds that the gateway does not support.
+fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
+    let counts = statistics.discovery.unwrap_or_default();
+    let mut problems = Vec::new();
+    if counts.waiting > 0 {
+        let text = format!(
+            "{} waiting for approval; see `tidegate input entities {name}`, then run `tidegate input approve {name}`",
+            pluralize(counts.waiting, "announced value")
+        );
+        problems.push(("held", text));
+    }
+    if counts.refused > 0 {
+        let count = pluralize(counts.refused, "announced value");
+        problems.push(("refused", format!("{count} refused; see `tidegate input entities {name} --state refused`")));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_input::InputFault;
+
+    use super::*;
+
+    const WARNING_MS: i64 = 15 * 60_000;
+
+    fn with_fault(reason: &str) -> InputStatistics {
+        let fault = InputFault { time_ms: 0, reason: reason.to_owned(), message: Arc::default() };
+        InputStatistics { last_fault: Some(fault), ..InputStatistics::default() }
+    }
+
+    #[test]
+    fn only_recent_losses_are_problems() {
+        let statistics = InputStatistics {
+            dropped_on_fault: 1,
+            dropped_for_quota: 2,
+            refused: 3,
+            last_full_ms: Some(0),
+            ..with_fault("bad")
+        };
+        let problems = check_input("plugs", "broker", &statistics, true, WARNING_MS - 1);
+        let states: Vec<_> = problems.iter().map(|(state, text)| format!("{state} {}", &text[..1])).collect();
+        assert_eq!(states, ["dropped 1", "dropped 2", "refused 3"]);
+        assert_eq!(check_input("plugs", "broker", &statistics, true, WARNING_MS), []);
+    }
+
+    #[test]
+    fn messages_that_were_set_aside_stop_being_a_problem() {
+        let statistics =
+            InputStatistics { held_messages: 2, set_aside_messages: 2, last_held_ms: Some(0), ..with_fault("cut off") };
+        assert_eq!(input_state(&statistics, WARNING_MS - 1), Some("held"));
+        assert_eq!(input_state(&statistics, WARNING_MS), None);
+        let with_waiting_message = InputStatistics { set_aside_messages: 1, ..statistics };
+        assert_eq!(input_state(&with_waiting_message, WARNING_MS), Some("held"));
+    }
+
+    #[test]
+    fn decoder_is_not_blamed_for_a_failing_store() {
+        let mut statistics = InputStatistics { behind_by: Some(Duration::from_secs(90)), ..InputStatistics::default() };
+        assert_eq!(input_state(&statistics, 0), Some("behind"));
+        statistics.store_error = Some("the store is full".to_owned());
+        let problems = check_input("plugs", "broker", &statistics, false, 0);
+        assert_eq!(problems, [("failing", "cannot store decoded objects, and keeps trying".to_owned())]);
+    }
+
+    #[test]
+    fn errors_are_shortened_or_hidden() {
+        let error = "ä".repeat(1_000);
+        let statistics = InputStatistics {
+            held_messages: 1,
+            connection_error: Some(error.clone()),
+            store_error: Some(error.clone()),
+            ..with_fault(&error)
+        };
+        for (sees_errors, chars) in [(true, MAX_REASON_CHARS), (false, 0)] {
+            let problems = check_input("plugs", "broker", &statistics, sees_errors, WARNING_MS);
+            let shown: Vec<_> = problems.iter().map(|(state, text)| (*state, text.matches('ä').count())).collect();
+            assert_eq!(shown, [("failing", chars), ("failing", chars), ("held", chars)]);
+        }
+    }
+}

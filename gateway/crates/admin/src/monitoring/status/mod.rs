@@ -1,0 +1,23 @@
+//! `/tidegate/v1/status`: a health report that names everything that needs attention.
+//!
+//! Everything except the database's size and growth comes from memory, so the report works while the disk rejects
+//! writes, and with thousands of topics.
+
+mod bridge_checks;
+mod checks;
+mod connection_checks;
+mod identity_checks;
+mod input_checks;
+mod kafka_checks;
+mod mqtt_checks;
+mod output_checks;
+mod rule_checks;
+mod storage_checks;
+
+pub use self::checks::format_bytes;
+use self::checks::{
+    NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, percent, pluralize, tenant_suffix,
+};
+pub(crate) use self::checks::{consumer_state, get, reads_statistics, report, sees_all_tenants, topic_state};
+pub(crate) use self::input_checks::input_state;
+pub(crate) use self::output_checks::output_state;

@@ -1,0 +1,90 @@
+//! The lines of the status that are specific to outputs: drops, dead letters, loops, pauses and failing operations.
+
+use tidegate_base::time::timestamps::format_duration;
+use tidegate_engine::backlog::TopicStatistics;
+use tidegate_engine::output::loop_detection::FeedbackLoop;
+
+use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize};
+use crate::monitoring::endpoint_health::OutputHealth;
+
+/// The states of the `endpoints` lines, most severe first.
+pub(super) const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];
+
+/// Returns the problems of an output, without its name.
+pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
+    let OutputHealth { id, dead_letters, .. } = output;
+    let mut problems = Vec::new();
+    if let Some(error) = &output.operations_error {
+        let cause = if sees_errors { format!(": {error}") } else { String::new() };
+        problems.push(("failing", format!("cannot exchange operations with the cloud, and keeps trying{cause}")));
+    }
+    if output.needs_dead_letters {
+        let text = "its oldest message keeps failing, and blocks the others until it expires; if that message is the \
+                    cause, set the output's deadLetters to true";
+        problems.push(("failing", text.to_owned()));
+    }
+    if let Some(feedback_loop) = &output.feedback_loop {
+        problems.push(("dropped", describe_loop(feedback_loop, sees_errors)));
+    }
+    // Dropped dead letters cannot be recovered, so they stop being a problem once the list has been dealt with.
+    if dead_letters.count > 0 {
+        let (state, loss) = match dead_letters.dropped {
+            0 => ("rejected", String::new()),
+            dropped => ("dropped", format!(", and {dropped} older dropped because the list was full")),
+        };
+        let text = format!(
+            "{} ({}){loss}; see `tidegate output dead-letters {id}`, then `retry` or `discard` them",
+            pluralize(usize::try_from(dead_letters.count).unwrap_or(usize::MAX), "dead letter"),
+            format_bytes(dead_letters.bytes)
+        );
+        problems.push((state, text));
+    }
+    if output.paused {
+        let text = format!("messages wait until they expire; continue with `tidegate output resume {id}`");
+        problems.push(("paused", text));
+    }
+    problems
+}
+
+/// Describes what an output's own queue has dropped, if it has done so recently.
+pub(super) fn describe_queue_drops(queue: &TopicStatistics) -> Option<String> {
+    let age = queue.drops.last_drop?.elapsed();
+    if queue.key.owning_output().is_none() || age >= REFUSAL_WARNING_PERIOD {
+        return None;
+    }
+    Some(format!(
+        "messages dropped since startup: {} because the queue was full and {} expired, most recently {} ago; repair \
+         or resume the output, or raise its quotaBytes or ttlSeconds",
+        queue.drops.overflowed,
+        queue.drops.expired,
+        format_duration(age.as_secs())
+    ))
+}
+
+fn describe_loop(FeedbackLoop { inputs, skipped }: &FeedbackLoop, sees_filter: bool) -> String {
+    let names: Vec<_> = inputs.iter().map(|(name, _)| format!("the input '{name}'")).collect();
+    let filter = inputs.first().filter(|_| sees_filter).map(|(_, filter)| format!(" ({})", filter.escape_debug()));
+    format!(
+        "is in a loop with {}, which turns the output's messages into new ones for it; {} skipped to end the loop. \
+         Send to a topic or URL outside the input's filter{}, or leave the input's devices out of what the \
+         output sends",
+        names.join(" and "),
+        pluralize(usize::try_from(*skipped).unwrap_or(usize::MAX), "message"),
+        filter.unwrap_or_default()
+    )
+}
+
+/// The most severe state of an output's problems, if it has any. `is_failing` says whether its last delivery failed.
+pub(crate) fn output_state(output: &OutputHealth, is_failing: bool) -> Option<&'static str> {
+    if is_failing { Some("failing") } else { check_output(output, false).first().map(|(state, _)| *state) }
+}
+
+/// Returns what the summary of healthy endpoints adds about messages that were not delivered.
+pub(super) fn summarize_outputs(outputs: &[OutputHealth]) -> String {
+    let counts: [(&str, u64); 2] = [
+        ("dead letters dropped", outputs.iter().map(|output| output.dead_letters.dropped).sum()),
+        ("messages skipped since startup", outputs.iter().map(|output| output.skipped).sum()),
+    ];
+    let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
+    nonzero.map(|(label, count)| format!("; {label}: {count}")).collect::<Vec<_>>().concat()
+}

@@ -1,0 +1,26 @@
+//! The `rules` lines of the status.
+
+use tidegate_base::text::shorten;
+use tidegate_server::access::{Principal, Role};
+
+use super::{StatusProblems, pluralize, sees_all_tenants, tenant_suffix};
+use crate::AdminState;
+
+/// Expressions and plugins choose their error texts, which can be longer than a screen.
+const MAX_REASON_CHARS: usize = 200;
+
+/// Returns the summary and the problems of the rules, as `viewer` may see them. It must run on a blocking thread.
+pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, StatusProblems) {
+    let mut problems = StatusProblems::new();
+    let only_tenant = (!sees_all_tenants(viewer)).then_some(&viewer.tenant);
+    for (tenant, name, reason) in tokio::runtime::Handle::current().block_on(app.rules.problems(only_tenant)) {
+        let is_own = tenant == viewer.tenant;
+        // A reason can quote values, which the metrics and statistics roles may not read.
+        let sees_reason = (is_own && viewer.allows(Role::TidegateRuleAdmin)) || viewer.allows(Role::TidegateOperator);
+        let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { "see `tidegate rule show`".into() };
+        problems.push(("failing", format!("{name}{}: {reason}", tenant_suffix(&tenant, viewer))));
+    }
+    let count = app.rules.count();
+    let summary = if count > 0 && sees_all_tenants(viewer) { pluralize(count, "rule") } else { String::new() };
+    (summary, problems)
+}

@@ -1,0 +1,191 @@
+//! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
+//!
+//! The schemas of inputs, rules and outputs are generated from their structs. The rest is written by hand,
+//! because the other handlers stream their input and respond with stored text, and have no types to generate it from.
+
+#[cfg(test)]
+mod generated_schemas;
+
+use std::convert::Infallible;
+use std::iter;
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use tidegate_server::http::caller::BaseUrl;
+use tidegate_server::http::response_budget::CHUNK_BYTES;
+
+/// The whole document except `servers`, which depends on the request.
+const DOCUMENT: &str = include_str!("../../openapi.json");
+
+/// The document's schemas, by name.
+pub(super) fn schemas() -> serde_json::Value {
+    let mut document: serde_json::Value = serde_json::from_str(DOCUMENT).expect("invariant: the document is JSON");
+    document["components"]["schemas"].take()
+}
+
+/// GET, without authentication. Streams from static memory, so that anonymous clients cannot use up the budget for
+/// unsent responses.
+pub(crate) async fn document(BaseUrl(base): BaseUrl) -> Response {
+    let servers = serde_json::json!([{"url": base}]);
+    let prefix = format!("{{\"servers\":{servers},");
+    let rest = DOCUMENT.trim_start_matches('{').as_bytes();
+    let length = (prefix.len() + rest.len()).to_string();
+    let chunks = iter::once(Bytes::from(prefix)).chain(rest.chunks(CHUNK_BYTES).map(Bytes::from_static));
+    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)));
+    ([(CONTENT_TYPE, "application/json".to_owned()), (CONTENT_LENGTH, length)], body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use axum::body::HttpBody as _;
+    use serde_json::Value;
+    use tidegate_base::json;
+    use tidegate_base::json::{JsonFields, JsonLimits};
+    use tidegate_cumulocity::{alarms, events, measurements, operations};
+    use tidegate_server::mqtt::websocket;
+
+    use super::*;
+    use crate::console;
+    use crate::routes::families;
+
+    #[tokio::test]
+    async fn document_is_streamed_outside_the_response_budget() {
+        let response = document(BaseUrl("http://gate".to_owned())).await;
+        assert_eq!(response.body().size_hint().exact(), None);
+        let length: usize = response.headers()[CONTENT_LENGTH].to_str().unwrap().parse().unwrap();
+        let body = axum::body::to_bytes(response.into_body(), length).await.unwrap();
+        let document: Value = serde_json::from_slice(&body).unwrap();
+        assert_eq!((body.len(), document["servers"][0]["url"].as_str()), (length, Some("http://gate")));
+    }
+
+    fn parse_document() -> Value {
+        serde_json::from_str(DOCUMENT).unwrap()
+    }
+
+    /// Resolves a `$ref`. Any other value is returned unchanged.
+    #[track_caller]
+    fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
+        let Some(reference) = value.get("$ref") else { return value };
+        let target = document.pointer(reference.as_str().unwrap().strip_prefix('#').unwrap());
+        target.unwrap_or_else(|| panic!("{reference} does not resolve"))
+    }
+
+    /// Returns a path's methods, sorted and in upper case as in an `Allow` header.
+    fn methods(item: &Value) -> BTreeSet<String> {
+        let names = item.as_object().unwrap().keys().filter(|name| *name != "parameters");
+        names.map(|name| name.to_ascii_uppercase()).collect()
+    }
+
+    #[test]
+    fn documented_routes_match_the_router() {
+        let document = parse_document();
+        let documented: BTreeMap<_, _> = document["paths"]
+            .as_object()
+            .unwrap()
+            .iter()
+            .map(|(path, item)| (path.clone(), methods(resolve_ref(&document, item))))
+            .collect();
+        let routed: BTreeMap<_, _> = families()
+            .into_iter()
+            .flat_map(|family| family.paths)
+            .filter(|(path, _)| !console::PATHS.contains(&path.as_str()))
+            .chain([(websocket::PATH.to_owned(), "GET")])
+            .map(|(path, allowed)| (path.replace("{*", "{"), allowed.split(", ").map(str::to_owned).collect()))
+            .collect();
+        assert_eq!(documented, routed);
+    }
+
+    /// Returns the names of an operation's query parameters.
+    fn query_parameters<'d>(document: &'d Value, operation: &'d Value) -> Vec<&'d str> {
+        let parameters = operation["parameters"].as_array().into_iter().flatten();
+        let parameters = parameters.map(|parameter| resolve_ref(document, parameter));
+        parameters
+            .filter(|parameter| parameter["in"] == "query")
+            .map(|parameter| parameter["name"].as_str().unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn documented_query_parameters_match_the_filters() {
+        let document = parse_document();
+        for (path, implemented) in [
+            ("/measurement/measurements", measurements::parameters::PARAMETERS),
+            ("/event/events", events::parameters::PARAMETERS),
+            ("/alarm/alarms", alarms::parameters::PARAMETERS),
+            ("/devicecontrol/operations", operations::parameters::PARAMETERS),
+        ] {
+            let item = &document["paths"][path];
+            assert_eq!(query_parameters(&document, &item["delete"]), implemented, "{path}");
+            let list_parameters = query_parameters(&document, &item["get"]);
+            let page_parameters = ["currentPage", "pageSize", "withTotalPages", "withTotalElements"];
+            let csv_parameters: &[&str] = if path == "/measurement/measurements" { &["format", "after"] } else { &[] };
+            assert_eq!(list_parameters, [implemented, csv_parameters, &page_parameters].concat(), "{path}");
+        }
+        assert_eq!(
+            query_parameters(&document, &document["paths"]["/alarm/alarms"]["put"]),
+            alarms::parameters::PARAMETERS
+        );
+        assert_eq!(
+            query_parameters(&document, &document["paths"]["/alarm/alarms/count"]["get"]),
+            alarms::parameters::PARAMETERS
+        );
+    }
+
+    /// Checks for duplicate field names, which an ordinary parser would silently drop.
+    fn assert_unique_names(raw: &str) {
+        let limits = JsonLimits { fields: usize::MAX, ..JsonLimits::default() };
+        if raw.starts_with('{') {
+            JsonFields::from_validated(raw, &limits).unwrap().iter().for_each(|field| assert_unique_names(field.raw));
+        } else if raw.starts_with('[') {
+            json::for_each_element(raw, |element| {
+                assert_unique_names(element);
+                Ok(())
+            })
+            .unwrap();
+        }
+    }
+
+    #[test]
+    fn document_has_no_duplicate_names() {
+        assert_unique_names(DOCUMENT.trim());
+    }
+
+    fn collect_refs<'d>(value: &'d Value, out: &mut BTreeSet<&'d str>) {
+        match value {
+            Value::Array(elements) => elements.iter().for_each(|element| collect_refs(element, out)),
+            Value::Object(fields) => {
+                out.extend(fields.get("$ref").and_then(Value::as_str));
+                fields.values().for_each(|field| collect_refs(field, out));
+            }
+            _ => {}
+        }
+    }
+
+    #[test]
+    fn all_references_resolve_and_all_components_are_used() {
+        let document = parse_document();
+        let mut used = BTreeSet::new();
+        collect_refs(&document, &mut used);
+        let kinds = document["components"].as_object().unwrap().iter().filter(|(kind, _)| *kind != "securitySchemes");
+        let defined: BTreeSet<_> = kinds
+            .flat_map(|(kind, components)| {
+                components.as_object().unwrap().keys().map(move |name| format!("#/components/{kind}/{name}"))
+            })
+            .collect();
+        let defined = defined.iter().map(String::as_str).collect();
+        let mismatched: Vec<_> = used.symmetric_difference(&defined).collect();
+        assert!(mismatched.is_empty(), "{mismatched:?}");
+    }
+
+    #[test]
+    fn document_version_matches_the_crate() {
+        assert_eq!(parse_document()["info"]["version"], env!("CARGO_PKG_VERSION"));
+    }
+}

@@ -1,0 +1,75 @@
+//! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
+//! streams, MQTT permissions, bridges and rules. `docs/reference/site-file.md` describes it.
+//!
+//! ```text
+//! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
+//! ```
+//!
+//! Each kind of item has a module that plans and exports it, with the parser and the effects of the item's own route.
+//! Planning changes nothing. A step is not undone if a later one fails, but the next plan contains only what is left.
+//! The gateway does this and not the command, because only the gateway can compare secrets, and validate settings
+//! against a plugin that is not uploaded yet. Receivers are changed before senders, each in its own commit.
+
+mod apply;
+mod bridges;
+mod charts;
+mod destinations;
+mod document;
+mod export;
+pub(super) mod field_errors;
+pub(super) mod handlers;
+mod inputs;
+mod mqtt_permissions;
+mod output_queues;
+mod outputs;
+mod plan;
+mod plugin_refs;
+mod plugins;
+pub(crate) mod queue_policy;
+#[cfg(test)]
+mod reference_page;
+mod retention;
+mod rules;
+pub mod schema;
+mod secrets;
+mod settings;
+mod streams;
+mod subscription_source;
+mod subscriptions;
+pub mod toml_writer;
+mod topics;
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use tidegate_base::message::Tenant;
+use tidegate_server::access::{DEFAULT_TENANT, Roles};
+use tidegate_server::http::caller::Caller;
+
+use self::apply::ApplyOptions;
+use self::field_errors::DocumentError;
+pub use self::field_errors::FieldError;
+use crate::AdminState;
+
+/// The field that carries a plugin's file in the JSON form.
+pub const PLUGIN_CONTENT: &str = "contentBase64";
+
+/// Why a site could not be applied at startup.
+#[derive(Debug)]
+pub enum SiteError {
+    /// Nothing was changed.
+    Invalid(Vec<FieldError>),
+    /// The text says what was changed, if anything.
+    Failed(String),
+}
+
+/// Applies a site to the default tenant, with all roles and without pruning. Returns the body of the PUT response.
+pub async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<Value, SiteError> {
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
+    caller.principal.roles = Roles::all_for_tenant(&tenant);
+    apply::apply(app, &caller, site, ApplyOptions::default()).await.map_err(|error| match error {
+        DocumentError::Invalid(errors) => SiteError::Invalid(errors),
+        DocumentError::Failed(error) => SiteError::Failed(error.to_string()),
+    })
+}
