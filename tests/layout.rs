@@ -33,7 +33,7 @@ const PROTOCOL_NEUTRAL: [&str; 5] = ["output", "broker", "core", "input", "rules
 const MAX_TOP_LEVEL_ENTRIES: usize = 18;
 
 fn source() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src")
+    Path::new(repository_root!()).join("gateway/src")
 }
 
 /// Collects the Rust files below `folder` by module path, except unit tests.

@@ -4,6 +4,13 @@
 //! `harness` starts gateways and provides the clients. Every other module tests one subject.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+/// The root of the checkout, as a string literal.
+macro_rules! repository_root {
+    () => {
+        concat!(env!("CARGO_MANIFEST_DIR"), "/..")
+    };
+}
+
 mod api_clients;
 mod api_discovery;
 mod authentication;

@@ -24,7 +24,7 @@ const TARGET_LABELS: [&str; 2] = ["instance", "job"];
 
 /// The directory of the dashboard and the alert rules.
 pub(crate) fn monitoring_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/packaging/monitoring")
+    Path::new(repository_root!()).join("gateway/packaging/monitoring")
 }
 
 pub(crate) fn dashboard() -> Value {

@@ -26,7 +26,7 @@ struct MetricFamily {
 }
 
 fn metrics_reference() -> String {
-    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap()
+    std::fs::read_to_string(Path::new(repository_root!()).join("docs/reference/metrics.md")).unwrap()
 }
 
 /// The metric families listed in the tables of docs/reference/metrics.md.

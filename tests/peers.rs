@@ -162,7 +162,7 @@ async fn readme_tutorial_works() {
     symlink(crate::harness::binary(), gateway.path("target/release/tidegate")).unwrap();
     let printed = gateway.stdout();
     let export = printed.lines().find(|line| line.trim_start().starts_with("export TIDEGATE_URL")).unwrap();
-    let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility/cumulocity/first-steps.md"));
+    let readme = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/first-steps.md"));
     let section = readme.split("\n## The first message\n").nth(1).unwrap().split("\n## Limits\n").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 5);

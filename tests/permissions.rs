@@ -466,7 +466,7 @@ async fn path_parameters_cannot_give_a_reader_write_access() {
 fn routes_are_added_only_through_the_route_tables() {
     const ADDS_ROUTES: [&str; 6] =
         [".route(", ".route_service(", ".nest(", ".nest_service(", ".fallback_service(", "routes::router("];
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src");
+    let root = Path::new(repository_root!()).join("gateway/src");
     let mut found = BTreeMap::new();
     let mut pending = vec![root.clone()];
     while let Some(path) = pending.pop() {

@@ -12,7 +12,7 @@ use crate::plugin_registry::{subscription_with, upload};
 
 /// Uploads a component that was built for an earlier version, as the plugin `old-NAME`.
 async fn upload_old(gateway: &Gateway, version: &str, name: &str) {
-    let file = format!("{}/tests/contract-{version}/{name}.wasm", env!("CARGO_MANIFEST_DIR"));
+    let file = format!("{}/tests/contract-{version}/{name}.wasm", repository_root!());
     upload(gateway, &format!("old-{name}"), &fs::read(file).unwrap()).await.expect(201);
 }
 

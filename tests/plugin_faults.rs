@@ -18,7 +18,7 @@ pub(crate) async fn start_with_faulty_plugin(
     guest: &str,
     extra_config: &str,
 ) -> (Gateway, tempfile::TempDir) {
-    let components = Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/components");
+    let components = Path::new(repository_root!()).join("gateway/components");
     let directory = tempfile::tempdir().unwrap();
     let wasm_path = |name: &str| -> PathBuf { directory.path().join(format!("{name}.wasm")) };
     for name in ["type-filter", "fragments-to-copy"] {

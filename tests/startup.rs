@@ -224,7 +224,7 @@ async fn create_old_database(gateway: &Gateway, migrations: usize) -> SqliteConn
     let options = SqliteConnectOptions::new().filename(gateway.data_dir().join("tidegate.db")).create_if_missing(true);
     let options = options.auto_vacuum(SqliteAutoVacuum::Incremental).journal_mode(SqliteJournalMode::Wal);
     let mut database = options.connect().await.unwrap();
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations");
+    let all = Path::new(repository_root!()).join("migrations");
     let mut first = Migrator::new(all).await.unwrap();
     first.migrations.to_mut().truncate(migrations);
     first.run(&mut database).await.unwrap();

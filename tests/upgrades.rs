@@ -114,7 +114,7 @@ async fn start_with_endpoint(config: &str) -> (Gateway, MockEndpoint) {
 }
 
 async fn migrations() -> Migrator {
-    Migrator::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations")).await.unwrap()
+    Migrator::new(Path::new(repository_root!()).join("migrations")).await.unwrap()
 }
 
 /// Stops the gateway, and replaces its database with one whose newest migration is `format`.

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code, unused_imports, reason = "the fuzz target uses only part of the module")]
-#[path = "../src/mqtt/codec/mod.rs"]
+#[path = "../crates/server/src/mqtt/codec/mod.rs"]
 mod codec;
 
 use codec::connect::{self, ClientCapabilities, ConnectError, ConnectPacket};

@@ -4,7 +4,7 @@
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code, reason = "the fuzz target uses only part of the module")]
-#[path = "../src/cumulocity/mqtt/smartrest/csv.rs"]
+#[path = "../crates/cumulocity/src/mqtt/smartrest/csv.rs"]
 mod csv;
 
 fuzz_target!(|payload: &[u8]| {

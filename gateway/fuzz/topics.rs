@@ -4,7 +4,7 @@
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code, reason = "the fuzz target uses only part of the module")]
-#[path = "../src/cumulocity/mqtt/topic_names.rs"]
+#[path = "../crates/cumulocity/src/mqtt/topic_names.rs"]
 mod topic_names;
 
 use topic_names::{JsonTopic, PERSISTENT, RowTopic, TopicAction};

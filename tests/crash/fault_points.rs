@@ -212,7 +212,7 @@ async fn kill_during_vacuum_loses_nothing() {
 // Kills the startup before the commit of each migration.
 #[tokio::test]
 async fn gateway_starts_after_a_kill_between_migrations() {
-    const MIGRATIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/migrations");
+    const MIGRATIONS: &str = concat!(repository_root!(), "/migrations");
     let migrations = std::fs::read_dir(MIGRATIONS).unwrap().count();
     let mut gateway = Gateway::start().await;
     gateway.stop().await;

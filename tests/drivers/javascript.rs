@@ -1,4 +1,4 @@
-//! The API of drivers in JavaScript. See `docs/reference/javascript-drivers.md`.
+//! The API of drivers in JavaScript. See `docs/reference/drivers.md`.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::harness::{Gateway, TestRequest, eventually};
 use crate::inputs::{assert_notice, create_input, input_status, upload_script};
 use crate::rules::wait_for_json;
 
-const PAGE: &str = include_str!("../../docs/reference/javascript-drivers.md");
+const PAGE: &str = include_str!("../../docs/reference/drivers.md");
 
 /// Runs the code in each query and command.
 const PROBE: &str = r#"

@@ -6,7 +6,7 @@ use std::path::Path;
 /// Reads a component from `gateway/components`. Tests also upload `type-filter` and `fragments-to-copy` as tenant
 /// plugins.
 pub(crate) fn component(name: &str) -> Vec<u8> {
-    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("gateway/components/{name}.wasm"))).unwrap()
+    fs::read(Path::new(repository_root!()).join(format!("gateway/components/{name}.wasm"))).unwrap()
 }
 
 /// A valid filter with `content` in a custom section, which makes its bytes unique.

@@ -57,8 +57,16 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn binary() -> &'static str {
     wait_for_cpu();
     static PATH: LazyLock<String> =
-        LazyLock::new(|| std::env::var("TEST_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_tidegate").to_owned()));
+        LazyLock::new(|| std::env::var("TEST_BINARY").unwrap_or_else(|_| built_binary()));
     &PATH
+}
+
+/// The binary that Cargo has built along with these tests, which are in the folder `deps` next to it.
+fn built_binary() -> String {
+    let tests = std::env::current_exe().unwrap();
+    let binary = tests.ancestors().nth(2).unwrap().join("tidegate");
+    assert!(binary.exists(), "{} is missing; `cargo test --test e2e` builds it", binary.display());
+    binary.to_str().unwrap().to_owned()
 }
 
 /// Polls `probe` until it returns a value. Panics after [`TEST_TIMEOUT`].

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 const SHARED_CACHE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/compiled-plugins");
 /// The digest and name of each component.
-const COMPONENT_DIGESTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/gateway/components/DIGESTS"));
+const COMPONENT_DIGESTS: &str = include_str!(concat!(repository_root!(), "/gateway/components/DIGESTS"));
 
 /// A gateway's cache of compiled code.
 pub(super) fn cache_dir(data: &Path) -> PathBuf {

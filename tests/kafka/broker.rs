@@ -112,7 +112,7 @@ impl Broker {
 
 /// The absolute path of a file in the repository.
 pub(super) fn source(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path).canonicalize().unwrap()
+    Path::new(repository_root!()).join(path).canonicalize().unwrap()
 }
 
 pub(super) fn jars() -> String {

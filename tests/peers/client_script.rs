@@ -46,7 +46,7 @@ impl ClientScript {
     /// Starts `script` with `leading_args`, the gateway's URL, the administrator's password and `extra_args`.
     pub(crate) fn run(site: &ScriptTarget, script: &str, leading_args: &[&str], extra_args: &[&str]) -> Self {
         let variable = |name: &str| std::env::var_os(name).unwrap_or_else(|| panic!("{name} is not set"));
-        let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers").canonicalize().unwrap();
+        let scripts = Path::new(repository_root!()).join("tests/peers").canonicalize().unwrap();
         let mut command = if script.ends_with(".py") {
             Command::new(variable("TIDEGATE_PYTHON"))
         } else {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::node_red::NodeRed;
 use crate::harness::{ChildProcess, Gateway, PASSWORD, USER, binary, eventually};
 
-const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility/cumulocity/dashboards.md"));
+const PAGE: &str = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/dashboards.md"));
 /// Long enough for a browser on a busy machine to answer a ping.
 const IDLE_SECONDS: u64 = 5;
 

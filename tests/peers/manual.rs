@@ -8,7 +8,7 @@ use crate::harness::{Gateway, PASSWORD, USER};
 
 /// Runs `prelude` and then the commands of a section in one shell. Returns their output.
 fn paste(gateway: &Gateway, page: &str, heading: &str, prelude: &str) -> String {
-    let path = format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/docs/{page}", repository_root!());
     let manual = fs::read_to_string(path).unwrap();
     let chapter = manual.split(&format!("\n## {heading}\n")).nth(1).unwrap().split("\n## ").next().unwrap();
     let commands: String = chapter.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
@@ -40,7 +40,7 @@ fn mosquitto_clients(gateway: &Gateway) -> String {
 #[ignore = "needs programs that .ci/run installs"]
 async fn first_broker_example_works() {
     let gateway = Gateway::start().await;
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/broker.md"));
+    let page = include_str!(concat!(repository_root!(), "/docs/guide/broker.md"));
     let commands = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     assert_eq!(run_in_shell(&gateway, &mosquitto_clients(&gateway), commands), "hall/temp 21.5\n");
 }

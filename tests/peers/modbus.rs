@@ -14,7 +14,7 @@ use crate::drivers::{set_value, wait_for_device};
 use crate::harness::{ChildProcess, Gateway, eventually};
 use crate::inputs::{create_input, input_status, measurements_of, register_device};
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/peers");
+const SOURCES: &str = concat!(repository_root!(), "/tests/peers");
 const TYPES: [&str; 8] = ["u16", "i16", "u32", "i32", "f32", "u64", "i64", "f64"];
 const ORDERS: [&str; 4] = ["abcd", "cdab", "badc", "dcba"];
 const TABLE_SIZE: &str = "160";

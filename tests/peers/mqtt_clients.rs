@@ -95,7 +95,7 @@ async fn mosquitto_bridge_carries_messages_both_ways() {
 async fn documented_certificate_commands_work() {
     let test_ca = TestCa::new();
     let directory = tempfile::tempdir().unwrap();
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility/cumulocity/mqtt.md"));
+    let page = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/mqtt.md"));
     let section = page.split("\n## Log in with a certificate\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let [create_certificates, _, publish] = *blocks else { panic!("{} blocks", blocks.len()) };
@@ -136,7 +136,7 @@ async fn documented_certificate_commands_work() {
 
 /// The commands in a page of the manual that create certificates.
 fn openssl_commands(page: &str) -> Vec<String> {
-    let page = fs::read_to_string(format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let page = fs::read_to_string(format!("{}/docs/{page}", repository_root!())).unwrap();
     let code: String = page.split("```").skip(1).step_by(2).collect();
     let code = code.replace("\\\n", " ").replace("|\n", "|");
     let is_certificate_command =

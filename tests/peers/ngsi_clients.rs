@@ -14,7 +14,7 @@ async fn run(variable: &str, script: &str, auth: &str) {
     let gateway = Gateway::with_config(&format!("{PUSH_CONFIG}[ngsi]\nauth = '{auth}'")).await;
     let mut endpoint = MockEndpoint::start().await;
     let mut command = Command::new(std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")));
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers").join(script));
+    command.arg(Path::new(repository_root!()).join("tests/peers").join(script));
     // With a login, the user's tenant is used. Without one, the client creates a tenant.
     let password = if auth == "basic" { PASSWORD } else { "" };
     command.args([&format!("http://{}", gateway.addr), password, &endpoint.url("/")]);

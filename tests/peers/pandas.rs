@@ -28,7 +28,7 @@ async fn pandas_reads_history_from_summer_and_winter() {
     }
     compact(&gateway).await;
 
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/history.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(repository_root!(), "/docs/guide/history.md")).unwrap();
     let example = page.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
     let python = std::env::var_os("TIDEGATE_PYTHON").expect("TIDEGATE_PYTHON names a Python that has pandas");
     let output = Command::new(python)

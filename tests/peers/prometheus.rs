@@ -17,7 +17,7 @@ use crate::monitoring::{dashboard, gateway_with_problems, monitoring_dir, querie
 #[ignore = "needs programs that .ci/run installs"]
 async fn promtool_accepts_and_fires_the_alert_rules() {
     let gateway = Gateway::start().await;
-    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers/alerts.test.yml");
+    let cases = Path::new(repository_root!()).join("tests/peers/alerts.test.yml");
     let rules = monitoring_dir().join("alerts.yml");
     for command in [format!("check rules {}", rules.display()), format!("test rules {}", cases.display())] {
         let mut promtool = spawn_shell(&gateway, "promtool", &format!("promtool {command}"));
@@ -43,7 +43,7 @@ async fn run_query(url: &str, query: &str) -> Vec<Value> {
 /// Runs the commands in docs/reference/metrics.md that write the Prometheus configuration, redirected to the test's
 /// directory.
 fn configure(gateway: &Gateway) {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
+    let page = fs::read_to_string(Path::new(repository_root!()).join("docs/reference/metrics.md")).unwrap();
     let commands =
         page.split("\n## Alert rules\n").nth(1).unwrap().split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     let directory = gateway.path(".").display().to_string();

@@ -135,7 +135,7 @@ async fn run(gateway: &Gateway, settings: &str, name: &str, arguments: &[&str]) 
         "positive_data_acceptance,ensure_resource_availability,use_after_free,ignored_auth,object_level_authorization",
     );
     command.args(arguments);
-    let hooks = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers/schemathesis_hooks.py");
+    let hooks = Path::new(repository_root!()).join("tests/peers/schemathesis_hooks.py");
     let hooks = hooks.to_str().unwrap().to_owned();
     let environment = [("NO_PROXY".to_owned(), "*".to_owned()), ("SCHEMATHESIS_HOOKS".to_owned(), hooks)];
     let mut program = ChildProcess::spawn_command(command, &environment, &gateway.path("."), name);

@@ -49,7 +49,7 @@ async fn compare_models(gateway: &Gateway, units: &[Value]) {
 async fn models_values_and_power_limits_agree_with_pysunspec2() {
     let gateway = Gateway::start().await;
     let mut command = Command::new(std::env::var_os("TIDEGATE_PYTHON").expect("TIDEGATE_PYTHON is not set"));
-    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/peers/sunspec_server.py"));
+    command.arg(concat!(repository_root!(), "/tests/peers/sunspec_server.py"));
     let server = ChildProcess::spawn_command(command, &[], &gateway.path(""), "sunspec");
     let report = printed_line(&server, 0).await;
     let units = report["units"].as_array().unwrap();

@@ -81,7 +81,7 @@ async fn expect_errors(gateway: &Gateway, target: &Value, cases: &[(Value, &[&st
 
 /// Checks that the recipes for AWS and Azure in `docs/reference/clouds.md` are valid parts of a site file.
 async fn check_recipes(gateway: &Gateway, ca: &TestCa) {
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/clouds.md"));
+    let page = include_str!(concat!(repository_root!(), "/docs/reference/clouds.md"));
     let site: String = page.split("```toml\n").skip(1).take(3).map(|rest| rest.split("```").next().unwrap()).collect();
     let site = site.replace("amazonaws.com", "localhost").replace("azure-devices.net", "localhost");
     let (certificate, key) = ca.client_pem(CLOUD_DEVICE);

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use tidegate_base::config::PluginEngine;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_core::api::Api;
-use tidegate_plugin::compiler::Compiler;
+use tidegate_plugin::loading::compiler::Compiler;
 use tidegate_plugin::{PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World};
 use tokio::runtime::Runtime;
 

@@ -6,10 +6,10 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, eprint, print, table, text};
-use tidegate_server::http::request::encode_path_segment;
 
 pub(super) const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";
 pub(super) const STREAMS_PATH: &str = "/tidegate/v1/streams";

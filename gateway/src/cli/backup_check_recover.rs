@@ -8,14 +8,12 @@ use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use tempfile::NamedTempFile;
+use tidegate_base::process::data_dir;
+use tidegate_base::process::data_dir::lock;
+use tidegate_store::{FILE_NAME, Installation, RecoverError};
 
 use super::terminal::{eprint, print, print_text};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
-use tidegate_base::process::data_dir;
-use tidegate_base::process::data_dir::lock;
-use tidegate_store::FILE_NAME;
-use tidegate_store::Installation;
-use tidegate_store::RecoverError;
 
 const GATEWAY_RUNNING: &str = "the gateway is running: stop it, or make a backup with --url";
 
@@ -124,7 +122,8 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     if file.metadata()?.len() == 0 {
         bail!("{} is empty: it contains no database", file.display());
     }
-    let report = tidegate_store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?;
+    let report =
+        tidegate_store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?;
     findings.extend(report.findings);
     if report.newer_chunks > 0 {
         eprint(&format!("chunks not verified because a newer version sealed them: {}", report.newer_chunks));
@@ -150,6 +149,7 @@ pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result
         return Err(RecoverError::Missing).with_context(failure_context);
     }
     let _lock = lock(&data)?.context("the gateway is running: stop it first")?;
-    let report = tidegate_store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failure_context)?;
+    let report =
+        tidegate_store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failure_context)?;
     print_text(&report.to_string())
 }

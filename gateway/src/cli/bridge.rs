@@ -6,13 +6,13 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use tidegate_admin::api::mqtt::bridges::BRIDGES_PATH;
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::field_assignments::FieldAssignments;
 use super::secrets::read_secret;
 use super::terminal::{cell, escape_line, print, print_result, table};
-use tidegate_admin::api::mqtt::bridges::BRIDGES_PATH;
-use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate bridge`
 #[derive(Args, Debug)]

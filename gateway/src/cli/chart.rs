@@ -3,11 +3,11 @@
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use tidegate_admin::api::devices::CHARTS_PATH;
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print_result, table};
-use tidegate_admin::api::devices::CHARTS_PATH;
-use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate chart`
 #[derive(Args, Debug)]

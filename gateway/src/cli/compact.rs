@@ -8,16 +8,15 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
 use hyper::Method;
+use tidegate_base::clock::Clock;
+use tidegate_core::history::lock::History;
+use tidegate_core::history::sealing::compaction::{CompactionProgress, Compactions};
+use tidegate_core::history::sealing::job::SealingJob;
+use tidegate_engine::writer::Writer;
 
 use super::client::MAX_RESPONSE_BYTES;
 use super::terminal::{eprint, print};
 use super::users_and_tenants::{OfflineStore, ResolvedTarget, TargetArgs};
-use tidegate_base::clock::Clock;
-use tidegate_core::history::lock::History;
-use tidegate_core::history::sealing::compaction::CompactionProgress;
-use tidegate_core::history::sealing::compaction::Compactions;
-use tidegate_core::history::sealing::job::SealingJob;
-use tidegate_engine::writer::Writer;
 
 /// `tidegate compact`
 #[derive(Args, Debug)]

@@ -7,11 +7,11 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
+use tidegate_ngsi::tenants::TENANT_HEADER;
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print, print_text, table};
-use tidegate_server::http::request::encode_path_segment;
-use tidegate_ngsi::tenants::TENANT_HEADER;
 
 const CONTEXTS_PATH: &str = "/ngsi-ld/v1/jsonldContexts";
 

@@ -2,12 +2,12 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-
-use super::client::ClientArgs;
-use super::terminal::{cell, print, table};
 use tidegate_admin::api::destinations::DESTINATIONS_PATH;
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_server::http::request::encode_path_segment;
+
+use super::client::ClientArgs;
+use super::terminal::{cell, print, table};
 
 /// `tidegate destination`
 #[derive(Args, Debug)]

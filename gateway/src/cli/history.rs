@@ -11,12 +11,11 @@ use bytes::Bytes;
 use clap::Args;
 use http_body_util::BodyExt as _;
 use hyper::Method;
+use tidegate_admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH};
 
 use super::client::ClientArgs;
 use super::serve::ShutdownSignals;
 use super::terminal::{eprint, print, show_progress};
-use tidegate_admin::api::history_query::FAILURE_PREFIX;
-use tidegate_admin::api::history_query::HISTORY_PATH;
 
 /// One row can take long, if its step covers months of unsealed measurements.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

@@ -8,6 +8,10 @@ use std::time::Instant;
 
 use clap::Args;
 use serde_json::{Value, json};
+use tidegate_base::net::backoff::ExponentialBackoff;
+use tidegate_base::random::random;
+use tidegate_core::fields::parse_id;
+use tidegate_server::http::request::encode_path_segment;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -15,10 +19,6 @@ use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, 
 use super::client::retry::{ConnectError, MAX_BACKOFF, RECONNECT_BACKOFF, next_delay};
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{eprint, escape_line};
-use tidegate_base::net::backoff::ExponentialBackoff;
-use tidegate_base::random::random;
-use tidegate_core::fields::parse_id;
-use tidegate_server::http::request::encode_path_segment;
 
 /// How many subscriptions to fetch when checking whether any of them feeds the topic.
 const MAX_SUBSCRIPTIONS_CHECKED: usize = 100;

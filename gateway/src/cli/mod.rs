@@ -36,6 +36,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use tidegate_plugin::loading::compiler;
 
 use self::api_client_commands::ApiClientArgs;
 use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
@@ -64,7 +65,6 @@ use self::subscription_commands::SubscriptionsArgs;
 use self::terminal::{StdoutClosed, eprint};
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
 use self::users_and_tenants::{TenantArgs, UserArgs};
-use tidegate_plugin::loading::compiler;
 
 /// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
 const SIGPIPE_EXIT_CODE: u8 = 141;
@@ -165,7 +165,7 @@ enum Command {
 /// The futures are polled here rather than in `main.rs`, so that the binary crate does not compile the library's async
 /// code a second time.
 #[must_use]
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let result = match Cli::parse().command {
         // Run without a tokio runtime, whose threads could exceed the child's resource limits.
         Some(Command::CompilePlugin(args)) => compiler::run_child(&args).map_err(anyhow::Error::msg),

@@ -5,11 +5,11 @@ use clap::{ArgGroup, Args, Subcommand};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidegate_broker::TopicPermissions;
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, eprint, print, print_result, table, text};
-use tidegate_broker::TopicPermissions;
-use tidegate_server::http::request::encode_path_segment;
 
 const PATH: &str = "/tidegate/v1/mqtt";
 /// Longer topics, payloads and lists of filters are shortened in tables.

@@ -4,12 +4,11 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
+use tidegate_admin::api::storage::retention::{ExpiringHistory, RETENTION_PATH};
+use tidegate_admin::monitoring::status::format_bytes;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{print, text};
-use tidegate_admin::api::storage::retention::ExpiringHistory;
-use tidegate_admin::api::storage::retention::RETENTION_PATH;
-use tidegate_admin::monitoring::status::format_bytes;
 
 const NO_FORECAST: &str = "known after about six hours of new readings";
 

@@ -4,7 +4,6 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context as _;
-
 use tidegate_base::text::text_encoding::read_small_text;
 
 /// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for

@@ -4,12 +4,12 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::ClientArgs;
 use super::output_commands::held::HeldCommand;
 use super::plugin::rollout;
 use super::terminal::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
-use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate subscriptions`
 #[derive(Args, Debug)]

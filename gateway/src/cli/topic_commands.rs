@@ -3,11 +3,11 @@
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
+use tidegate_base::time::timestamps::format_duration;
+use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
 use super::terminal::{cell, print, print_result, table, text};
-use tidegate_base::time::timestamps::format_duration;
-use tidegate_server::http::request::encode_path_segment;
 
 const TOPICS_PATH: &str = "/tidegate/v1/topics";
 

@@ -9,20 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-
-use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
-use super::terminal::{eprint, print};
-use tidegate_server::access::accounts::Account;
-use tidegate_server::access::accounts::TenantTable;
-use tidegate_server::access::accounts::UserFields;
-use tidegate_server::access::accounts::UserTable;
-use tidegate_server::access::accounts::check_tenant_name;
-use tidegate_server::access::DEFAULT_TENANT;
-use tidegate_server::access::Roles;
-use tidegate_server::access::UserRow;
-use tidegate_server::access::generate_password;
-use tidegate_server::access::hash_user_password;
-use tidegate_server::access::is_guest;
 use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
@@ -31,13 +17,13 @@ use tidegate_base::message::Tenant;
 use tidegate_base::process::current_process::environment;
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
+use tidegate_server::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
+use tidegate_server::access::{DEFAULT_TENANT, Roles, UserRow, generate_password, hash_user_password, is_guest};
 use tidegate_server::http::request::encode_path_segment;
-use tidegate_store::FILE_NAME;
-use tidegate_store::Statement;
-use tidegate_store::Store;
-use tidegate_store::Transaction;
-use tidegate_store::WriteEffect;
-use tidegate_store::has_damaged_wal;
+use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
+
+use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
+use super::terminal::{eprint, print};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use futures_util::{SinkExt, StreamExt};
 use rumqttc_v4::Publish;
 use serde_json::{Value, json};
+use tidegate_base::notification_frame::BASE64_HEADER;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Interval, interval, timeout};
 use tokio_tungstenite::tungstenite::Message;
@@ -20,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use super::mqtt::{MqttClient, MqttEvent};
 use super::retry::ConnectError;
 use super::{GatewayClient, REQUEST_TIMEOUT, Socket};
-use tidegate_base::notification_frame::BASE64_HEADER;
 use crate::cli::terminal::escape_line;
 
 /// Time allowed for the closing handshake before the socket is dropped.

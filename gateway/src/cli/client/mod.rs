@@ -26,6 +26,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thiserror::Error;
+use tidegate_base::net::connection_errors::{Misconfiguration, is_caused_by, root_cause};
+use tidegate_base::net::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
+use tidegate_base::tls;
+use tidegate_core::paging::MAX_PAGE_SIZE;
+use tidegate_server::access::DEFAULT_TENANT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
@@ -33,15 +38,6 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use self::retry::ConnectError;
 use super::terminal::escape_line;
-use tidegate_server::access::DEFAULT_TENANT;
-use tidegate_base::net::connection_errors::Misconfiguration;
-use tidegate_base::net::connection_errors::is_caused_by;
-use tidegate_base::net::connection_errors::root_cause;
-use tidegate_base::net::outgoing_connections::AddressPolicy;
-use tidegate_base::net::outgoing_connections::OutgoingStream;
-use tidegate_base::net::outgoing_connections::RemoteHost;
-use tidegate_base::tls;
-use tidegate_core::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;
 pub(crate) mod mqtt;

@@ -11,13 +11,13 @@ use rumqttc_v4::{
     AckMode, AsyncClient, ConnectReturnCode, ConnectionError, Event, EventLoop, MqttOptions, Packet, Publish,
     PublishOptions, QoS, StateError, SubscribeReasonCode,
 };
+use tidegate_base::net::connection_errors::root_cause;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
 use super::retry::ConnectError;
 use super::{GatewayClient, MAX_FRAME_BYTES, REQUEST_TIMEOUT};
-use tidegate_base::net::connection_errors::root_cause;
 
 const KEEP_ALIVE_SECS: u16 = 60;
 

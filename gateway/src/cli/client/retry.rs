@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
-use tokio_tungstenite::tungstenite;
-use tokio_tungstenite::tungstenite::error::ProtocolError;
-
-use tidegate_base::net::backoff::ExponentialBackoff;
-use tidegate_base::net::backoff::equal_jitter;
+use tidegate_base::net::backoff::{ExponentialBackoff, equal_jitter};
 use tidegate_base::net::connection_errors::root_cause;
 use tidegate_base::random::random_fraction;
+use tokio_tungstenite::tungstenite;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The delays between reconnects, before jitter.

@@ -15,11 +15,10 @@ use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use tidegate_base::process::current_process::{environment, executable_path};
+use tidegate_server::access::generate_password;
 use tokio::time::sleep;
 
-use tidegate_server::access::generate_password;
-use tidegate_base::process::current_process::environment;
-use tidegate_base::process::current_process::executable_path;
 use crate::cli::client::{ClientArgs, GatewayClient};
 
 pub(super) const ADMIN_USER: &str = "edge/admin";

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
+use tidegate_base::clock::Clock;
+use tidegate_base::time::timestamps;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval_at, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::tally::{DemoTopic, LastSeenIds, MessageKey, MessageKind, Tally};
-use tidegate_base::clock::Clock;
-use tidegate_base::time::timestamps;
 use crate::cli::client::consumer::{Consumer, ConsumerSpec, ParsedFrame, unless_stopped};
 use crate::cli::client::mqtt::MqttClient;
 use crate::cli::client::retry::ConnectError;

@@ -3,13 +3,13 @@
 use anyhow::{Context as _, bail};
 use clap::Args;
 use serde_json::{Value, json};
+use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
 use super::required_field;
 use super::values::device_path;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, print, print_result, table, text};
-use tidegate_server::http::request::encode_path_segment;
 
 const LISTED_COMMANDS: usize = 50;
 

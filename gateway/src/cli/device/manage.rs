@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use tidegate_base::text::join_with_or;
 
 use super::values::{device_path, fetch_device, named_values, value_with_unit, warn_of_missing_values};
-use tidegate_base::text::join_with_or;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, print, table, text};
 

@@ -11,6 +11,8 @@ mod watch;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use tidegate_core::devices::external_id::ExternalId;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 
 use self::commands::{CancelArgs, SetArgs};
 use self::list::ListArgs;
@@ -20,8 +22,6 @@ use self::register::RegisterArgs;
 use self::send::SendArgs;
 use self::watch::WatchArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
-use tidegate_core::devices::external_id::ExternalId;
-use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 
 /// `tidegate device`
 #[derive(Args, Debug)]

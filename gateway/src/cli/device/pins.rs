@@ -5,10 +5,10 @@ use std::num::NonZeroUsize;
 use anyhow::ensure;
 use clap::Args;
 use serde_json::{Value, json};
+use tidegate_admin::api::devices::PINS_PATH;
 
 use super::manage::TargetArgs;
 use super::values::fetch_device;
-use tidegate_admin::api::devices::PINS_PATH;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, print_result, table};
 

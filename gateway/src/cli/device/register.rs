@@ -7,13 +7,13 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use tidegate_server::access::accounts::device_user_name;
+use tidegate_server::http::request::encode_path_segment;
 use tokio::time::sleep;
 
 use super::{find_by_serial, parse_serial, required_field};
-use tidegate_server::access::accounts::device_user_name;
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::terminal::{eprint, print};
-use tidegate_server::http::request::encode_path_segment;
 
 const REQUESTS_PATH: &str = "/devicecontrol/newDeviceRequests";
 /// How often to check whether the device has requested credentials.

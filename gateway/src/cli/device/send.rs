@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use rumqttc_v4::Publish;
+use tidegate_base::net::backoff::ExponentialBackoff;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, stdin};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::{find_by_serial, parse_serial};
-use tidegate_base::net::backoff::ExponentialBackoff;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::{ConnectError, RECONNECT_BACKOFF, next_delay};
 use crate::cli::client::{GatewayClient, REQUEST_TIMEOUT};

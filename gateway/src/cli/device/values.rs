@@ -1,11 +1,11 @@
 //! Fetches and formats the current values of a device.
 
 use serde_json::Value;
-
 use tidegate_admin::api::devices::DEVICES_PATH;
+use tidegate_server::http::request::encode_path_segment;
+
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, text};
-use tidegate_server::http::request::encode_path_segment;
 
 /// Each request continues the gateway's search for rarely sent values.
 const MAX_REQUESTS: usize = 200;

@@ -11,25 +11,21 @@ use clap::Args;
 use hyper::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-
 use tidegate_admin::api::history_query::HISTORY_PATH;
 use tidegate_admin::api::storage::retention::RETENTION_PATH;
 use tidegate_base::text::shorten;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
-use tidegate_base::time::timestamps::DAY_MS;
-use tidegate_base::time::timestamps::format_ms;
-use tidegate_base::time::time_zones;
-use tidegate_base::time::timestamps;
-use crate::cli::client::{self, GatewayClient};
-use crate::cli::terminal::{eprint, print, show_progress, text};
+use tidegate_base::time::timestamps::{DAY_MS, format_ms};
+use tidegate_base::time::{time_zones, timestamps};
 use tidegate_core::csv_readings;
-use tidegate_core::csv_readings::ColumnSelection;
-use tidegate_core::csv_readings::CsvTable;
-use tidegate_core::csv_readings::Sample;
+use tidegate_core::csv_readings::{ColumnSelection, CsvTable, Sample};
 use tidegate_core::devices::address::split_value_address;
-use tidegate_server::http::request::encode_path_segment;
 use tidegate_plugin::DeviceValue;
 use tidegate_rules::spec::ValueRef;
+use tidegate_server::http::request::encode_path_segment;
+
+use crate::cli::client::{self, GatewayClient};
+use crate::cli::terminal::{eprint, print, show_progress, text};
 
 /// The file is sorted in memory, possibly on the gateway's own small machine.
 const MAX_FILE_BYTES: u64 = 64 << 20;

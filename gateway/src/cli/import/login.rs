@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::Command;
 
 use anyhow::ensure;
-
-use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_server::access::DEFAULT_TENANT;
+
 use crate::cli::client::{ClientArgs, GatewayClient};
 use crate::cli::secrets::read_variable;
 use crate::cli::terminal::eprint;

@@ -1,11 +1,9 @@
 //! What an import prints.
 
+use tidegate_admin::api::import::document::{ImportOutcome, ImportedUser, ItemResult};
+use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER};
+
 use super::mosquitto::Findings;
-use tidegate_server::access::ANONYMOUS_USER;
-use tidegate_server::access::UNKNOWN_USER;
-use tidegate_admin::api::import::document::ImportOutcome;
-use tidegate_admin::api::import::document::ImportedUser;
-use tidegate_admin::api::import::document::ItemResult;
 
 /// A full store can refuse thousands of retained messages for the same reason.
 const MAX_LISTED_TOPICS: usize = 20;

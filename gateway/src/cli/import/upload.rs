@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use hyper::{Method, StatusCode};
 use serde::Serialize;
-
 use tidegate_admin::api::import::IMPORT_PATH;
-use tidegate_admin::api::import::document::ImportOutcome;
-use tidegate_admin::api::import::document::ItemResult;
-use tidegate_admin::api::import::document::MAX_ITEMS;
+use tidegate_admin::api::import::document::{ImportOutcome, ItemResult, MAX_ITEMS};
+
 use crate::cli::client::{self, GatewayClient};
 
 /// A larger item gets a request of its own.

@@ -2,15 +2,13 @@
 
 use anyhow::Context as _;
 use serde_json::Value;
-
 use tidegate_admin::api::inputs::discovery::ENTITY_STATES;
 use tidegate_admin::api::inputs::input_json::InputJson;
-use tidegate_base::json::JsonFields;
-use tidegate_base::json::JsonLimits;
+use tidegate_base::json::{JsonFields, JsonLimits};
+use tidegate_input::{InputSpec, sources};
+
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, plugin_name, table, text};
-use tidegate_input::InputSpec;
-use tidegate_input::sources;
 
 pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     let row = |input: &Value| {

@@ -6,8 +6,8 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
-
 use tidegate_admin::api::inputs::serial_ports::SERIAL_PORTS_PATH;
+
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, eprint, print, print_result, table, text};
 

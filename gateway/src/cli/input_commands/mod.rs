@@ -15,6 +15,12 @@ use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tidegate_admin::api::inputs::INPUTS_PATH;
+use tidegate_admin::api::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
+use tidegate_admin::api::inputs::input_json::InputJson;
+use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_input::sources;
+use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{entity_table, input_lines, input_table, message_lines};
 use self::equipment::TestRead;
@@ -23,13 +29,6 @@ use self::plugin_options::resolve_plugin;
 use super::client::{self, ClientArgs, GatewayClient};
 use super::plugin::arguments::parse_raw_json;
 use super::terminal::{eprint, print, print_result, text};
-use tidegate_admin::api::inputs::INPUTS_PATH;
-use tidegate_admin::api::inputs::discovery::DISCOVERY_PATH;
-use tidegate_admin::api::inputs::discovery::ENTITY_STATES;
-use tidegate_admin::api::inputs::input_json::InputJson;
-use tidegate_engine::subscription_extension::PluginRef;
-use tidegate_server::http::request::encode_path_segment;
-use tidegate_input::sources;
 
 /// `tidegate input`
 #[derive(Args, Debug)]

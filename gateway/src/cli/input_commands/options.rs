@@ -8,14 +8,13 @@ use anyhow::{Context as _, ensure};
 use clap::{ArgGroup, Args};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-
+use tidegate_input::{DiscoveryFormat, sources};
+use tidegate_plugin::World;
 use tidegate_server::access::generate_password;
+
 use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;
-use tidegate_input::DiscoveryFormat;
-use tidegate_input::sources;
-use tidegate_plugin::World;
 
 /// The value of an option that resets its field.
 const DEFAULT: &str = "default";

@@ -5,24 +5,18 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tidegate_base::json::{JsonFields, JsonLimits, is_null, write_field};
+use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
+use tidegate_engine::plugin_registry::PluginLanguage;
+use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
+use tidegate_input::{InputSpec, sources};
+use tidegate_plugin::World;
 
 use super::options::{DecoderChoice, InputOptions};
-use tidegate_base::json::JsonFields;
-use tidegate_base::json::JsonLimits;
-use tidegate_base::json::is_null;
-use tidegate_base::json::write_field;
-use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
-use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::detect_language;
 use crate::cli::plugin::upload;
 use crate::cli::terminal::{cell, eprint, text};
-use tidegate_engine::plugin_registry::PluginLanguage;
-use tidegate_engine::subscription_extension::PluginRef;
-use tidegate_engine::subscription_extension::PluginSettings;
-use tidegate_input::InputSpec;
-use tidegate_input::sources;
-use tidegate_plugin::World;
 
 /// Applies the options to the `current` plugin of an input, or else to the default for its `fields`.
 pub(super) async fn resolve_plugin(

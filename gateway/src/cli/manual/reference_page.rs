@@ -3,9 +3,9 @@
 
 use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
+use tidegate_base::generated_docs::check_section;
 
 use super::without_hidden_commands;
-use tidegate_base::generated_docs::check_section;
 use crate::cli::Cli;
 use crate::cli::client::GATEWAY_HEADING;
 

@@ -1,8 +1,8 @@
 //! Formats outputs and their dead letters for a terminal.
 
 use serde_json::Value;
-
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
+
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, table, text};
 

@@ -14,13 +14,6 @@ use clap::{Args, Subcommand, value_parser};
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use self::display::{message_lines, output_lines, output_table, owns_queue};
-use self::held::HeldCommand;
-use self::options::OutputOptions;
-use self::queue_options::QueueOptions;
-use super::client::{self, ClientArgs, GatewayClient};
-use super::terminal::{eprint, print, print_result, text};
 use tidegate_admin::api::devices::DEVICES_PATH;
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::telemetry::escape_controls;
@@ -28,6 +21,13 @@ use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
 use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_server::http::request::encode_path_segment;
+
+use self::display::{message_lines, output_lines, output_table, owns_queue};
+use self::held::HeldCommand;
+use self::options::OutputOptions;
+use self::queue_options::QueueOptions;
+use super::client::{self, ClientArgs, GatewayClient};
+use super::terminal::{eprint, print, print_result, text};
 
 const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
 

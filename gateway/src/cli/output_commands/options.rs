@@ -6,15 +6,15 @@ use anyhow::Context as _;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
-
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
+use tidegate_engine::output::formats;
+
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
 use crate::cli::terminal::text;
-use tidegate_engine::output::formats;
 
 const LOGIN_HEADING: &str = "Login and connection";
 const HTTP_HEADING: &str = "HTTP";

@@ -2,10 +2,9 @@
 
 use clap::Args;
 use serde::Serialize;
+use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
-use tidegate_engine::subscription_extension::PluginRef;
-use tidegate_engine::subscription_extension::PluginSettings;
 
 const HEADING: &str = "What to send";
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tokio::time::timeout;
-
 use tidegate_admin::api::inputs::INPUTS_PATH;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
-use crate::cli::terminal::{cell, eprint};
 use tidegate_engine::plugin_registry::PluginLanguage;
 use tidegate_server::http::request::encode_path_segment;
+use tokio::time::timeout;
+
+use crate::cli::terminal::{cell, eprint};
 
 /// How long a script may take to load before a notice is printed.
 const SLOW_LOAD_NOTICE_DELAY: Duration = Duration::from_secs(2);

@@ -5,11 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
+use tidegate_plugin::loading::compile_target::CompileTarget;
+use tidegate_plugin::loading::precompiled::{compile_to_dir, embedded_components};
 
 use crate::cli::terminal::print;
-use tidegate_plugin::loading::compile_target::CompileTarget;
-use tidegate_plugin::loading::precompiled::compile_to_dir;
-use tidegate_plugin::loading::precompiled::embedded_components;
 
 /// `tidegate plugin compile`
 #[derive(Args, Debug)]

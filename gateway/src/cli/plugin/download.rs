@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use hyper::Method;
+use tidegate_engine::plugin_registry::PluginLanguage;
 
 use super::arguments::plugin_path;
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::{cell, text};
-use tidegate_engine::plugin_registry::PluginLanguage;
 
 /// Saves a version in a new file, and returns its path. `choose_path` gets the usual name of the file.
 pub(super) async fn download(

@@ -8,6 +8,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tempfile::TempDir;
+use tidegate_admin::api::plugins::sample_validation::ValidationFailure;
+use tidegate_admin::api::plugins::samples;
+use tidegate_admin::api::plugins::samples::{BatchFault, VerdictCounts};
+use tidegate_base::json::JsonLimits;
+use tidegate_plugin::World;
+use tidegate_server::http::request::encode_path_segment;
 
 use super::download::download;
 use super::explain_steps::{ExplainedStep, ResultBody};
@@ -15,16 +21,9 @@ use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
 use super::raw_samples::{self, PayloadArgs};
 use super::sample_input::InputSample;
 use super::{explain_input, sample_input};
-use tidegate_admin::api::plugins::sample_validation::ValidationFailure;
-use tidegate_admin::api::plugins::samples;
-use tidegate_admin::api::plugins::samples::BatchFault;
-use tidegate_admin::api::plugins::samples::VerdictCounts;
-use tidegate_base::json::JsonLimits;
 use crate::cli::client::{self, ClientArgs, GatewayClient};
 use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
 use crate::cli::terminal::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
-use tidegate_server::http::request::encode_path_segment;
-use tidegate_plugin::World;
 
 #[derive(Serialize)]
 struct TrialRequest {

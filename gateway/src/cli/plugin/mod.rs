@@ -25,6 +25,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use serde_json::value::RawValue;
+use tidegate_plugin::World;
 
 use self::compile::CompileArgs;
 use self::download::download;
@@ -37,7 +38,6 @@ use super::terminal::{cell, parse_subscription_id, print, table};
 use crate::cli::plugin::arguments::{
     LATEST, PLUGINS_PATH, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
 };
-use tidegate_plugin::World;
 
 /// `tidegate plugin`
 #[derive(Args, Debug)]
@@ -272,9 +272,9 @@ fn plugin_table(plugins: &[Value]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tidegate_engine::plugin_registry::PluginLanguage;
 
     use super::*;
-    use tidegate_engine::plugin_registry::PluginLanguage;
 
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {

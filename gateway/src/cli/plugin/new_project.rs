@@ -6,10 +6,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use tidegate_plugin::{World, is_reserved_name};
 
 use crate::cli::terminal::print;
-use tidegate_plugin::World;
-use tidegate_plugin::is_reserved_name;
 
 /// A file's relative path and its contents. `{{…}}` placeholders are substituted in both.
 type TemplateFile = (&'static str, &'static str);

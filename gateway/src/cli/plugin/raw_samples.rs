@@ -10,12 +10,12 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
+use tidegate_plugin::model::exchange::parse_hex;
 
 use super::arguments::input_path;
 use super::sample_input::{self, InputSample, RawMessageList};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::eprint;
-use tidegate_plugin::model::exchange::parse_hex;
 
 pub(super) const NO_SAMPLES: &str = "the input has not received a message yet; pass one with --topic and --payload";
 

@@ -7,13 +7,11 @@ use std::collections::VecDeque;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use tidegate_plugin::DriverEvent;
+use tidegate_plugin::model::exchange::{ExchangeEntry, ExchangeLine, format_bytes};
 
 use super::simulated_input::SimulatedInput;
 use crate::cli::terminal::eprint;
-use tidegate_plugin::DriverEvent;
-use tidegate_plugin::model::exchange::ExchangeEntry;
-use tidegate_plugin::model::exchange::ExchangeLine;
-use tidegate_plugin::model::exchange::format_bytes;
 
 /// Ends the replay of a driver that sets timers for ever.
 const MAX_TIMERS_PER_LINE: usize = 10_000;

@@ -12,12 +12,11 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
+use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use crate::cli::client::GatewayClient;
 use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version};
 use crate::cli::terminal::{parse_subscription_id, plugin_name};
-use tidegate_engine::subscription_extension::PluginRef;
-use tidegate_engine::subscription_extension::PluginSettings;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {

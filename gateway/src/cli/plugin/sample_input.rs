@@ -9,10 +9,8 @@ use std::io::{self, BufRead, Read as _};
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-
 use tidegate_base::json;
-use tidegate_base::json::JsonFields;
-use tidegate_base::json::JsonLimits;
+use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::text::text_encoding::decode;
 use tidegate_core::api::Api;
 

@@ -5,25 +5,16 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::value::RawValue;
-
-use tidegate_admin::api::plugins::sample_runner::Sample;
-use tidegate_admin::api::plugins::sample_runner::SampleRunner;
-use tidegate_admin::api::plugins::samples::TrialOutcome;
-use tidegate_admin::api::plugins::samples::VerdictCounts;
+use tidegate_admin::api::plugins::sample_runner::{Sample, SampleRunner};
+use tidegate_admin::api::plugins::samples::{TrialOutcome, VerdictCounts};
 use tidegate_base::raw_message::RawMessage;
+use tidegate_plugin::model::exchange::{format_bytes, printable_text};
+use tidegate_plugin::{
+    CommandResult, DeviceValue, DriverEvent, DriverMessage, DriverStep, LiveDriver, LogLine, QueryAnswer,
+    WaitingCommand, World,
+};
+
 use crate::cli::terminal::print;
-use tidegate_plugin::model::exchange::format_bytes;
-use tidegate_plugin::model::exchange::printable_text;
-use tidegate_plugin::CommandResult;
-use tidegate_plugin::DeviceValue;
-use tidegate_plugin::DriverEvent;
-use tidegate_plugin::DriverMessage;
-use tidegate_plugin::DriverStep;
-use tidegate_plugin::LiveDriver;
-use tidegate_plugin::LogLine;
-use tidegate_plugin::QueryAnswer;
-use tidegate_plugin::WaitingCommand;
-use tidegate_plugin::World;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

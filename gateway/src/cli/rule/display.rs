@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
-
 use tidegate_admin::api::rules::spec_fields;
 use tidegate_admin::site::toml_writer::format_site;
 use tidegate_base::time::time_zones;
+
 use crate::cli::site::apply::{items, warnings};
 use crate::cli::terminal::{cell, eprint, table, text};
 

@@ -8,16 +8,14 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
+use tidegate_admin::api::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
+use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{LocalTimes, print_warnings, rule_lines, rule_table};
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
 use super::client::{self, ClientArgs, GatewayClient};
 use super::terminal::{print, print_result};
-use tidegate_admin::api::rules::RULES_PATH;
-use tidegate_admin::api::rules::SITE_SETTINGS_PATH;
-use tidegate_admin::api::rules::spec_fields;
-use tidegate_server::http::request::encode_path_segment;
 
 /// `tidegate rule`
 #[derive(Args, Debug)]

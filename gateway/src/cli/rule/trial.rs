@@ -7,11 +7,11 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-
-use super::display::{LocalTimes, firing_table, print_warnings};
 use tidegate_admin::api::rules::TRIALS_PATH;
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
+
+use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::cli::client::GatewayClient;
 use crate::cli::site::apply::{field_errors, items};
 use crate::cli::site::reader::SiteFile;

@@ -6,15 +6,14 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail, ensure};
+use tidegate_base::config::{Config, NgsiAuth};
+use tidegate_base::process::current_process::environment;
+use tidegate_base::tls;
 
 use super::args::ServeArgs;
 use super::errors::StartErrors;
 use super::listeners::{ListenerTls, check_addresses};
 use super::site_file;
-use tidegate_base::config::Config;
-use tidegate_base::config::NgsiAuth;
-use tidegate_base::process::current_process::environment;
-use tidegate_base::tls;
 use crate::cli::site::reader::SiteFile;
 
 /// A configuration without errors, and the files that it names.

@@ -5,15 +5,9 @@ use std::future::pending;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
-
 use tidegate_base::config;
 use tidegate_base::config::Durability;
-use tidegate_store::DataLoss;
-use tidegate_store::ReadFault;
-use tidegate_store::RecoverError;
-use tidegate_store::RecoveryReport;
-use tidegate_store::Store;
-use tidegate_store::StoreError;
+use tidegate_store::{DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
 
 /// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that
 /// page.
@@ -26,8 +20,8 @@ pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyho
     // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are normal
     // after a power cut.
     let flushes_each_commit = config.durability == Durability::Commit;
-    let must_recover =
-        config.recover_at_start && (marker.exists() || (flushes_each_commit && tidegate_store::has_damaged_wal(data_dir).await));
+    let must_recover = config.recover_at_start
+        && (marker.exists() || (flushes_each_commit && tidegate_store::has_damaged_wal(data_dir).await));
     let mut recovered = must_recover && recover(data_dir).await?;
     let mut store = match Store::open(data_dir, config).await {
         // An interrupted recovery leaves no database.

@@ -5,14 +5,10 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use anyhow::Context as _;
-
-use tidegate_server::access::accounts::Account;
-use tidegate_server::access::DEFAULT_TENANT;
-use tidegate_server::access::Roles;
-use tidegate_server::access::generate_password;
-use tidegate_server::access::hash_password;
 use tidegate_admin::AdminState;
 use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_server::access::accounts::Account;
+use tidegate_server::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 
 /// The administrator account created on the first start.
 pub(super) struct FirstAdmin {

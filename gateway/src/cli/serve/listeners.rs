@@ -6,17 +6,11 @@ use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
 use rustls::server::danger::ClientCertVerifier;
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio_util::sync::CancellationToken;
-
-use super::errors::StartErrors;
-use super::{network_banner, systemd};
-use tidegate_base::config;
 use tidegate_base::config::ListenAddr;
 use tidegate_base::process::supervisor::supervised;
-use tidegate_base::tls::client_certificates::ClientCaVerifier;
-use tidegate_base::tls;
 use tidegate_base::tls::ServerCertificate;
+use tidegate_base::tls::client_certificates::ClientCaVerifier;
+use tidegate_base::{config, tls};
 use tidegate_dsh::access::endpoint::TlsPorts;
 use tidegate_server::http::accept::ConnectionLimits;
 use tidegate_server::http::listener::HttpListener;
@@ -24,6 +18,11 @@ use tidegate_server::http::response_budget::ResponseBudget;
 use tidegate_server::http::router_bypass::HttpHandlers;
 use tidegate_server::mqtt::MqttServer;
 use tidegate_server::mqtt::listener::MqttListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::errors::StartErrors;
+use super::{network_banner, systemd};
 
 /// Used if no MQTT address is configured and the port is free.
 const DEFAULT_MQTT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);

@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::bail;
-
 use tidegate_admin::AdminState;
-use tidegate_admin::site::SiteError;
-use tidegate_admin::site::apply_at_startup;
+use tidegate_admin::site::{SiteError, apply_at_startup};
+
 use crate::cli::site::apply::{change_lines, warnings};
 use crate::cli::site::reader::SiteFile;
 

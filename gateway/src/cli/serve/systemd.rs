@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use sd_notify::NotifyState;
-use tokio::task::JoinHandle;
-
 use tidegate_engine::writer::Writer;
+use tokio::task::JoinHandle;
 
 /// Each notification extends the startup timeout to this long from now.
 const STARTUP_EXTENSION_MICROS: u32 = 60_000_000;

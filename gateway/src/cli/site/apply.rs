@@ -6,10 +6,10 @@ use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::Value;
+use tidegate_admin::site::FieldError;
 
 use super::SITE_PATH;
 use super::reader::SiteFile;
-use tidegate_admin::site::FieldError;
 use crate::cli::client::{self, ClientArgs};
 use crate::cli::input_commands::warn_of_shared_filters;
 use crate::cli::terminal::{eprint, print, text};

@@ -10,15 +10,12 @@ use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value};
+use tidegate_admin::site::toml_writer::format_key;
+use tidegate_admin::site::{FieldError, PLUGIN_CONTENT};
+use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use tidegate_admin::site::toml_writer::format_key;
-use tidegate_admin::site::FieldError;
-use tidegate_admin::site::PLUGIN_CONTENT;
-use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
-use tidegate_base::text::text_encoding::read_spreadsheet_text;
-use tidegate_base::text::text_encoding::read_text;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 use crate::cli::terminal::eprint;
 
@@ -365,9 +362,9 @@ mod tests {
     use std::fs;
 
     use serde_json::json;
+    use tidegate_admin::site::toml_writer::format_site;
 
     use super::*;
-    use tidegate_admin::site::toml_writer::format_site;
 
     fn parse_in(directory: &Path, text: &str) -> Result<SiteFile, Vec<String>> {
         SiteFile::parse("site.toml", text.to_owned(), directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))

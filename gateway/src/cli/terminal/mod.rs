@@ -10,7 +10,6 @@ use std::io::{self, IsTerminal as _, Write as _};
 use anyhow::Context as _;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::fields::parse_id;
 

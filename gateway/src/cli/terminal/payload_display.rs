@@ -3,9 +3,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use tidegate_base::telemetry::escape_controls;
 
 use super::text;
-use tidegate_base::telemetry::escape_controls;
 
 /// Enough for a LoRaWAN uplink with its metadata.
 const MAX_PAYLOAD_CHARS: usize = 2_000;

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use futures_util::{TryStreamExt as _, stream};
 use serde_json::{Value, json};
+use tidegate_base::clock::Clock;
+use tidegate_base::time::timestamps::format_ms;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{SEND_INTERVAL, rounded, wave};
-use tidegate_base::clock::Clock;
-use tidegate_base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 
 const DEVICE: &str = "main-meter";

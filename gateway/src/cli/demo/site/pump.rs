@@ -3,11 +3,11 @@
 use std::mem;
 use std::time::Duration;
 
+use tidegate_base::clock::Clock;
+use tidegate_base::time::timestamps::format_ms;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{SEND_INTERVAL, rounded, wave};
-use tidegate_base::clock::Clock;
-use tidegate_base::time::timestamps::format_ms;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;

@@ -1,13 +1,13 @@
 //! Simulated Tasmota, Zigbee2MQTT and Shelly devices, which publish their own formats on ordinary MQTT topics.
 
 use serde_json::{Value, json};
-use tokio::time::interval;
-
-use super::{SEND_INTERVAL, rounded, wave};
 use tidegate_admin::api::devices::DEVICES_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_base::random::random_fraction;
 use tidegate_base::time::timestamps::format_ms;
+use tokio::time::interval;
+
+use super::{SEND_INTERVAL, rounded, wave};
 use crate::cli::client::GatewayClient;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
 use crate::cli::client::retry::ConnectError;

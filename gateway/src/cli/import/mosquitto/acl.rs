@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tidegate_broker::{check_acl_line, is_reserved};
+
 use super::source::{Findings, SourceLine, split_word};
-use tidegate_broker::check_acl_line;
-use tidegate_broker::is_reserved;
 
 const GRANTS: [&str; 3] = ["read", "write", "readwrite"];
 const DENY: &str = "deny";

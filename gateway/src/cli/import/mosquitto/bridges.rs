@@ -6,14 +6,14 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use tidegate_admin::api::import::document::ImportedBridge;
+use tidegate_broker::is_reserved;
+use tidegate_server::mqtt::topics::check_filter;
 
 use super::config::{BridgeSection, MosquittoConfig};
 use super::listeners::DEFAULT_PORT;
 use super::other_options::{explain_skipped, resembles_bridge_option};
 use super::source::{Findings, PathResolver, SourceLine, describe_failure, parse_bool, read_text, split_word, words};
-use tidegate_admin::api::import::document::ImportedBridge;
-use tidegate_broker::is_reserved;
-use tidegate_server::mqtt::topics::check_filter;
 
 /// The gateway uses these by default, and then follows their updates.
 const SYSTEM_TRUST_STORES: [&str; 4] =

@@ -20,13 +20,11 @@ mod users;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use tidegate_admin::api::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
 
 use self::config::MosquittoConfig;
 pub(super) use self::source::Findings;
 use self::source::{PathResolver, read_lines};
-use tidegate_admin::api::import::document::ImportedBridge;
-use tidegate_admin::api::import::document::ImportedMessage;
-use tidegate_admin::api::import::document::ImportedUser;
 
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct ReadOptions {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tidegate_server::access::{check_password_hash, is_guest};
+
 use super::source::{Findings, SourceLine};
-use tidegate_server::access::check_password_hash;
-use tidegate_server::access::is_guest;
 
 /// The hash of each user.
 pub(super) type PasswordFile = BTreeMap<String, String>;

@@ -12,10 +12,10 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-
-use super::source::{Findings, describe_failure, open};
 use tidegate_admin::api::import::document::ImportedMessage;
 use tidegate_base::clock::Clock;
+
+use super::source::{Findings, describe_failure, open};
 
 const MAGIC: [u8; 15] = *b"\x00\xb5\x00mosquitto db";
 const CONFIG_CHUNK: u32 = 1;

@@ -5,8 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
-use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
-use tidegate_base::text::text_encoding::decode;
+use tidegate_base::text::text_encoding::{BYTE_ORDER_MARK, decode};
 
 const MAX_TEXT_BYTES: u64 = 8 << 20;
 
