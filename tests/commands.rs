@@ -1,4 +1,4 @@
-//! Commands: setting the values of devices behind inputs. See `docs/reference/setting-values.md`.
+//! Commands: setting the values of devices behind inputs. See `docs/reference/devices.md#setting-values`.
 
 mod encoders;
 mod lifecycle;

@@ -1,4 +1,4 @@
-//! Uploaded plugins: versions, access control, validation and limits (`docs/reference/rolling-out-plugins.md`).
+//! Uploaded plugins: versions, access control, validation and limits (`docs/reference/plugins.md#manage-plugins`).
 
 use std::fs;
 

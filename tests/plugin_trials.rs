@@ -1,4 +1,4 @@
-//! Trying plugins on the gateway before they are used (`docs/reference/rolling-out-plugins.md`, "Try and explain").
+//! Trying plugins on the gateway before they are used (`docs/reference/plugins.md#try-a-plugin`).
 
 use std::cell::Cell;
 

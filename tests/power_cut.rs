@@ -1,5 +1,5 @@
 //! Simulated power cuts: everything that the gateway has confirmed must survive one. See
-//! `docs/reference/power-cuts.md`.
+//! `tests/power_cut/README.md`.
 //!
 //! A scenario runs the real process under strace while the workloads of all promises use it. The result is a history of
 //! disk operations and confirmations. For each cut in that history, the disk model builds an image, the real gateway

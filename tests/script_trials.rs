@@ -1,5 +1,4 @@
-//! Trying scripts that have not been uploaded (`docs/reference/rolling-out-plugins.md`, "Try a script without uploading
-//! it").
+//! Trying scripts that have not been uploaded (`docs/reference/plugins.md#try-a-script-without-uploading-it`).
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Templates, replays, uploads and versions of drivers. See `docs/reference/writing-drivers.md`.
+//! Templates, replays, uploads and versions of drivers. See `docs/reference/drivers.md#drivers-as-components`.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The connection options of outputs, against Mosquitto and tinyproxy (`docs/reference/connections.md`).
+//! The connection options of outputs, against Mosquitto and tinyproxy (`docs/reference/outputs.md#connections`).
 
 use std::fs;
 use std::net::TcpListener;

@@ -49,7 +49,7 @@ groups:
           summary: Tidegate on {{ $labels.instance }} is refusing MQTT publications ({{ $labels.reason }}). The clients may not notice.
           description: >-
             `tidegate status` shows the client, topic and payload of the latest one, and why it was refused.
-            docs/reference/mqtt-clients.md explains the reasons.
+            docs/reference/broker.md#refused-publications explains the reasons.
 
       - alert: TidegateTopicNearlyFull
         expr: tidegate_topic_bytes / tidegate_topic_quota_bytes > 0.8 and tidegate_topic_refuses_when_full == 1

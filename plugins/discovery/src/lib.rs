@@ -1,4 +1,4 @@
-//! A codec for devices that announce themselves. `docs/reference/discovery-formats.md` describes the formats.
+//! A codec for devices that announce themselves. `docs/reference/discovery.md#formats` describes the formats.
 //!
 //! The plugin keeps nothing between calls. An announcement becomes a `StateReader` for each state topic and a
 //! `CommandWriter` for each command, which the gateway stores and passes back. No message is a fault: an announcement

@@ -2,7 +2,7 @@
 //! nothing to the binary. To rewrite the pages, run this in the root of the repository:
 //!
 //! ```sh
-//! UPDATE_DOCS=. cargo test --lib is_up_to_date
+//! UPDATE_DOCS=$PWD cargo test --lib --bins is_up_to_date
 //! ```
 
 use std::fs;
@@ -39,6 +39,7 @@ pub fn check_file(path: &str, regenerate: impl FnOnce(&str) -> String) {
         return;
     }
     let line = current.lines().zip(expected.lines()).take_while(|(old, new)| old == new).count() + 1;
-    assert!(update_root.is_some(), "{path}:{line} is stale; run `UPDATE_DOCS=. cargo test --lib is_up_to_date`");
+    let command = "UPDATE_DOCS=$PWD cargo test --lib --bins is_up_to_date";
+    assert!(update_root.is_some(), "{path}:{line} is stale; run `{command}`");
     fs::write(&file, expected).unwrap_or_else(|error| panic!("cannot write {path}: {error}"));
 }

@@ -19,8 +19,8 @@ pub struct Config {
     pub(crate) network: NetworkConfig,
     /// The HTTP listeners. See also [TLS](access.md#tls) and [Reverse proxies](#reverse-proxies).
     pub http: HttpConfig,
-    /// These keys configure the [MQTT listeners](mqtt-clients.md) and the [broker](broker.md). MQTT over WebSocket uses
-    /// the `http` listeners. See [Limits](broker.md#limits) for what happens when a client reaches a limit.
+    /// These keys configure the [MQTT listeners](broker.md#listeners) and the [broker](broker.md). MQTT over WebSocket
+    /// uses the `http` listeners. See [Limits](broker.md#limits) for what happens when a client reaches a limit.
     pub mqtt: MqttConfig,
     /// Limits on what clients send and create.
     pub limits: LimitsConfig,
@@ -32,7 +32,7 @@ pub struct Config {
     /// Limits on [rules](rules.md). The counts are for the whole gateway, and a tenant other than `edge` can use a
     /// quarter of each.
     pub rules: RulesConfig,
-    /// These keys apply to the commands that [set values](setting-values.md).
+    /// These keys apply to the commands that [set values](devices.md#setting-values).
     pub commands: CommandsConfig,
     /// These keys apply to [outputs](outputs.md). The networks, CAs, timeout and retry interval also apply to bridges,
     /// and to inputs that read [another broker](inputs.md#other-brokers).
@@ -266,7 +266,7 @@ pub struct LimitsConfig {
     /// one request can delete from a hierarchy. Exceeding it returns 422.
     pub bulk_count: usize,
     /// Maximum logged-in connections per listener, including consumers. An eighth more may be open while they log in,
-    /// and further connections wait. At the [limit](mqtt-clients.md#connection-limits), the user or address with the
+    /// and further connections wait. At the [limit](broker.md#connection-limits), the user or address with the
     /// most connections loses one.
     pub connections: usize,
     /// Maximum managed objects per tenant. Exceeding it returns 422. The last tenth is [reserved](inputs.md#devices)
@@ -311,7 +311,7 @@ pub struct LimitsConfig {
     pub request_seconds: u64,
     /// Memory for responses above 64 KiB that clients have not read yet. When it is used up, read requests get 503 with
     /// `Retry-After`, and requests that changed data get their status code without a body. A second budget of this size
-    /// covers [unread messages and other connection buffers](mqtt-clients.md#connection-limits), and can be exceeded by
+    /// covers [unread messages and other connection buffers](broker.md#connection-limits), and can be exceeded by
     /// as much again.
     pub unsent_bytes: usize,
     /// Minimum rate at which a client must read a response. A client that stays below it for `limits.request_seconds`
@@ -431,10 +431,10 @@ pub struct PluginsConfig {
     pub compile_seconds: u64,
     /// Maximum memory to compile one component. A component that needs more is refused.
     pub compile_bytes: u64,
-    /// Minimum number of messages that a [canary](rolling-out-plugins.md#canaries) must process before the gateway can
+    /// Minimum number of messages that a [canary](plugins.md#canaries) must process before the gateway can
     /// roll it back automatically.
     pub canary_messages: u64,
-    /// A canary is [rolled back](rolling-out-plugins.md#automatic-rollback) if its failure rate exceeds this value and
+    /// A canary is [rolled back](plugins.md#automatic-rollback) if its failure rate exceeds this value and
     /// it fails more often than the current version.
     pub canary_fault_percent: u64,
     /// Maximum plugin versions per tenant. Further uploads get 422 until you delete some.
@@ -497,8 +497,8 @@ impl PluginEngine {
 #[serde(deny_unknown_fields)]
 pub struct RetentionConfig {
     /// Measurements whose `time` is older than this are deleted, and so is the history of on/off and text values. No
-    /// notifications are sent. If it is unset, they are [kept for two years](retention.md), or for at least 60 days if
-    /// space runs low. A time that an operator sets in the running gateway overrides it.
+    /// notifications are sent. If it is unset, they are [kept for two years](history.md#retention), or for at least 60
+    /// days if space runs low. A time that an operator sets in the running gateway overrides it.
     pub measurements_days: Option<u64>,
     /// Events whose `time` is older than this are deleted.
     pub events_days: u64,

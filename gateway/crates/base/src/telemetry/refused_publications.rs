@@ -28,7 +28,7 @@ type Summaries = HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>;
 
 static SUMMARIES: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 
-/// The values of the metric's `reason` label. `docs/reference/mqtt-clients.md` explains each.
+/// The values of the metric's `reason` label. `docs/reference/broker.md#refused-publications` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RefusalReason {
     InvalidRow,
