@@ -12,7 +12,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 readonly root=$PWD
 readonly components=${root%/*}/gateway/components
 readonly target=wasm32-unknown-unknown
-readonly target_dir=${CARGO_TARGET_DIR:-$root/target}
+# Apart from the gateway's artifacts, so that both can be built at the same time.
+readonly target_dir=${CARGO_TARGET_DIR:-$root/target}/components
 readonly modules=$target_dir/$target/release
 readonly tools=$target_dir/debug
 readonly bindings=../gateway/templates/c/bindings
@@ -51,7 +52,7 @@ install_debian() {
 choose_toolchain() {
   local rustc linker sources
   environment=()
-  flags=(--locked --quiet --release --target "$target")
+  flags=(--locked --quiet --release --target "$target" --target-dir "$target_dir")
   if [[ -x $debian_rustc && -d $debian_source ]] && command -v "$debian_linker" >/dev/null; then
     rustc=$debian_rustc
     sources=$debian_source
@@ -131,7 +132,7 @@ recorded_digests() {
 run_vectors() {
   local report
   report=$(TIDEGATE_COMPONENTS=$1 cargo test --manifest-path "$root/../Cargo.toml" \
-    --package tidegate --lib its_vectors) &&
+    --package tidegate --package tidegate-plugin --lib its_vectors) &&
     [[ $report == *"test result: ok. 4 passed"* ]] || fail "$1 fails the test vectors: $report"
 }
 
@@ -165,7 +166,7 @@ main() {
   # Unpack the dependencies first, because remap_flags needs their directory.
   cargo fetch --locked --quiet
   choose_toolchain
-  cargo build --locked --quiet --package componentize
+  cargo build --locked --quiet --package componentize --target-dir "$target_dir"
   local built=$target_dir/components new_bindings=$target_dir/bindings
   rm -rf "$built" "$new_bindings"
   generate_bindings "$new_bindings"

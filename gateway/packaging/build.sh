@@ -50,7 +50,7 @@ gzip --best --no-name "$made"/man/*
 for shell in bash zsh fish; do tidegate completions "$shell" >"$made/completions/$shell"; done
 
 # Compiling the built-in plugins is slow, so the result is cached under a hash of its inputs.
-sources=$(find Cargo.lock gateway/components gateway/src/plugin -type f -print0 | sort --zero-terminated | xargs -0 cat | sha256sum)
+sources=$(find Cargo.lock gateway/components gateway/crates/plugin -type f -print0 | sort --zero-terminated | xargs -0 cat | sha256sum)
 readonly compiled=$stage/compiled-$processor-${sources:0:32}
 if [[ ! -d $compiled ]]; then
   rm -rf "$stage"/compiled-"$processor"-*

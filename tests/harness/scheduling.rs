@@ -3,9 +3,12 @@
 //! Many tests mostly wait for a timer in the gateway, so one test per CPU leaves the CPUs partly idle. A higher fixed
 //! number would slow the tests that compute, until they time out on a slow machine. `.cargo/config.toml` therefore
 //! gives the test runner spare threads, and each test waits here before it starts its first process.
+//!
+//! With `TEST_TIMES=FILE`, each test appends its duration in seconds and its name to that file.
 
+use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use parking_lot::FairMutex;
@@ -30,7 +33,10 @@ pub(crate) fn wait_for_cpu() {
     }
 }
 
-struct TestPermit;
+struct TestPermit {
+    test: String,
+    started: Instant,
+}
 
 impl TestPermit {
     fn acquire() -> Self {
@@ -45,13 +51,20 @@ impl TestPermit {
             idle_samples = (idle_samples << 1) | u16::from(has_idle_cpu);
         }
         RUNNING_TESTS.fetch_add(1, Ordering::Relaxed);
-        Self
+        Self { test: thread::current().name().unwrap_or_default().to_owned(), started: Instant::now() }
     }
 }
 
 impl Drop for TestPermit {
     fn drop(&mut self) {
         RUNNING_TESTS.fetch_sub(1, Ordering::Relaxed);
+        // The test runner's own times would include the wait for the permit.
+        if let Some(path) = std::env::var_os("TEST_TIMES") {
+            let line = format!("{:.1} {}\n", self.started.elapsed().as_secs_f64(), self.test);
+            let file = fs::OpenOptions::new().append(true).create(true).open(path);
+            // A panic in the destructor of a thread-local value would abort all tests.
+            let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
+        }
     }
 }
 
