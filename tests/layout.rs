@@ -1,20 +1,18 @@
-//! The layering of the source: each folder of `gateway/src` uses only itself and earlier folders, only `admin` and
-//! `cli` use a protocol family, and modules have no import cycles.
+//! The rules of the source layout that the compiler does not enforce: which crates may depend on which, their size, the
+//! layers inside two of them, and that modules have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// See `gateway/ARCHITECTURE.md`.
-const FOLDERS: [&str; 17] = [
+/// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
+const CRATES: [&str; 14] = [
     "base",
     "store",
-    "access",
     "plugin",
+    "client",
     "engine",
-    "output",
-    "http",
-    "mqtt",
+    "server",
     "broker",
     "core",
     "input",
@@ -23,29 +21,48 @@ const FOLDERS: [&str; 17] = [
     "dsh",
     "ngsi",
     "admin",
-    "cli",
 ];
-/// Each protocol family must work without the others.
+/// Each protocol family must work without the others, and the crates below them without any. A family contributes a
+/// source or a destination through a trait.
 const PROTOCOL_FAMILIES: [&str; 3] = ["cumulocity", "dsh", "ngsi"];
-/// These folders must work without any protocol family. A family contributes a source or a destination through a trait.
-const PROTOCOL_NEUTRAL: [&str; 5] = ["output", "broker", "core", "input", "rules"];
-/// Keeps the top level small enough to read at a glance.
-const MAX_TOP_LEVEL_ENTRIES: usize = 18;
+/// The compiler's memory, and the wait after an edit, grow with the size of a crate.
+const MAX_CODE_LINES: usize = 25_000;
 
-fn source() -> PathBuf {
-    Path::new(repository_root!()).join("gateway/src")
+/// The text of each module of a crate, by its path.
+type Modules = BTreeMap<Vec<String>, String>;
+
+fn gateway() -> PathBuf {
+    Path::new(repository_root!()).join("gateway")
+}
+
+/// The modules of one of [`CRATES`], or of the binary if `name` is `tidegate`.
+fn modules_of(name: &str) -> Modules {
+    let folder = if name == "tidegate" { gateway() } else { gateway().join("crates").join(name) };
+    let mut modules = Modules::new();
+    collect_modules(&folder.join("src"), &[], &mut modules);
+    assert!(!modules.is_empty(), "{name} has no modules");
+    modules
+}
+
+/// The crates of the gateway that a crate or its tests depend on.
+fn dependencies(name: &str) -> Vec<String> {
+    let manifest = fs::read_to_string(gateway().join("crates").join(name).join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = manifest.parse().unwrap();
+    let tables = ["dependencies", "dev-dependencies"].into_iter().filter_map(|table| manifest.get(table)?.as_table());
+    tables.flat_map(toml::Table::keys).filter_map(|key| key.strip_prefix("tidegate-")).map(str::to_owned).collect()
 }
 
 /// Collects the Rust files below `folder` by module path, except unit tests.
-fn collect_modules(folder: &Path, path: &[String], found: &mut BTreeMap<Vec<String>, String>) {
+fn collect_modules(folder: &Path, path: &[String], found: &mut Modules) {
     for entry in fs::read_dir(folder).unwrap() {
         let entry = entry.unwrap().path();
         let name = entry.file_stem().unwrap().to_str().unwrap().to_owned();
         let inner = if name == "mod" { path.to_vec() } else { [path, std::slice::from_ref(&name)].concat() };
         if entry.is_dir() {
             collect_modules(&entry, &inner, found);
-        } else if !["tests", "model_tests", "lib", "main"].contains(&&*name) && !path.contains(&"tests".to_owned()) {
-            found.insert(inner, fs::read_to_string(&entry).unwrap());
+        } else if !name.ends_with("tests") && !path.contains(&"tests".to_owned()) {
+            let is_root = ["lib", "main"].contains(&&*name);
+            found.insert(if is_root { Vec::new() } else { inner }, fs::read_to_string(&entry).unwrap());
         }
     }
 }
@@ -70,7 +87,7 @@ fn expand_braces(path: &str) -> Vec<String> {
 }
 
 /// The modules that the code of `module` imports from.
-fn imports(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>) -> BTreeSet<Vec<String>> {
+fn imports(module: &[String], text: &str, known: &Modules) -> BTreeSet<Vec<String>> {
     let code = strip_to_code(text);
     let statements = code.split(';').filter_map(|statement| {
         let (before, path) = statement.split_once("use ")?;
@@ -104,56 +121,69 @@ fn imports(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>)
 }
 
 /// The top-level folders that `module` imports from, or names in a `crate::` path.
-fn used_folders(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>) -> BTreeSet<String> {
+fn used_folders(module: &[String], text: &str, known: &Modules) -> BTreeSet<String> {
     let first_segment = |path: &str| path.chars().take_while(|char| char.is_alphanumeric() || *char == '_').collect();
     let imported = imports(module, text, known).into_iter().map(|mut path| path.remove(0));
     strip_to_code(text).split("crate::").skip(1).map(first_segment).chain(imported).collect()
 }
 
 #[test]
-fn each_folder_uses_only_earlier_folders() {
-    let entries: BTreeSet<_> =
-        fs::read_dir(source()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    assert!(entries.len() <= MAX_TOP_LEVEL_ENTRIES, "{entries:?}");
-    let known: BTreeSet<String> = FOLDERS.iter().map(|name| (*name).to_owned()).collect();
-    let files: BTreeSet<String> = ["lib.rs".to_owned()].into();
-    assert_eq!(entries, &known | &files, "add a new folder to FOLDERS");
-    let mut all = BTreeMap::new();
-    collect_modules(&source(), &[], &mut all);
-    let position = |name: &str| FOLDERS.iter().position(|folder| *folder == name);
-    for (module, text) in &all {
-        for name in used_folders(module, text, &all) {
-            assert!(position(&name) <= position(&module[0]), "{} uses {name}, which comes later", module.join("::"));
+fn each_crate_uses_only_earlier_crates() {
+    let entries = fs::read_dir(gateway().join("crates")).unwrap();
+    let folders: BTreeSet<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    assert_eq!(folders, CRATES.map(str::to_owned).into(), "add a new crate to CRATES");
+    assert!(dependencies("admin").len() > 10);
+    for (position, name) in CRATES.iter().enumerate() {
+        for used in dependencies(name) {
+            assert!(CRATES[..position].contains(&&*used), "{name} uses {used}, which comes later");
         }
     }
 }
 
 #[test]
-fn no_protocol_family_uses_another() {
-    let mut all = BTreeMap::new();
-    collect_modules(&source(), &[], &mut all);
-    for (module, text) in all.iter().filter(|(module, _)| PROTOCOL_FAMILIES.contains(&&*module[0])) {
-        for name in used_folders(module, text, &all) {
-            assert!(name == module[0] || !PROTOCOL_FAMILIES.contains(&&*name), "{} uses {name}", module.join("::"));
+fn only_admin_uses_a_protocol_family() {
+    for name in CRATES.into_iter().filter(|name| *name != "admin") {
+        for used in dependencies(name) {
+            assert!(!PROTOCOL_FAMILIES.contains(&&*used), "{name} uses {used}");
         }
     }
 }
 
 #[test]
-fn inputs_outputs_broker_and_core_use_no_protocol_family() {
-    let mut all = BTreeMap::new();
-    collect_modules(&source(), &[], &mut all);
-    for (module, text) in all.iter().filter(|(module, _)| PROTOCOL_NEUTRAL.contains(&&*module[0])) {
-        for name in used_folders(module, text, &all) {
-            assert!(!PROTOCOL_FAMILIES.contains(&&*name), "{} uses {name}", module.join("::"));
+fn folders_inside_engine_and_server_are_layered() {
+    let layer = |name: &str, folder: &str| match (name, folder) {
+        ("server", "http") | ("engine", "output") => 1,
+        ("server", "mqtt") => 2,
+        _ => 0,
+    };
+    for name in ["engine", "server"] {
+        let all = modules_of(name);
+        for (module, text) in all.iter().filter(|(module, _)| !module.is_empty()) {
+            for used in used_folders(module, text, &all) {
+                assert!(layer(name, &used) <= layer(name, &module[0]), "{name}: {} uses {used}", module.join("::"));
+            }
         }
+    }
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    for name in CRATES.into_iter().chain(["tidegate"]) {
+        let code: Vec<String> = modules_of(name).values().map(|text| strip_to_code(text)).collect();
+        let lines = code.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()).count();
+        assert!(lines <= MAX_CODE_LINES, "{name} has {lines} lines of code; split it");
     }
 }
 
 #[test]
 fn modules_have_no_import_cycles() {
-    let mut all = BTreeMap::new();
-    collect_modules(&source(), &[], &mut all);
+    for name in CRATES.into_iter().chain(["tidegate"]) {
+        let cycle = modules_in_cycles(&modules_of(name));
+        assert!(cycle.is_empty(), "{name}: modules in import cycles: {}", cycle.join(", "));
+    }
+}
+
+fn modules_in_cycles(all: &Modules) -> Vec<String> {
     // A folder's `mod.rs` re-exports its files' items, which they import through it. That is not a cycle.
     let is_parent =
         |module: &Vec<String>| all.keys().any(|other| other.len() > module.len() && other.starts_with(module));
@@ -161,7 +191,7 @@ fn modules_have_no_import_cycles() {
         .iter()
         .filter(|(module, _)| !is_parent(module))
         .map(|(module, text)| {
-            (module, imports(module, text, &all).into_iter().filter(|used| !is_parent(used)).collect())
+            (module, imports(module, text, all).into_iter().filter(|used| !is_parent(used)).collect())
         })
         .collect();
     // A module that imports no remaining module is not in a cycle.
@@ -174,6 +204,5 @@ fn modules_have_no_import_cycles() {
         let module = *module;
         remaining.remove(module);
     }
-    let cycle: Vec<_> = remaining.keys().map(|module| module.join("::")).collect();
-    assert!(cycle.is_empty(), "modules in import cycles: {}", cycle.join(", "));
+    remaining.keys().map(|module| module.join("::")).collect()
 }
