@@ -1,6 +1,6 @@
 //! Measures the tables of `docs/benchmarks.md`, most of them side by side with other brokers. Run it in the
 //! repository's root: `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the
-//! method, the arguments and the environment variables, and how to install the peers.
+//! method and how to install the peers. `gateway/benches/README.md` lists the arguments and environment variables.
 
 mod admin_requests;
 mod builds;
@@ -96,6 +96,7 @@ fn run_command() -> Result<()> {
         _ => {
             let parts = parts::select(&names)?;
             let earlier = executables::earlier_gateway()?;
+            ensure!(!(writes_page && earlier.is_some()), "unset BENCH_EARLIER for --write: the page shows only peers");
             parts::prepare(&parts, writes_page)?;
             let run = BenchmarkRun::prepare(executables::build_gateway()?, earlier, is_quick)?;
             parts::measure(&run, &parts, writes_page)
@@ -111,7 +112,7 @@ fn compare_builds(is_quick: bool) -> Result<()> {
     let after = GatewayBinary::parse(after).context(USAGE)?;
     executables::set_gateway(std::path::absolute(after.file())?);
     let run = BenchmarkRun::prepare(after, Some(before), is_quick)?;
-    parts::print_section(&run, "builds", &builds::measure(&run)?).map(drop)
+    parts::print_section(&run, "builds", &builds::measure(&run)?)
 }
 
 fn profile(load: &str, sessions: usize, is_quick: bool) -> Result<()> {

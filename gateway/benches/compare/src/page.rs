@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+
+use crate::table::{TableRow, format_table};
 
 const PATH: &str = "docs/benchmarks.md";
 const END_MARKER: &str = "<!-- end -->\n";
@@ -13,10 +15,17 @@ pub(crate) fn check_section(name: &str) -> Result<()> {
     find_section(&read()?, name).map(drop)
 }
 
-pub(crate) fn write_section(name: &str, text: &str) -> Result<()> {
+/// To keep the page short, writes no targets, and only the rows whose first cell is already in the section.
+pub(crate) fn write_section(name: &str, mut rows: Vec<TableRow>, description: &str) -> Result<()> {
     let mut page = read()?;
     let section = find_section(&page, name)?;
-    page.replace_range(section, text);
+    let old_text = &page[section.clone()];
+    rows.retain(|row| old_text.contains(&format!("\n| {} |", row.first_cell())));
+    ensure!(!rows.is_empty(), "the section {name:?} in {PATH} has none of the measured rows");
+    for row in &mut rows {
+        row.remove_targets();
+    }
+    page.replace_range(section, &format!("{}\n{description}", format_table(&rows)));
     write(&page)
 }
 

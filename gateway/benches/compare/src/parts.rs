@@ -84,9 +84,9 @@ pub(crate) fn measure(run: &BenchmarkRun, parts: &[&Part], writes_page: bool) ->
         let outcome = catch_unwind(AssertUnwindSafe(|| (part.measure)(run)));
         match outcome.unwrap_or_else(|_| Err(anyhow!("the benchmark panicked"))) {
             Ok(rows) => {
-                let section = print_section(run, part.name, &rows)?;
+                print_section(run, part.name, &rows)?;
                 if writes_page {
-                    page::write_section(part.name, &section)?;
+                    page::write_section(part.name, rows, &run.description)?;
                 }
             }
             Err(error) => {
@@ -103,9 +103,8 @@ pub(crate) fn measure(run: &BenchmarkRun, parts: &[&Part], writes_page: bool) ->
     Ok(())
 }
 
-/// Prints a table with the description of the run, and returns that text.
-pub(crate) fn print_section(run: &BenchmarkRun, name: &str, rows: &[TableRow]) -> Result<String> {
-    let section = format!("{}\n{}", format_table(rows), run.description);
-    writeln!(io::stdout(), "## {name}\n\n{section}")?;
-    Ok(section)
+/// Prints a table with the description of the run.
+pub(crate) fn print_section(run: &BenchmarkRun, name: &str, rows: &[TableRow]) -> Result<()> {
+    writeln!(io::stdout(), "## {name}\n\n{}\n{}", format_table(rows), run.description)?;
+    Ok(())
 }

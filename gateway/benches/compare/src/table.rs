@@ -3,6 +3,8 @@
 use crate::report::{Target, format_ratios};
 use crate::stats::median;
 
+const TARGET_COLUMN: &str = "target";
+
 /// The cells of a row, each with the heading of its column.
 #[derive(Default)]
 pub(crate) struct TableRow(Vec<(String, String)>);
@@ -20,7 +22,15 @@ impl TableRow {
     }
 
     pub(crate) fn add_target(&mut self, target: Target) {
-        self.add("target", target.to_string());
+        self.add(TARGET_COLUMN, target.to_string());
+    }
+
+    pub(crate) fn remove_targets(&mut self) {
+        self.0.retain(|(column, _)| column != TARGET_COLUMN);
+    }
+
+    pub(crate) fn first_cell(&self) -> String {
+        self.0.first().map(|(column, _)| self.cell(column)).unwrap_or_default()
     }
 
     fn cell(&self, column: &str) -> String {
