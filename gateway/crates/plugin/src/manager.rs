@@ -14,16 +14,17 @@ use super::calls::metadata::MetadataCall;
 use super::calls::stateful::{ChainedInput, StatefulCall, StatefulInput};
 use super::calls::verdict_cache::VerdictCache;
 use super::configured_plugin::InstanceKey;
-use super::loading::built_ins::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement, recorded_digest};
+use super::loading::built_ins::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement};
 use super::loading::compiler::Compiler;
-use super::loading::loader::{PluginLoader, SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, WasmBytes};
+use super::loading::loader::{PluginLoader, SCRIPT_RUNNER_NAME, script_runner_source};
+use super::loading::wasm_source::WasmSource;
 use super::sandbox::guest::{FilterCall, InstanceProperties, TransformCall};
 use super::sandbox::wasm_engine;
 use super::settings_error::prefix_field_name;
 use super::workers::pool::WorkerPool;
 use super::{
     BatchResults, BuiltInPlugin, CachedVerdicts, Plugin, PluginError, PluginFault, PluginId, PluginInstance,
-    PluginLimits, PluginUsage, Quarantine, SourceDirectory, StatefulOutcome, TrialResult, TrialRunner, World, digest,
+    PluginLimits, PluginUsage, Quarantine, SourceDirectory, StatefulOutcome, TrialResult, TrialRunner, World,
 };
 
 /// The limit on the text of a script.
@@ -127,7 +128,7 @@ impl Plugins {
                 self.0.loader.precompile(name, self.0.built_in_wasm(index)?).await?;
             }
         }
-        self.0.loader.precompile(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER.into()).await
+        self.0.loader.precompile(SCRIPT_RUNNER_NAME, script_runner_source()).await
     }
 
     /// Compiles a plugin unless it is cached, detects its world, and links it. A script is also checked for errors.
@@ -151,7 +152,7 @@ impl Plugins {
             PluginSource::Component(wasm) if wasm.len() as u64 > limit => {
                 unusable(format!("it is longer than {limit} bytes (plugins.max_bytes)"))
             }
-            PluginSource::Component(wasm) => self.0.loader.load(id, wasm.to_vec().into()).await,
+            PluginSource::Component(wasm) => self.0.loader.load(id, WasmSource::External(wasm.to_vec())).await,
             PluginSource::Script { text, .. } if text.len() > MAX_SCRIPT_BYTES => {
                 unusable(format!("the script is longer than {MAX_SCRIPT_BYTES} bytes"))
             }
@@ -182,14 +183,15 @@ impl Plugins {
     }
 
     /// Deletes the compiled code of a deleted plugin, unless a built-in plugin uses it too. `component` is its
-    /// [`digest`].
+    /// [`digest`](crate::digest).
     pub async fn remove_compiled(&self, component: &str) {
         if !self.0.built_in_digests().any(|digest| digest == component) {
             self.0.loader.remove_cached(component.to_owned()).await;
         }
     }
 
-    /// Deletes all compiled code except for built-in components and components whose [`digest`] is in `registered`.
+    /// Deletes all compiled code except for built-in components and components whose [`digest`](crate::digest) is in
+    /// `registered`.
     pub async fn prune_compiled(&self, mut registered: HashSet<String>) {
         registered.extend(self.0.built_in_digests());
         self.0.loader.retain_cached(registered).await;
@@ -476,21 +478,18 @@ impl Plugins {
 impl PluginsInner {
     /// The digests of the embedded components, or of their replacements.
     fn built_in_digests(&self) -> impl Iterator<Item = String> {
-        let components = (0..COMPONENTS.len()).filter_map(|index| match self.built_in_wasm(index).ok()? {
-            WasmBytes::Borrowed(_) => recorded_digest(COMPONENTS[index].0).map(str::to_owned),
-            WasmBytes::Owned(replacement) => Some(digest(&replacement)),
-        });
-        components.chain(recorded_digest(SCRIPT_RUNNER_NAME).map(str::to_owned))
+        let components = (0..COMPONENTS.len()).filter_map(|index| self.built_in_wasm(index).ok());
+        components.chain([script_runner_source()]).map(|wasm| wasm.digest())
     }
 
     /// The component of a built-in plugin, or its replacement.
-    fn built_in_wasm(&self, index: usize) -> Result<WasmBytes, PluginError> {
-        let (name, _, wasm) = COMPONENTS[index];
+    fn built_in_wasm(&self, index: usize) -> Result<WasmSource, PluginError> {
+        let (name, _, gzip) = COMPONENTS[index];
         let replaced =
             self.replacement_dir.as_deref().map_or(Ok(None), |dir| read_replacement(name, dir, self.component_bytes));
         let replaced =
             replaced.map_err(|reason| PluginError::Component { plugin: PluginId::built_in(name), reason })?;
-        Ok(replaced.map_or(WasmBytes::Borrowed(wasm), WasmBytes::Owned))
+        Ok(replaced.map_or(WasmSource::Embedded { name, gzip }, WasmSource::External))
     }
 }
 

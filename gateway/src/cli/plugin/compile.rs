@@ -37,7 +37,7 @@ pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
         print(&[format!("{name}: {}", path.display())])
     };
     if args.built_in {
-        embedded_components().try_for_each(|(name, wasm)| compile_one(name, wasm))?;
+        embedded_components().try_for_each(|(name, wasm)| compile_one(name, &wasm))?;
     }
     args.files.iter().try_for_each(|file| {
         let is_script = file.extension().is_some_and(|extension| extension == "js");

@@ -41,12 +41,12 @@ impl BuiltInPlugin {
 
 macro_rules! component {
     ($name:literal, $world:ident) => {
-        ($name, World::$world, include_bytes!(concat!("../../components/", $name, ".wasm")))
+        ($name, World::$world, include_bytes!(concat!(env!("OUT_DIR"), "/", $name, ".wasm.gz")))
     };
 }
 
-/// The embedded components by name: first those of [`BuiltInPlugin`] in the same order, then those that are loaded on
-/// first use.
+/// The names, worlds and compressed bytes of the embedded components: first those of [`BuiltInPlugin`] in the same
+/// order, then those that are loaded on first use.
 pub(crate) static COMPONENTS: [(&str, World, &[u8]); 16] = [
     component!("type-filter", Filter),
     component!("fragments-to-copy", Transform),
@@ -81,13 +81,6 @@ pub fn built_ins() -> impl Iterator<Item = (&'static str, World)> {
     COMPONENTS.iter().map(|(name, world, _)| (*name, *world))
 }
 
-/// The digest of an embedded component, as recorded at build time. Computing all digests would take a third of the
-/// startup time.
-pub(crate) fn recorded_digest(name: &str) -> Option<&'static str> {
-    let mut digests = include_str!("../../components/DIGESTS").lines().filter_map(|line| line.split_once("  "));
-    digests.find(|(_, file)| file.strip_suffix(".wasm") == Some(name)).map(|(digest, _)| digest)
-}
-
 pub(crate) fn read_replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<Vec<u8>>, String> {
     let unreadable = |error: std::io::Error| format!("its replacement cannot be read: {error}");
     let path = dir.join(name).with_extension("wasm");
@@ -101,18 +94,4 @@ pub(crate) fn read_replacement(name: &str, dir: &Path, limit: u64) -> Result<Opt
     }
     tracing::info!(plugin = name, "the built-in plugin is replaced by a file");
     Ok(Some(wasm))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::digest;
-    use crate::loading::precompiled::embedded_components;
-
-    #[test]
-    fn recorded_digests_match_the_components() {
-        for (name, wasm) in embedded_components() {
-            assert_eq!(recorded_digest(name), Some(&*digest(wasm)), "{name}");
-        }
-    }
 }

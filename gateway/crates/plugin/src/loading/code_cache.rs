@@ -67,19 +67,19 @@ impl CodeCache {
         Self { dir: created.is_ok().then(|| dir.to_owned()), precompiled_dir: precompiled_dir.map(Path::to_owned) }
     }
 
-    /// Loads the compiled code for `wasm`, if it is cached.
-    pub(crate) fn find(&self, engine: &Engine, wasm: &[u8]) -> Option<Component> {
-        let local = self.dir.as_deref().and_then(|dir| load(engine, dir, &file_name(engine, wasm)));
+    /// Loads the compiled code of the component with this digest, if it is cached.
+    pub(crate) fn find(&self, engine: &Engine, digest: &str) -> Option<Component> {
+        let local = self.dir.as_deref().and_then(|dir| load(engine, dir, &file_name(engine, digest)));
         local.or_else(|| {
-            let name = precompiled_file_name(wasm, target_file_name(engine));
+            let name = precompiled_file_name(digest, target_file_name(engine));
             [&self.dir, &self.precompiled_dir].into_iter().flatten().find_map(|dir| load(engine, dir, &name))
         })
     }
 
-    /// Stores the compiler's output for `wasm` and loads it. The code is loaded even if it cannot be stored.
-    pub(crate) fn insert(&self, engine: &Engine, wasm: &[u8], code: &[u8]) -> wasmtime::Result<Component> {
+    /// Stores the compiled code of the component with this digest, and loads it even if it cannot be stored.
+    pub(crate) fn insert(&self, engine: &Engine, digest: &str, code: &[u8]) -> wasmtime::Result<Component> {
         let Some(dir) = &self.dir else { return deserialize(engine, code) };
-        let name = file_name(engine, wasm);
+        let name = file_name(engine, digest);
         let path = dir.join(&name);
         match write_atomically(&name, &path, code, 0o600) {
             // The file may have been deleted in the meantime.
@@ -181,22 +181,22 @@ pub fn digest(component: &[u8]) -> String {
 
 /// The name covers everything that determines the compiled code: the wasm, the compiler and its settings.
 #[cfg(feature = "compiler")]
-fn file_name(engine: &Engine, wasm: &[u8]) -> String {
+fn file_name(engine: &Engine, digest: &str) -> String {
     let mut settings = Sha256Hasher(Context::new(&SHA256));
     std::hash::Hash::hash(&engine.precompile_compatibility_hash(), &mut settings);
     let settings = settings.0.finish();
-    format!("{}-{}.cwasm", digest(wasm), hex(&settings.as_ref()[..8]))
+    format!("{digest}-{}.cwasm", hex(&settings.as_ref()[..8]))
 }
 
 /// Without a compiler, only precompiled code is available.
 #[cfg(not(feature = "compiler"))]
-fn file_name(engine: &Engine, wasm: &[u8]) -> String {
-    precompiled_file_name(wasm, target_file_name(engine))
+fn file_name(engine: &Engine, digest: &str) -> String {
+    precompiled_file_name(digest, target_file_name(engine))
 }
 
 /// The name of a precompiled file for this target. wasmtime checks compatibility when it loads the file.
-pub(crate) fn precompiled_file_name(wasm: &[u8], target: &str) -> String {
-    format!("{}{PRECOMPILED_SEPARATOR}{target}.cwasm", digest(wasm))
+pub(crate) fn precompiled_file_name(digest: &str, target: &str) -> String {
+    format!("{digest}{PRECOMPILED_SEPARATOR}{target}.cwasm")
 }
 
 /// The checksum covers the file name too, so that a renamed file is rejected.
@@ -285,28 +285,29 @@ mod tests {
         let engine = create_engine(&PluginLimits::default()).unwrap();
         let wasm = b"\0asm\x0d\0\x01\0";
         let code = engine.precompile_component(wasm).unwrap();
+        let digest = digest(wasm);
         let temp_dir = tempfile::tempdir().unwrap();
         let dir = temp_dir.path().join("cache");
         let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         let cache = CodeCache::open(&dir, None);
-        cache.insert(&engine, wasm, &code).unwrap();
-        assert!(cache.find(&engine, wasm).is_some() && CodeCache::open(&dir, None).find(&engine, wasm).is_some());
-        let file = dir.join(file_name(&engine, wasm));
+        cache.insert(&engine, &digest, &code).unwrap();
+        assert!(cache.find(&engine, &digest).is_some() && CodeCache::open(&dir, None).find(&engine, &digest).is_some());
+        let file = dir.join(file_name(&engine, &digest));
         set_mode(&file, 0o620);
-        assert!(cache.find(&engine, wasm).is_none(), "the file is group-writable");
+        assert!(cache.find(&engine, &digest).is_none(), "the file is group-writable");
         set_mode(&file, 0o600);
         set_mode(&dir, 0o777);
         let cache = CodeCache::open(&dir, None);
-        assert!(cache.find(&engine, wasm).is_none(), "the directory was world-writable");
-        cache.insert(&engine, wasm, &code).unwrap();
+        assert!(cache.find(&engine, &digest).is_none(), "the directory was world-writable");
+        cache.insert(&engine, &digest, &code).unwrap();
         assert!(
-            cache.find(&engine, wasm).is_some() && matches!(permission_problem(&dir), Ok(None)),
+            cache.find(&engine, &digest).is_some() && matches!(permission_problem(&dir), Ok(None)),
             "the recreated directory is used"
         );
 
         // Plugins load even if the directory cannot be created.
         let cache = CodeCache::open(&file.join("cache"), None);
-        cache.insert(&engine, wasm, &code).unwrap();
-        assert!(cache.find(&engine, wasm).is_none());
+        cache.insert(&engine, &digest, &code).unwrap();
+        assert!(cache.find(&engine, &digest).is_none());
     }
 }

@@ -1,6 +1,5 @@
 //! Loads a component: validates it, compiles it unless it is cached, and links it to the imports of its world.
 
-use std::borrow::Cow;
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
@@ -12,10 +11,10 @@ use tokio::sync::OnceCell;
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
-use super::code_cache as cache;
 use super::code_cache::CodeCache;
 use super::compiler::Compiler;
 use super::linked_plugin::{LoadedPlugin, Plugin, PluginId, World};
+use super::wasm_source::WasmSource;
 use crate::workers::fair_lock::TenantFairLock;
 use crate::{PluginError, PluginFault, PluginLimits};
 
@@ -33,9 +32,11 @@ const VERSION: &str = "1.3.0";
 
 /// The component that runs scripts, in any world.
 pub(crate) const SCRIPT_RUNNER_NAME: &str = "script-runner";
-pub(crate) static SCRIPT_RUNNER: &[u8] = include_bytes!("../../components/script-runner.wasm");
+pub(crate) static SCRIPT_RUNNER_GZIP: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/script-runner.wasm.gz"));
 
-pub(crate) type WasmBytes = Cow<'static, [u8]>;
+pub(crate) fn script_runner_source() -> WasmSource {
+    WasmSource::Embedded { name: SCRIPT_RUNNER_NAME, gzip: SCRIPT_RUNNER_GZIP }
+}
 
 pub(crate) struct PluginLoader {
     engine: Engine,
@@ -44,7 +45,7 @@ pub(crate) struct PluginLoader {
     cache: CodeCache,
     /// Only one compilation runs at a time, since it takes a core and much memory.
     compile_lock: TenantFairLock,
-    /// The compiled [`SCRIPT_RUNNER`], set when the first script is loaded.
+    /// The compiled script runner, set when the first script is loaded.
     script_runner: OnceCell<Component>,
     expression_runner: OnceCell<Plugin>,
     compiled_count: AtomicUsize,
@@ -67,14 +68,16 @@ impl PluginLoader {
     }
 
     /// Loads a plugin on this thread, without a tokio runtime.
-    pub(crate) fn load_blocking(&self, id: &PluginId, wasm: &[u8]) -> Result<Plugin, PluginError> {
+    pub(crate) fn load_blocking(&self, id: &PluginId, wasm: &WasmSource) -> Result<Plugin, PluginError> {
         let component = self.find(id, wasm).map_or_else(|| self.compile(id, wasm), Ok);
         component.and_then(|component| self.link(id, wasm, &component)).map_err(|reason| component_error(id, reason))
     }
 
     /// Loads a plugin on the blocking thread pool. If it must be compiled, waits for the compile lock.
-    pub(crate) async fn load(self: &Arc<Self>, id: PluginId, wasm: WasmBytes) -> Result<Plugin, PluginError> {
-        check_preamble(&wasm).map_err(|reason| component_error(&id, reason.to_owned()))?;
+    pub(crate) async fn load(self: &Arc<Self>, id: PluginId, wasm: WasmSource) -> Result<Plugin, PluginError> {
+        if let WasmSource::External(bytes) = &wasm {
+            check_preamble(bytes).map_err(|reason| component_error(&id, reason.to_owned()))?;
+        }
         let wasm = Arc::new(wasm);
         let component = self.find_or_compile(&id, &wasm).await?;
         self.run_blocking(&id, &wasm, move |loader, id, wasm| loader.link(id, wasm, &component)).await
@@ -115,16 +118,20 @@ impl PluginLoader {
 
     async fn script_runner(self: &Arc<Self>) -> Result<&Component, PluginError> {
         let id = PluginId::built_in(SCRIPT_RUNNER_NAME);
-        let wasm = Arc::new(WasmBytes::Borrowed(SCRIPT_RUNNER));
+        let wasm = Arc::new(script_runner_source());
         self.script_runner.get_or_try_init(|| self.find_or_compile(&id, &wasm)).await
     }
 
     /// Compiles a component into the cache, unless it is there already.
-    pub(crate) async fn precompile(self: &Arc<Self>, name: &str, wasm: WasmBytes) -> Result<(), PluginError> {
+    pub(crate) async fn precompile(self: &Arc<Self>, name: &str, wasm: WasmSource) -> Result<(), PluginError> {
         self.find_or_compile(&PluginId::built_in(name), &Arc::new(wasm)).await.map(drop)
     }
 
-    async fn find_or_compile(self: &Arc<Self>, id: &PluginId, wasm: &Arc<WasmBytes>) -> Result<Component, PluginError> {
+    async fn find_or_compile(
+        self: &Arc<Self>,
+        id: &PluginId,
+        wasm: &Arc<WasmSource>,
+    ) -> Result<Component, PluginError> {
         if let Some(component) = self.run_blocking(id, wasm, |loader, id, wasm| Ok(loader.find(id, wasm))).await? {
             return Ok(component);
         }
@@ -140,8 +147,8 @@ impl PluginLoader {
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         id: &PluginId,
-        wasm: &Arc<WasmBytes>,
-        work: impl FnOnce(&Self, &PluginId, &[u8]) -> Result<T, String> + Send + 'static,
+        wasm: &Arc<WasmSource>,
+        work: impl FnOnce(&Self, &PluginId, &WasmSource) -> Result<T, String> + Send + 'static,
     ) -> Result<T, PluginError> {
         let (loader, plugin, wasm) = (Arc::clone(self), id.clone(), Arc::clone(wasm));
         match tokio::task::spawn_blocking(move || work(&loader, &plugin, &wasm)).await {
@@ -153,26 +160,26 @@ impl PluginLoader {
         }
     }
 
-    fn find(&self, id: &PluginId, wasm: &[u8]) -> Option<Component> {
+    fn find(&self, id: &PluginId, wasm: &WasmSource) -> Option<Component> {
         self.cache
-            .find(&self.engine, wasm)
+            .find(&self.engine, &wasm.digest())
             .inspect(|_| tracing::debug!(plugin = %id, "compiled code taken from the cache"))
     }
 
-    fn compile(&self, id: &PluginId, wasm: &[u8]) -> Result<Component, String> {
-        let code = self.compiler.compile(&self.engine, &self.limits, id, wasm)?;
+    fn compile(&self, id: &PluginId, wasm: &WasmSource) -> Result<Component, String> {
+        let code = self.compiler.compile(&self.engine, &self.limits, id, &wasm.bytes())?;
         self.compiled_count.fetch_add(1, Relaxed);
-        self.cache.insert(&self.engine, wasm, &code).map_err(|error| format!("{error:#}"))
+        self.cache.insert(&self.engine, &wasm.digest(), &code).map_err(|error| format!("{error:#}"))
     }
 
     /// If linking fails, the compiled code is removed from the cache.
-    fn link(&self, id: &PluginId, wasm: &[u8], component: &Component) -> Result<Plugin, String> {
+    fn link(&self, id: &PluginId, wasm: &WasmSource, component: &Component) -> Result<Plugin, String> {
         detect_world(&self.engine, component)
             .and_then(|world| {
                 Plugin::new(&self.engine, id.clone(), world, component, None, self.limits.log_lines_per_second)
             })
             .inspect(|plugin| self.track(plugin))
-            .inspect_err(|_| self.cache.remove(&cache::digest(wasm)))
+            .inspect_err(|_| self.cache.remove(&wasm.digest()))
     }
 
     fn track(&self, plugin: &Plugin) {

@@ -7,3 +7,4 @@ pub mod compiler;
 pub(crate) mod linked_plugin;
 pub(crate) mod loader;
 pub mod precompiled;
+pub(crate) mod wasm_source;

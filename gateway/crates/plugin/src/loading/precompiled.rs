@@ -7,16 +7,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::built_ins::COMPONENTS;
-use super::code_cache::{precompiled_file_name, write_atomically};
+use super::code_cache::{digest, precompiled_file_name, write_atomically};
 use super::compile_target::CompileTarget;
 use super::compiler::precompile;
-use super::loader::{SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, check_preamble};
+use super::loader::{SCRIPT_RUNNER_GZIP, SCRIPT_RUNNER_NAME, check_preamble};
+use super::wasm_source::decompress;
 use crate::PluginLimits;
 use crate::sandbox::wasm_engine::create_engine_for;
 
-/// The names and bytes of the components embedded in the gateway.
-pub fn embedded_components() -> impl Iterator<Item = (&'static str, &'static [u8])> {
-    COMPONENTS.iter().map(|(name, _, wasm)| (*name, *wasm)).chain([(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER)])
+/// The names and bytes of the components embedded in the gateway. Each is decompressed when the iterator reaches it.
+pub fn embedded_components() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
+    let plugins = COMPONENTS.iter().map(|(name, _, gzip)| (*name, *gzip));
+    plugins.chain([(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER_GZIP)]).map(|(name, gzip)| (name, decompress(gzip)))
 }
 
 /// Compiles a component for `target` (by default this machine) into a directory, and returns the path of the file.
@@ -38,7 +40,7 @@ pub fn compile_to_dir(wasm: &[u8], target: Option<CompileTarget>, dir: &Path) ->
         )
     })?;
     let code = precompile(&engine, wasm)?;
-    let name = precompiled_file_name(wasm, target.file_name());
+    let name = precompiled_file_name(&digest(wasm), target.file_name());
     let path = dir.join(&name);
     // World-readable, since the gateway may run as another user.
     fs::create_dir_all(dir)

@@ -3,6 +3,7 @@
 use tidegate_base::config::PluginEngine;
 
 use super::*;
+use crate::loading::wasm_source::WasmSource;
 
 #[derive(Deserialize)]
 struct FilterVector {
@@ -232,6 +233,19 @@ async fn second_start_compiles_nothing() {
     assert_eq!((restart(), restart()), (1, 0), "an empty file");
     make_world_writable(&files[0]);
     assert_eq!((restart(), restart()), (1, 0), "a file that others may write");
+}
+
+#[tokio::test]
+async fn cached_built_in_plugin_is_not_decompressed() {
+    let dir = TempDir::new().unwrap();
+    let plugins = Plugins::start(&quick_limits(), &Compiler::InProcess, dir.path(), None).unwrap();
+    let loader = &plugins.0.loader;
+    let id = PluginId::built_in(FILTER.name());
+    let unreadable = || WasmSource::Embedded { name: FILTER.name(), gzip: b"not gzip" };
+    assert_eq!(loader.load_blocking(&id, &unreadable()).unwrap().world(), World::Filter);
+    assert_eq!(loader.load(id, unreadable()).await.unwrap().world(), World::Filter);
+    loader.precompile(FILTER.name(), unreadable()).await.unwrap();
+    assert_eq!(plugins.compiled_count(), 2, "only the start compiles");
 }
 
 fn make_world_writable(path: &Path) {
