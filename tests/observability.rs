@@ -343,6 +343,24 @@ async fn log_lines_of_an_mqtt_connection_name_the_client_in_a_span() {
     assert_eq!(line["span"], json!({"name": "mqtt", "client": "d:pump7"}));
 }
 
+// The consumer WebSocket was in `tidegate::engine`, and now shares a folder with the code that logs refused logins.
+#[tokio::test]
+async fn log_filter_accepts_former_and_current_module_names() {
+    for (filter, expected) in [
+        ("tidegate::engine=info", [false, true, false]),
+        ("tidegate::cli=info,tidegate::http=info", [true, false, true]),
+        ("tidegate=info,tidegate::engine::consumer_websocket=error", [true, false, true]),
+        ("tidegate_server::http=info", [false, true, true]),
+    ] {
+        let config = format!("[log]\nfilter = '{filter}'");
+        let (gateway, _) = start_with_traffic(Gateway::builder().config(&config)).await;
+        gateway.get("/platform").user("edge/admin", "wrong-password").await.expect(401);
+        let log = gateway.stderr();
+        let logged = ["serving", "consumer connected", "a login was refused"].map(|event| log.contains(event));
+        assert_eq!(logged, expected, "{filter}:\n{log}");
+    }
+}
+
 #[tokio::test]
 async fn log_warns_about_reduced_durability() {
     for (durability, warnings) in [("commit", 0), ("second", 1)] {
