@@ -161,9 +161,6 @@ enum Command {
 }
 
 /// Parses the process's arguments and runs the command.
-///
-/// The futures are polled here rather than in `main.rs`, so that the binary crate does not compile the library's async
-/// code a second time.
 #[must_use]
 pub(crate) fn main() -> ExitCode {
     let result = match Cli::parse().command {

@@ -1,5 +1,12 @@
 //! Administration: the `/tidegate/v1` API, users, health, metrics, the top-level router and background maintenance
 //! jobs.
+//!
+//! # Exports
+//!
+//! - [`AdminState`] and [`routes`]: the state of the handlers, and the router that includes all protocol families.
+//! - [`api`]: the handlers of `/tidegate/v1`. [`site`]: applies and exports the site file.
+//! - [`monitoring`]: health probes, metrics and the status report.
+//! - [`jobs`]: retention, eviction and other background work.
 
 pub mod api;
 mod console;

@@ -1,5 +1,12 @@
-//! Foundations for all other modules: messages and frames, JSON, time, configuration, logs and metrics, TLS and
-//! outgoing connections.
+//! The foundations that all other crates of the gateway share. It depends on none of them.
+//!
+//! # Exports
+//!
+//! - [`message`], [`raw_message`], [`reading`] and [`notification_frame`]: the data that passes through the gateway.
+//! - [`json`], [`text`] and [`time`]: parsing and formatting. [`spec`] checks the structs that users fill in.
+//! - [`config`]: the settings. [`clock`]: the only source of the current time.
+//! - [`telemetry`]: logs and metrics. [`process`]: the data directory, memory and task supervision.
+//! - [`net`] and [`tls`]: outgoing connections, their address policy, and certificates.
 
 pub mod clock;
 pub mod config;

@@ -1,4 +1,4 @@
-//! The engine's core types: a message, its tenant and its source.
+//! The basic types of the message path: a message, its tenant and its source.
 //!
 //! All of them are plain values. A body is JSON text on one line, and is parsed only where necessary.
 

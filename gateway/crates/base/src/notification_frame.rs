@@ -1,6 +1,7 @@
 //! The frame in which notifications are stored and sent: header lines, a blank line, and the body.
 //!
-//! The stored frame is the same for all consumers. Each delivery adds its own header lines; see `engine::delivery`.
+//! The stored frame is the same for all consumers. Each delivery adds its own header lines; see
+//! `tidegate_engine::delivery`.
 
 use std::ops::Range;
 

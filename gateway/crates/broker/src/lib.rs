@@ -15,18 +15,25 @@
 //!   failing store. It is then *held* until its commit, and its client's later messages wait behind it
 //!   (`state/dispatch.rs`). A retained message of any QoS also waits behind a held one that it replaces.
 //! - A publication is acknowledged once each persistent receiver has acknowledged it or has it on disk
-//!   (`ack_waits.rs`), and its retained row and its inputs are committed (`receipt.rs`). If a commit fails, the
-//!   connection closes, and the client's queued messages are discarded.
+//!   (`commit/ack_waits.rs`), and its retained row and its inputs are committed (`commit/receipt.rs`). If a commit
+//!   fails, the connection closes, and the client's queued messages are discarded.
 //! - A client's messages get their rows, and reach each input, in order. A crash never repeats an old message of a
-//!   topic without the acknowledged ones after it (`resendable_rows.rs`).
+//!   topic without the acknowledged ones after it (`commit/resendable_rows.rs`).
 //! - Messages enter each queue in the order of their ids, so one id records how far a session has got. A live message
 //!   has its id before its row, and may never get a row (`queue/tail.rs`).
 //! - A persistent session is committed before it sends a QoS 2 PUBLISH or a PUBREL. The packet id of a QoS 2
 //!   publication is committed with its message, and its removal before the PUBCOMP.
 //! - The gateway's own messages are always live, and are never stored (`state/own_messages.rs`).
-//! - Memory does not grow with the number of stored messages (`queue/waiting.rs`, `released_rows.rs`).
+//! - Memory does not grow with the number of stored messages (`queue/waiting.rs`, `commit/released_rows.rs`).
 //!
-//! `stored/mod.rs` describes the tables, and `budgets.rs` the limits on all sessions together.
+//! `stored/mod.rs` describes the tables, and `limits/budgets.rs` the limits on all sessions together.
+//!
+//! # Exports
+//!
+//! - [`Broker`]: the ordinary topics of all tenants. [`BrokerSession`]: one client's connection to it.
+//! - [`DurableSubscriber`]: how inputs take messages. [`Outbound`] and [`Transmission`]: the gateway's own messages.
+//! - [`TopicPermissions`]: which topics a user may publish to and receive.
+//! - [`bridge`]: forwards topics to and from other brokers.
 
 mod administration;
 mod api_messages;

@@ -46,6 +46,7 @@ pub struct ConnectionFields {
 }
 
 // Certificates and the key stay PEM text, so that options can be compared.
+/// The certificates, key and ALPN names for a TLS connection, as the user wrote them.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TlsOptions {

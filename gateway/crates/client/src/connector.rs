@@ -64,6 +64,7 @@ impl PushConnector {
         Self { state: self.state.clone(), options: options.clone() }
     }
 
+    /// The private hosts and ports that an operator has allowed at runtime.
     pub fn destinations(&self) -> &AllowedDestinations {
         &self.state.destinations
     }

@@ -43,6 +43,7 @@ impl PushFailure {
         Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false, suspicion: Suspicion::None }
     }
 
+    /// Sets how likely it is that a message has caused the failure.
     pub fn with_suspicion(self, suspicion: Suspicion) -> Self {
         Self { suspicion, ..self }
     }

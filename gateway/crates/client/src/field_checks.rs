@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use hyper::header::{HeaderName, HeaderValue};
 use tidegate_base::json::InvalidInput;
 
+/// The length limit for a URI that a user configures.
 pub const MAX_URI_BYTES: usize = 2048;
 /// Limits on a consumer's own headers: their number, and the total size of names and values.
 pub const MAX_HEADERS: usize = 32;
+/// The limit on a target's headers together, and separately on its user and password.
 pub const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// Headers that a consumer may not set, because they belong to the connection, the message or the gateway.
@@ -45,6 +47,7 @@ fn parse_header(name: &str, text: &str) -> Result<HeaderValue, &'static str> {
     Ok(value)
 }
 
+/// At least once. For `#[serde(default)]`.
 pub fn default_qos() -> u8 {
     1
 }

@@ -34,6 +34,7 @@ impl SecretFilter {
         Self(forms.into())
     }
 
+    /// Replaces each secret in `text` with `***`, also if it is percent-encoded.
     pub fn redact(&self, text: &str) -> String {
         let text = self.0.iter().fold(text.to_owned(), |text, form| text.replace(form, REDACTED));
         if !text.contains('%') {

@@ -8,6 +8,7 @@ use tidegate_base::json::InvalidInput;
 
 use super::secret_filter::{SecretFilter, login_secrets};
 
+/// What responses show in place of a secret.
 pub const REDACTED: &str = "***";
 /// The parameters in which InfluxDB 1, webhooks and others expect a secret.
 const SECRET_PARAMETERS: [&str; 7] = ["p", "password", "secret", "token", "access_token", "key", "api_key"];

@@ -17,8 +17,11 @@ const MEDIA_TYPE: &str = "application/vnd.com.nsn.cumulocity.error+json";
 /// An error as the client sees it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ApiError {
+    /// The HTTP code of the response.
     pub status: StatusCode,
+    /// The body's field `error`, such as `device/Ambiguous`.
     pub identifier: Cow<'static, str>,
+    /// The explanation for a person to read.
     pub message: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
     /// The index of the object that failed in a bulk request.

@@ -87,6 +87,7 @@ pub fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &mut Vec
     out.push(b'"');
 }
 
+/// Appends the digits of `number`, without a temporary string.
 pub fn push_decimal(number: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }

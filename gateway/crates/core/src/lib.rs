@@ -3,6 +3,15 @@
 //! Measurements, events, alarms and operations are stored as their clients wrote them, and a notification has the same
 //! JSON as a response of Cumulocity's API. So the code that validates and renders these bodies is here, while routes,
 //! query parameters and media types of requests belong to the protocol family.
+//!
+//! # Exports
+//!
+//! - [`App`]: the state that handlers, inputs and rules work on. [`error`]: the errors that they return.
+//! - [`devices`] and [`subscriptions`]: the registry, and the selection of messages.
+//! - [`measurements`], [`events`], [`alarms`], [`operations`] and [`discrete`]: the kinds of device data.
+//!   [`mixed_batch`] stores several kinds in one commit.
+//! - [`history`] and [`history_query`]: the sealing of old measurements, and queries over time.
+//! - [`reported`]: the hook through which commands and rules see new values.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock, Weak};
@@ -98,6 +107,7 @@ pub struct App {
 }
 
 impl App {
+    /// Returns `None` before startup has set the [`ValueObserver`], and after it is dropped.
     pub fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
         self.value_observer.get()?.upgrade()
     }
@@ -116,6 +126,7 @@ impl App {
     }
 }
 
+/// The axum extractor through which a handler gets the [`App`].
 pub type AppState = State<Arc<App>>;
 
 impl Deref for App {

@@ -31,8 +31,11 @@ impl From<&Config> for ObjectLimits {
 
 /// A valid object whose device is not set yet.
 pub enum ParsedObject {
+    /// Numeric readings at one time.
     Measurement(NewObject),
+    /// Something that happened, with a type and a text.
     Event(NewObject),
+    /// Raises or clears a fault condition of one type.
     Alarm(NewAlarm),
     /// The body of a PUT to the device's managed object.
     Update(String),

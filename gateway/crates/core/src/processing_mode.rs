@@ -9,6 +9,7 @@ use tokio::time::Instant;
 /// How a request is processed: its mode, how it handles full topics, and whether its sender waits.
 #[derive(Clone, Debug)]
 pub struct ProcessingOptions {
+    /// Decides whether the object is stored. Subscriptions are notified in every mode.
     pub mode: ProcessingMode,
     /// Set for MQTT publications. They are acknowledged even if a topic is full, so the other topics must still get
     /// their messages.

@@ -1,4 +1,4 @@
-//! How the values that devices report reach commands and rules, which are in higher layers.
+//! How the values that devices report reach commands and rules, which are in higher crates.
 //!
 //! The [`ValueObserver`] sees values before their commit, and its [`Reaction`] joins that commit. So a reading and its
 //! consequences are stored together or not at all, and a command waits for only one flush.
@@ -21,7 +21,9 @@ use super::parsed_object::ParsedObject;
 /// Values of one device and time, in the form in which they are stored.
 #[derive(Clone, Copy)]
 pub enum ReportedValues<'a> {
+    /// Numeric readings.
     Measurement(&'a NewObject),
+    /// On/off and text values.
     Discrete(&'a DiscreteReport),
 }
 
@@ -69,10 +71,13 @@ pub type ReportedIter<'a> = dyn Iterator<Item = (u64, ReportedValues<'a>)> + 'a;
 /// The values of one message that the observer has selected.
 #[derive(Clone)]
 pub struct ValueReport {
+    /// The id of the managed object that they belong to.
     pub device: u64,
     /// When they were measured.
     pub time_ms: i64,
+    /// When and how the message reached the gateway.
     pub arrival: Arrival,
+    /// Each with its name.
     pub values: Vec<(Arc<str>, DeviceValue)>,
 }
 
@@ -81,6 +86,7 @@ pub struct ValueReport {
 pub struct Reaction {
     /// An alarm replaces the text and severity of the open alarm of its type.
     pub objects: Vec<(u64, ParsedObject)>,
+    /// On/off and text values to store, each with the id of its device.
     pub reports: Vec<(u64, DiscreteReport)>,
     /// Dropped once the request is queued, so that reactions are committed in the order in which they were decided.
     pub order_guard: Option<Box<dyn Send + Sync>>,

@@ -7,13 +7,16 @@ use hyper::{HeaderMap, StatusCode};
 
 /// The response to a create or update. As in Cumulocity, it has no body unless the request has an `Accept` header.
 pub struct WriteResponse {
+    /// The HTTP code, such as 201 after a create.
     pub status: StatusCode,
+    /// The URL for the `Location` header.
     pub location: Option<String>,
     /// The vendor media type without its prefix, such as `measurement`.
     pub media_name: &'static str,
 }
 
 impl WriteResponse {
+    /// `headers` are the request's. `body` is called only if they have a non-empty `Accept`.
     pub fn respond<B: Into<Body>>(self, headers: &HeaderMap, body: impl FnOnce() -> B) -> Response {
         let accept = headers.get(ACCEPT).map(HeaderValue::as_bytes).filter(|accept| !accept.is_empty());
         let mut response = Response::builder().status(self.status);

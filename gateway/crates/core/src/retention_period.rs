@@ -1,7 +1,7 @@
 //! How long measurements and the changes of on/off and text values are kept.
 //!
 //! A time that an operator has set overrides the configuration, which overrides the default. Only the default gives way
-//! when space runs low. `admin/retention/` does the deleting.
+//! when space runs low. `tidegate_admin::jobs::retention` does the deleting.
 
 use std::ops::Range;
 
@@ -15,7 +15,9 @@ use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_store::{Statement, StoreError, Value};
 use tokio::sync::Notify;
 
+/// The name of the setting, for messages and for looking up its range.
 pub const RETENTION_KEY: &str = "retention.measurements_days";
+/// Two years. Applies if neither an operator nor the configuration sets a time.
 pub const DEFAULT_DAYS: u64 = 730;
 /// The part of the default that is kept even if space runs low.
 pub const GUARANTEED_DAYS: u64 = 60;
@@ -24,14 +26,20 @@ pub const GUARANTEED_DAYS: u64 = 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RetentionOrigin {
+    /// No time is set, so [`DEFAULT_DAYS`] applies.
     Default,
+    /// The setting [`RETENTION_KEY`].
     Configuration,
+    /// A time that was set through the API, and is stored in the database.
     Operator,
 }
 
+/// How long history is kept, and which source has decided that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetentionPeriod {
+    /// The age at which history expires.
     pub days: u64,
+    /// Also decides whether history gives way when space runs low.
     pub origin: RetentionOrigin,
 }
 
@@ -41,6 +49,7 @@ impl RetentionPeriod {
         self.origin == RetentionOrigin::Default
     }
 
+    /// The age up to which history is kept even if space runs low.
     pub fn guaranteed_days(self) -> u64 {
         if self.yields_space() { GUARANTEED_DAYS } else { self.days }
     }
@@ -64,6 +73,7 @@ impl RetentionPeriod {
     }
 }
 
+/// Saturates at `i64::MAX`.
 pub fn days_to_ms(days: u64) -> i64 {
     i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS)
 }
@@ -76,6 +86,7 @@ pub struct RetentionSetting {
 }
 
 impl RetentionSetting {
+    /// Reads the operator's time from the database, and warns if it overrides a different configured one.
     pub async fn load(store: &SqlitePool, configured_days: Option<u64>) -> Result<Self, StoreError> {
         let query = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'retention_days'");
         let stored: Option<i64> = query.fetch_optional(store).await?;
@@ -91,10 +102,12 @@ impl RetentionSetting {
         Ok(Self { configured_days, operator_days: Mutex::new(operator_days), changed: Notify::new() })
     }
 
+    /// The active time: the operator's, else the configured one, else the default.
     pub fn get(&self) -> RetentionPeriod {
         self.period_with(self.operator_days())
     }
 
+    /// `None` unless an operator has overridden the configuration.
     pub fn operator_days(&self) -> Option<u64> {
         *self.operator_days.lock()
     }

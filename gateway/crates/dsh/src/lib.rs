@@ -1,5 +1,11 @@
 //! The Messaging API of the Data Services Hub (DSH) for MQTT and HTTP clients, and the underlying streams, which local
 //! services use directly.
+//!
+//! # Exports
+//!
+//! - [`DshState`], [`routes`] and [`mqtt`]: the Messaging API. [`access`]: its API clients, tokens and permissions.
+//! - [`streams`]: the registry. Each stream has its records in a [`log`], and its latest values in [`live`].
+//! - [`kafka`]: backs streams with an Apache Kafka cluster.
 
 pub mod access;
 mod data_api;

@@ -180,6 +180,7 @@ impl VersionStatistics {
 }
 
 impl ActiveCanary {
+    /// Starts a canary in place of the plugin at `step`. `share` is the fraction of sources that it handles.
     pub fn new(world: World, step: usize, share: f64, instance: PluginInstance) -> Self {
         Self {
             instance,

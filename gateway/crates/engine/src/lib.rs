@@ -3,6 +3,14 @@
 //! ```text
 //! pipeline (select, filter, transform) ─▶ writer (one commit with the objects) ─▶ backlog ─▶ WebSocket or output
 //! ```
+//!
+//! # Exports
+//!
+//! - [`pipeline`] and [`writer`]: from a request to its commit.
+//! - [`backlog`], [`consumer`] and [`delivery`]: the queued messages, and their way to each consumer.
+//! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
+//! - [`routing_table`] and [`subscription_extension`]: what the subscriptions of all protocol families share.
+//! - [`plugin_registry`], [`plugin_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
 
 pub mod backlog;
 pub mod canary;

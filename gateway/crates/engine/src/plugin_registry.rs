@@ -499,6 +499,7 @@ impl PluginRegistry {
         Ok(())
     }
 
+    /// Clears the code cache of `digest`, unless a stored version of any tenant still has that digest.
     pub async fn delete_compiled_code_if_unused(&self, digest: &str) -> Result<(), RegistryError> {
         let is_used: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM plugin WHERE digest = ?)")
             .bind(digest)

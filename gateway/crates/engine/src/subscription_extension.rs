@@ -104,6 +104,7 @@ impl Default for PluginSettings {
 }
 
 impl PluginSettings {
+    /// Fails unless `text` is well-formed JSON.
     pub fn new(text: &str) -> Result<Self, InvalidInput> {
         let raw = RawValue::from_string(text.to_owned());
         raw.map(Self).map_err(|error| InvalidInput::new("settings", error.to_string()))
@@ -341,6 +342,7 @@ impl ExtensionJson<'_> {
 }
 
 impl PluginRef {
+    /// Reads well-formed JSON text, after checking it against the schema.
     pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
         spec::parse(raw)
     }

@@ -10,17 +10,24 @@
 //! # Invariants
 //!
 //! - A message is acknowledged after the commit of its results or of its raw row, whichever is first. That commit also
-//!   has the sender's statements, such as a QoS 2 packet id. Only one of the two runs at a time (`handovers.rs`).
+//!   has the sender's statements, such as a QoS 2 packet id. Only one of the two runs at a time (`queue/handovers.rs`).
 //! - Messages with and without a raw row wait in the same queue, so neither kind overtakes the other.
-//! - Each input has one worker, which decodes a batch while the previous one is committed (`uncommitted.rs`). A batch's
-//!   objects, state changes, held messages and progress are one commit. So decoding a batch again is harmless.
+//! - Each input has one worker, which decodes a batch while the previous one is committed (`worker/uncommitted.rs`). A
+//!   batch's objects, state changes, held messages and progress are one commit. So decoding a batch again is harmless.
 //! - Unknown devices are created in an earlier commit. After a crash they are found by their external ids.
 //! - The messages of a source are decoded in order. Only one that has failed can be overtaken, and only with `onFault`
 //!   `set-aside`. Different sources are reordered only while the input is behind, or its decoder crashes.
 //! - Every message up to the position is done. A later one that is done has no row in `input_message`.
 //! - An input's definition changes only while no batch is open or committing.
 //!
-//! `migrations/0028_inputs.sql` describes the tables. Commands take the opposite direction; see `command_routes.rs`.
+//! `migrations/0028_inputs.sql` describes the tables. Commands take the opposite direction; see `command/routes.rs`.
+//!
+//! # Exports
+//!
+//! - [`Inputs`]: the registry. [`Input`]: one that is running. [`InputSpec`]: its definition.
+//! - [`sources`]: the kinds of input.
+//! - [`command`]: sets the values of devices, and publishes for rules.
+//! - [`Discovery`]: the devices that have announced themselves. [`InputStatistics`]: counters and last errors.
 
 pub mod command;
 mod context;

@@ -42,6 +42,7 @@ struct SourceTask {
 
 /// The inputs of the gateway. The methods that change one must run to completion.
 pub struct Inputs {
+    /// The parts of the gateway that all inputs use.
     pub context: Arc<InputContext>,
     pub(super) served: Arc<ServedDevices>,
     budget: Arc<InputBudget>,
@@ -95,6 +96,7 @@ impl Inputs {
         join_all(self.list(None).iter().map(|input| input.save_samples())).await;
     }
 
+    /// Looks up an input in memory.
     pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<Input>> {
         self.by_tenant.read().get(tenant)?.get(name).cloned()
     }

@@ -1,4 +1,11 @@
 //! The NGSI-LD API: entities, and subscriptions to them.
+//!
+//! # Exports
+//!
+//! - [`NgsiApp`]: the state of the handlers.
+//! - [`routes`] and [`unknown_paths`]: the HTTP routes, and the errors for other paths below `/ngsi-ld`.
+//! - [`subscriptions`]: the active subscriptions and their delivery status.
+//! - [`tenants`]: which tenant a request addresses.
 
 mod context;
 mod entities;
@@ -38,6 +45,7 @@ pub struct NgsiApp {
     pub(crate) contexts: ContextRegistry,
     pub(crate) tenants: HeaderTenants,
     pub(crate) entities: Arc<EntityStore>,
+    /// The active subscriptions of all tenants, in memory.
     pub subscriptions: Arc<NgsiSubscriptionIndex>,
     /// Wakes the timer task when its next deadline may have moved earlier.
     pub(crate) timer_wakeup: Notify,

@@ -3,7 +3,7 @@
 //!
 //! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
 //! busy decoder also gets live instances on idle threads. A failed call discards the live instance, and only the
-//! messages that cause the failure get a [`PluginFault`]. No other module uses wasmtime.
+//! messages that cause the failure get a [`PluginFault`]. No other crate uses wasmtime.
 //!
 //! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
 //! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
@@ -11,6 +11,13 @@
 //!
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
+//!
+//! # Exports
+//!
+//! - [`Plugins`]: loads components and scripts. [`PluginLimits`] bounds what they may use.
+//! - [`Plugin`]: loaded code. [`PluginInstance`]: that code with its settings, ready to be called.
+//! - [`LiveDriver`], [`ExpressionBatch`] and [`TrialRunner`]: for drivers, the expressions of rules, and trials.
+//! - [`model`]: the types in which decoders and drivers describe devices, values and commands.
 
 mod calls;
 mod configured_plugin;

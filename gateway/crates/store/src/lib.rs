@@ -1,7 +1,14 @@
 //! Storage: one SQLite file, with a single write connection and small pools of read connections.
 //!
 //! A [`Transaction`] holds all rows of one commit. It is either committed, or fails with a [`StoreError`] and writes
-//! nothing. This module deals with SQL, files and disk space, but not with the meaning of the rows.
+//! nothing. This crate deals with SQL, files and disk space, but not with the meaning of the rows.
+//!
+//! # Exports
+//!
+//! - [`Store`]: an open database, with its [`WriteConnection`] and [`LongReads`].
+//! - [`Transaction`] and [`Statement`]: what a commit writes. [`Snapshot`]: a consistent read.
+//! - [`chunk`]: the compressed format of sealed history. [`migrations`]: the schema.
+//! - [`check`], [`recover()`], [`back_up_running`] and [`back_up_stopped`]: maintenance of the file.
 
 mod backup;
 pub mod chunk;

@@ -60,6 +60,7 @@ const FILES: [(&str, &str); 43] = files![
     "0044_pinned_charts",
 ];
 
+/// Every schema version, oldest first, with its SQL embedded in the binary.
 pub static MIGRATIONS: LazyLock<Migrator> =
     LazyLock::new(|| Migrator::with_migrations(FILES.into_iter().map(parse_migration).collect()));
 

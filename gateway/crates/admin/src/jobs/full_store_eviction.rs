@@ -43,6 +43,7 @@ pub struct Eviction {
 }
 
 impl Eviction {
+    /// Prepares the task. Nothing happens until [`Self::run`].
     pub fn new(app: Arc<AdminState>) -> Self {
         Self {
             app,

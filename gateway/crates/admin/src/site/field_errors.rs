@@ -21,6 +21,7 @@ pub(crate) type Fields = Map<String, Value>;
 pub struct FieldError {
     /// The names and array indices that lead to the field. It may be a missing field.
     pub path: Vec<String>,
+    /// What is wrong, for the user to read.
     pub message: String,
 }
 

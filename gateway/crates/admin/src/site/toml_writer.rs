@@ -175,6 +175,7 @@ fn format_inline(value: &Value, order: &[&str]) -> String {
     }
 }
 
+/// Quotes `key`, unless TOML allows it bare.
 pub fn format_key(key: &str) -> String {
     let is_bare = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if is_bare { key.to_owned() } else { format_string(key) }

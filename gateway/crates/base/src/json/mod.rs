@@ -136,6 +136,7 @@ pub fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Inval
     Ok(text)
 }
 
+/// Whether `text` has more than [`MAX_NAME_CHARS`] characters.
 pub fn is_too_long(text: &str) -> bool {
     text.len() > MAX_NAME_CHARS && text.chars().nth(MAX_NAME_CHARS).is_some()
 }

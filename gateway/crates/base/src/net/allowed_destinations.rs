@@ -23,7 +23,9 @@ const MAX_HOST_BYTES: usize = 253;
 /// A host and a port. All spellings of an address, or of a name in upper and lower case, are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
+    /// A name in lower case, or an IP address in its canonical form.
     pub host: String,
+    /// The TCP port on `host`.
     pub port: u16,
 }
 
@@ -80,22 +82,27 @@ pub struct AllowedDestinations {
 }
 
 impl AllowedDestinations {
+    /// Returns `None` unless an operator has allowed `destination`.
     pub fn get(&self, destination: &Destination) -> Option<DestinationGrant> {
         self.grants.lock().get(destination).cloned()
     }
 
+    /// All entries, sorted by host and port.
     pub fn list(&self) -> Vec<Destination> {
         self.grants.lock().keys().cloned().collect()
     }
 
+    /// The number of entries.
     pub fn count(&self) -> usize {
         self.grants.lock().len()
     }
 
+    /// Allows `destination`, in memory only. Does nothing if it is already allowed.
     pub fn insert(&self, destination: Destination) {
         self.grants.lock().entry(destination).or_default();
     }
 
+    /// Revokes `destination`, in memory only, and ends its connections.
     pub fn remove(&self, destination: &Destination) {
         if let Some(grant) = self.grants.lock().remove(destination) {
             grant.revoked.cancel();

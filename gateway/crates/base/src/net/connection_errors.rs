@@ -11,14 +11,19 @@ use crate::tls::is_ca_used_as_end_entity;
 /// A common configuration mistake that makes a connection fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misconfiguration {
+    /// A TLS handshake was sent to a plain port.
     #[error("the port does not speak TLS; is it a plain HTTP port?")]
     NoTls,
+    /// A plain request was sent to a TLS port.
     #[error("the port does not speak plain HTTP; is it an HTTPS port?")]
     NoPlainHttp,
+    /// The server has signed its own certificate, which is not trusted.
     #[error("the server's certificate is self-signed, and is not among the trusted certificates")]
     SelfSigned,
+    /// No trusted CA has signed the server's certificate.
     #[error("the CA of the server's certificate is not trusted (UnknownIssuer)")]
     UnknownIssuer,
+    /// The server's certificate has no `subjectAltName`.
     #[error("the server's certificate names no host: it needs a subjectAltName")]
     NoHostName,
 }

@@ -16,6 +16,7 @@ const HTTP_VERSION_PREFIX: &[u8] = b"HTTP/1.";
 pub struct HttpProxy {
     /// A host name or an IP address, without brackets.
     pub host: String,
+    /// Where the proxy listens on `host`.
     pub port: u16,
     /// `USER:PASSWORD`, for Basic authentication.
     pub credentials: Option<String>,
@@ -31,15 +32,25 @@ impl fmt::Debug for HttpProxy {
 /// Why no tunnel could be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
+    /// The address policy denies this address of the proxy itself.
     #[error("the proxy's address {0} may not be reached")]
     Forbidden(std::net::IpAddr),
+    /// The connection to the proxy failed.
     #[error("the connection to the proxy failed: {0}")]
     Unreachable(io::Error),
+    /// The answer to CONNECT is not HTTP.
     #[error("the proxy did not answer with a valid HTTP response")]
     InvalidResponse,
     /// `reason` is the standard phrase for the status, because the proxy's own may repeat the login in any form.
     #[error("the proxy answered CONNECT {target} with {status} {reason}")]
-    Refused { target: SocketAddr, status: u16, reason: &'static str },
+    Refused {
+        /// The far end of the requested tunnel.
+        target: SocketAddr,
+        /// The HTTP status of the proxy's answer.
+        status: u16,
+        /// Such as `Forbidden`.
+        reason: &'static str,
+    },
 }
 
 impl HttpProxy {

@@ -214,6 +214,7 @@ pub async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io
     }
 }
 
+/// Resolves `host` on a blocking thread, unless it is an IP address. Concurrent lookups are limited.
 pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);

@@ -21,6 +21,7 @@ pub struct WebSocketByteStream<S> {
 }
 
 impl<S> WebSocketByteStream<S> {
+    /// Wraps a socket whose handshake is complete.
     pub fn new(socket: WebSocketStream<S>) -> Self {
         Self { socket, unread: Bytes::new() }
     }

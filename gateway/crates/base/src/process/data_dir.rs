@@ -66,6 +66,7 @@ pub fn permission_problem(path: &Path) -> io::Result<Option<String>> {
     })
 }
 
+/// Names the directory for an error message, as in "cannot lock the data directory /data".
 pub fn describe_data_dir(data_dir: &Path) -> String {
     format!("the data directory {}", data_dir.display())
 }

@@ -56,7 +56,9 @@ const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 // The status and the overview show these values, and the recorder's counters cannot be read back.
 static OBJECTS_STORED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
 static OBJECTS_EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
+/// The readable counts of `tidegate_messages_dropped_total`.
 pub static MESSAGES_DROPPED: CountersByReason = CountersByReason::new();
+/// The readable counts of `tidegate_requests_refused_total`.
 pub static REQUESTS_REFUSED: CountersByReason = CountersByReason::new();
 
 /// The series of a counter with the label `reason`.
@@ -93,9 +95,13 @@ static HOT_PATH_METRICS: LazyLock<HotPathMetrics> = LazyLock::new(|| HotPathMetr
 
 /// Cached handles for the metrics of frequent events.
 pub struct HotPathMetrics {
+    /// Messages written to persistent topics.
     pub messages_appended: Counter,
+    /// Messages sent to consumers, including redeliveries.
     pub messages_delivered: Counter,
+    /// Messages sent again because an earlier connection closed without acknowledging them.
     pub messages_redelivered: Counter,
+    /// Messages that consumers have confirmed.
     pub messages_acknowledged: Counter,
     /// Measurements and events.
     pub objects_stored: Counter,
@@ -103,7 +109,9 @@ pub struct HotPathMetrics {
     pub objects_evicted: Counter,
     /// Records appended to stream logs.
     pub records_stored: Counter,
+    /// The duration of each commit, including the flush.
     pub commit_seconds: Histogram,
+    /// The requests and batches of acknowledgements in each commit.
     pub commit_commands: Histogram,
     /// Indexed by the first digit of the status, minus 1.
     responses: [Counter; 5],
@@ -187,6 +195,7 @@ pub fn messages_dropped(reason: &'static str) -> Counter {
     MESSAGES_DROPPED.counter(reason)
 }
 
+/// The series of `tidegate_logins_refused_total` for one reason, such as `credentials`.
 pub fn logins_refused(reason: &'static str) -> Counter {
     counter!("tidegate_logins_refused_total", "reason" => reason)
 }
@@ -201,6 +210,7 @@ pub fn requests_refused(reason: &'static str) -> Counter {
     REQUESTS_REFUSED.counter(reason)
 }
 
+/// The series of `tidegate_commit_failures_total` for one reason, such as `full`.
 pub fn commits_failed(reason: &'static str) -> Counter {
     counter!("tidegate_commit_failures_total", "reason" => reason)
 }
@@ -215,18 +225,22 @@ pub fn canaries_rolled_back() -> Counter {
     counter!("tidegate_canaries_rolled_back_total")
 }
 
+/// The counter `tidegate_rule_firings_total`, which all rules share.
 pub fn rule_firings() -> Counter {
     counter!("tidegate_rule_firings_total")
 }
 
+/// Counts the times that a rule has failed, or has dropped or postponed something.
 pub fn rule_faults(reason: &'static str) -> Counter {
     counter!("tidegate_rule_faults_total", "reason" => reason)
 }
 
+/// Counts the commands that ended with one result, such as `confirmed`, or that were `refused`.
 pub fn commands_finished(result: &'static str) -> Counter {
     counter!("tidegate_commands_finished_total", "result" => result)
 }
 
+/// The counter `tidegate_tls_handshakes_failed_total`.
 pub fn tls_handshakes_failed() -> Counter {
     counter!("tidegate_tls_handshakes_failed_total")
 }
@@ -249,6 +263,7 @@ fn unsent_bytes() -> Gauge {
 pub struct UnsentBytesGuard(f64);
 
 impl UnsentBytesGuard {
+    /// Adds `bytes` to the gauge.
     pub fn new(bytes: usize) -> Self {
         let bytes = bytes as f64;
         unsent_bytes().increment(bytes);
@@ -270,6 +285,7 @@ fn connections(kind: &'static str) -> Gauge {
 pub struct ConnectionGuard(Gauge);
 
 impl ConnectionGuard {
+    /// `kind` is the gauge's label: `http`, `https`, `mqtt` or `websocket`.
     pub fn new(kind: &'static str) -> Self {
         let gauge = connections(kind);
         gauge.increment(1.0);

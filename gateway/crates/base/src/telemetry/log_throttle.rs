@@ -18,10 +18,12 @@ struct ThrottleWindow {
 }
 
 impl LogThrottle {
+    /// Creates a throttle with a window of one second.
     pub fn new(lines_per_second: u32) -> Self {
         Self::with_window(lines_per_second, Duration::from_secs(1))
     }
 
+    /// Allows `max_lines` in each `window`. The first window starts now.
     pub fn with_window(max_lines: u32, window: Duration) -> Self {
         let state = ThrottleWindow { started_at: Instant::now(), passed_count: 0, suppressed_count: 0 };
         Self { max_lines, window, state: Mutex::new(state) }

@@ -31,14 +31,23 @@ static SUMMARIES: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 /// The values of the metric's `reason` label. `docs/reference/broker.md#refused-publications` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RefusalReason {
+    /// A SmartREST row is invalid, or refers to something that does not exist.
     InvalidRow,
+    /// A JSON payload is invalid, or refers to something that does not exist.
     InvalidJson,
+    /// The payload, or a message created from it, exceeds a size limit.
     TooLarge,
+    /// The topic is invalid, or devices cannot publish to it.
     UnknownTopic,
+    /// The client lacks a role or a topic permission, or the device belongs to another user.
     Forbidden,
+    /// The data was stored, but a subscription's topic could not queue the message.
     TopicFull,
+    /// A stream's latest values or a tenant's retained messages have reached their limit.
     LatestFull,
+    /// A QoS 0 publication may be lost, for example because a write failed.
     Interrupted,
+    /// The row was processed, but probably not as intended.
     RowWarning,
 }
 
@@ -55,6 +64,7 @@ impl RefusalReason {
         Self::RowWarning,
     ];
 
+    /// The label value, such as `invalid_row`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::InvalidRow => "invalid_row",
@@ -76,22 +86,30 @@ impl RefusalReason {
 
 /// A publication, or one row of it, that was not processed as its sender intended.
 pub struct RefusedPublication<'a> {
+    /// Selects the summary and the metric series that count it.
     pub reason: RefusalReason,
     /// `None` for stream clients, which belong to no tenant.
     pub tenant: Option<&'a Tenant>,
+    /// Identifies the sender in the example.
     pub client: &'a str,
+    /// Where the client has published.
     pub topic: &'a str,
     /// Empty if the payload is not known.
     pub payload: &'a [u8],
+    /// What was wrong, for an operator to read.
     pub explanation: &'a str,
 }
 
 /// The refusals of one tenant for one reason since startup.
 #[derive(Clone, Debug)]
 pub struct RefusalSummary {
+    /// `None` for stream clients, which belong to no tenant.
     pub tenant: Option<Tenant>,
+    /// The cause that these refusals share.
     pub reason: RefusalReason,
+    /// How many publications or rows were refused.
     pub count: u64,
+    /// When the refusal in `example` happened.
     pub latest_at: Instant,
     /// A description of the latest refusal: one line, escaped and without secrets. It still contains the tenant's data.
     pub example: String,

@@ -95,20 +95,24 @@ impl BridgeSpec {
 
 /// A valid bridge.
 pub struct BridgeDefinition {
+    /// Unique within the tenant.
     pub name: String,
     /// As the user gave them, with their secrets.
     pub fields: Value,
+    /// The size of the outgoing queue, above which the oldest messages are dropped.
     pub queue_bytes: usize,
     pub(super) login: BrokerLogin,
     /// In the order in which to try them. Never empty.
     pub(super) dialects: Vec<Dialect>,
     pub(super) routes: Routes,
     pub(super) queues_qos_0: bool,
+    /// If false, the bridge does not connect, and outgoing messages wait in its queue.
     pub is_enabled: bool,
     pub(super) has_clean_session: bool,
 }
 
 impl BridgeDefinition {
+    /// The JSON Schema of the fields that users write.
     pub fn schema() -> &'static Value {
         static SCHEMA: LazyLock<Value> = LazyLock::new(spec::schema::<BridgeSpec>);
         &SCHEMA
@@ -148,6 +152,7 @@ impl BridgeDefinition {
         &self.login.endpoint
     }
 
+    /// The fields for a response, with `***` in place of each secret.
     pub fn redacted_fields(&self) -> Value {
         target_secrets::redact(self.fields.clone(), Self::schema())
     }

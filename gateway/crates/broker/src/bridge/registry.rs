@@ -146,14 +146,17 @@ impl Bridges {
         running.values().filter(|bridge| tenant.is_none_or(|tenant| bridge.local.tenant == *tenant)).cloned().collect()
     }
 
+    /// The settings of one bridge, including its secrets.
     pub fn definition(&self, tenant: &Tenant, name: &str) -> Option<Arc<BridgeDefinition>> {
         self.find(tenant, name).map(|bridge| bridge.definition.clone())
     }
 
+    /// The settings of all bridges of `tenant`, sorted by name.
     pub fn definitions(&self, tenant: &Tenant) -> Vec<Arc<BridgeDefinition>> {
         self.select(Some(tenant)).iter().map(|bridge| bridge.definition.clone()).collect()
     }
 
+    /// The settings and the current status of one bridge.
     pub fn summary(&self, tenant: &Tenant, name: &str) -> Option<BridgeSummary> {
         self.find(tenant, name).map(|bridge| bridge.summary())
     }

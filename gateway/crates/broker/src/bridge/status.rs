@@ -10,13 +10,18 @@ use tidegate_base::text::shorten;
 use super::definition::BridgeDefinition;
 use crate::permissions::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
 
+/// The condition of the link to the other broker.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BridgeState {
+    /// The first attempt has not ended yet.
     #[default]
     Connecting,
+    /// The other broker has accepted the login.
     Connected,
+    /// The last attempt or connection ended with an error, and the bridge will retry.
     Failing,
+    /// The definition has `enabled = false`.
     Disabled,
 }
 
@@ -24,6 +29,7 @@ pub enum BridgeState {
 #[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BridgeStatus {
+    /// The condition of the link.
     pub state: BridgeState,
     /// Why the bridge is not connected, or does only part of its work.
     pub error: Option<String>,
@@ -33,11 +39,17 @@ pub struct BridgeStatus {
     pub(crate) subscribed: bool,
     /// Outgoing messages that wait or are in flight.
     pub queued: usize,
+    /// The size of those messages.
     pub queued_bytes: usize,
+    /// Messages forwarded to the other broker.
     pub sent: u64,
+    /// Messages that came from the other broker.
     pub received: u64,
+    /// Messages that were discarded instead of forwarded.
     pub dropped: u64,
+    /// Why messages were last lost.
     pub last_drop: Option<String>,
+    /// When that happened.
     #[serde(skip)]
     pub last_drop_at: Option<Instant>,
 }
@@ -69,8 +81,12 @@ impl BridgeStatus {
     }
 }
 
+/// A snapshot of one bridge, for the API and the status checks.
 pub struct BridgeSummary {
+    /// The owner of the bridge.
     pub tenant: Tenant,
+    /// Its settings, including secrets.
     pub definition: Arc<BridgeDefinition>,
+    /// What it reported when the snapshot was taken.
     pub status: BridgeStatus,
 }

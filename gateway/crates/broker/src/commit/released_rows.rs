@@ -2,7 +2,7 @@
 //!
 //! While all receivers of a row hold its [`StoredMessage`], the row is reference counted, and deleted when the last
 //! reference is dropped. A span holds no such reference. So once a row has been part of a span, the broker only records
-//! its id as a candidate for deletion. A sweep later reads the candidates' receivers from the disk (`commit_task.rs`).
+//! its id as a candidate for deletion. A sweep later reads the candidates' receivers from the disk (`task.rs`).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

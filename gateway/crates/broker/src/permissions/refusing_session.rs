@@ -14,6 +14,7 @@ use tidegate_server::mqtt::session::{DeliveryTag, SendQuota, Session, SessionEve
 
 const EXPLANATION: &str = "the topic is reserved for another API, which an MQTT-only user or a bridge cannot use";
 
+/// Takes the place of a device session for a client that may not use the reserved topics.
 pub struct RefusingSession {
     tenant: Tenant,
     client_id: String,
@@ -22,6 +23,7 @@ pub struct RefusingSession {
 }
 
 impl RefusingSession {
+    /// The arguments identify the client in the statistics of refused publications.
     pub fn new(tenant: Tenant, client_id: String) -> Self {
         Self { tenant, client_id, refusals: Vec::new() }
     }

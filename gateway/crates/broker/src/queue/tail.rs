@@ -5,7 +5,7 @@
 //! the main queue's spans never cover a message that may not be stored, and no message is evicted for one whose commit
 //! then fails.
 //!
-//! A pending message counts towards the memory for publications (`budgets.rs`), and no limit drops it.
+//! A pending message counts towards the memory for publications (`limits/budgets.rs`), and no limit drops it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

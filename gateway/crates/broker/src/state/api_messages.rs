@@ -1,4 +1,4 @@
-//! Takes in the messages that arrive without an MQTT connection; see `broker/api_messages.rs`.
+//! Takes in the messages that arrive without an MQTT connection; see `../api_messages.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Enforces the limits that all sessions share. The largest user pays first; see `ranking.rs`.
+//! Enforces the limits that all sessions share. The largest user pays first; see `limits/ranking.rs`.
 
 use std::sync::Arc;
 

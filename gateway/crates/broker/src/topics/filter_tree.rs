@@ -1,7 +1,7 @@
 //! A tree of topic filters whose memory depends on their number and length, but not on their levels.
 //!
-//! [`TopicTree`](tidegate_server::mqtt::topics::TopicTree) has a node for each level, because streams walk it level by level. Here,
-//! levels without a branch share one node, so a filter adds at most two nodes.
+//! [`TopicTree`](tidegate_server::mqtt::topics::TopicTree) has a node for each level, because streams walk it level by
+//! level. Here, levels without a branch share one node, so a filter adds at most two nodes.
 
 use std::collections::HashMap;
 

@@ -11,6 +11,7 @@ use tidegate_base::json::InvalidInput;
 use super::uri::parse_uri;
 use crate::field_checks::MAX_HEADER_BYTES;
 
+/// Marks where in a URI the field `token` is inserted.
 pub const TOKEN_PLACEHOLDER: &str = "{token}";
 
 /// Parses `uri` with `token` in place of [`TOKEN_PLACEHOLDER`].

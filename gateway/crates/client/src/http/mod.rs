@@ -68,8 +68,11 @@ pub struct HttpPushClient {
 /// What one consumer adds to its requests.
 #[derive(Default)]
 pub struct RequestOptions {
+    /// Sent with every request.
     pub headers: HeaderMap,
+    /// Certificates and proxy. With any of them set, the client gets a connection pool of its own.
     pub connection: ConnectionOptions,
+    /// Redacts credentials in error texts.
     pub secrets: SecretFilter,
     /// Can only shorten the configured timeout, and applies to requests of any size.
     pub timeout: Option<Duration>,
@@ -108,6 +111,7 @@ impl HttpPushClient {
         }
     }
 
+    /// Creates a client that shares its limit on concurrent requests with all others for `endpoint`.
     pub fn client_for(&self, endpoint: PushEndpoint, options: RequestOptions) -> EndpointClient {
         let RequestOptions { headers, connection, secrets, timeout } = options;
         // A connection that was opened with one consumer's certificate or proxy must not serve another consumer.

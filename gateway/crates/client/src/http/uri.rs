@@ -11,6 +11,7 @@ use crate::field_checks::{MAX_URI_BYTES, check_bytes};
 /// All but the unreserved characters of RFC 3986.
 pub const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+/// Accepts `http` and `https` URIs without a user or a fragment. Errors name the field `uri`.
 pub fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
     let reject = |reason: &str| Err(InvalidInput::new("uri", reason));
     if text.split(['/', '?']).nth(2).is_some_and(|authority| authority.contains('{')) {

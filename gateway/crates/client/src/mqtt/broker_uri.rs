@@ -47,9 +47,12 @@ impl BrokerProtocolVersion {
 pub struct BrokerLogin {
     /// The broker.
     pub endpoint: PushEndpoint,
+    /// The protocol level to send in CONNECT.
     pub version: BrokerProtocolVersion,
     pub(crate) user: Option<String>,
+    /// In plain text, so it must never be logged.
     pub password: Option<String>,
+    /// The client id, will, certificates and other settings of the connection.
     pub options: Arc<LoginOptions>,
 }
 
@@ -68,10 +71,12 @@ impl BrokerLogin {
         self.options.keep_alive_seconds.unwrap_or(KEEP_ALIVE_SECONDS)
     }
 
+    /// `None` if each connection gets a random id.
     pub fn client_id(&self) -> Option<&str> {
         self.options.client_id.as_deref()
     }
 
+    /// Whether connections log in with Azure SAS tokens instead of a password.
     pub fn has_sas_key(&self) -> bool {
         self.options.sas.is_some()
     }
@@ -137,10 +142,13 @@ fn has_port(uri: &str) -> bool {
 pub struct MqttAddress {
     /// The original URI.
     uri: Box<str>,
+    /// The broker, and how to connect to it.
     pub login: BrokerLogin,
+    /// Where messages are published, from the URI's path.
     pub topic: Box<str>,
     /// The quality of service: 0 to 2.
     pub qos: u8,
+    /// Whether publications have the retain flag.
     pub retained: bool,
     /// Whether a message is suspected when the connection ends after it. NGSI-LD subscriptions drop refused messages, so
     /// for them a faulty network must never look like one.

@@ -29,7 +29,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Packets are queued in `encoder` and taken from `decoder`. [`MqttClient::exchange`] does the I/O.
 pub struct MqttClient {
+    /// Buffers packets until [`MqttClient::exchange`] writes them.
     pub encoder: RemotePacketEncoder,
+    /// Buffers received bytes until the caller takes them as packets.
     pub decoder: RemotePacketDecoder,
     socket: Box<dyn OutgoingStream>,
     needs_flush: bool,

@@ -17,6 +17,7 @@ const DUP: u8 = 0x08;
 const FIRST_ERROR_CODE: u8 = 0x80;
 const ACK_KINDS: [AckKind; 4] = [AckKind::Acknowledged, AckKind::Received, AckKind::Released, AckKind::Completed];
 
+/// Splits the broker's bytes into packets, and skips oversized payloads.
 pub struct RemotePacketDecoder {
     pub(super) buffer: BytesMut,
     version: BrokerProtocolVersion,

@@ -20,6 +20,7 @@ const SESSION_EXPIRY_SECONDS: u32 = 30 * 24 * 3600;
 
 /// Queues packets for the broker. A packet that fails leaves nothing in the queue.
 pub struct RemotePacketEncoder {
+    /// What the broker accepts on this connection.
     pub limits: BrokerLimits,
     pub(super) buffer: BytesMut,
     version: BrokerProtocolVersion,
@@ -101,6 +102,7 @@ impl RemotePacketEncoder {
         self.append(|bytes| connect.write(&will, &auth, bytes))
     }
 
+    /// Queues a SUBSCRIBE for one filter, with the QoS capped at the broker's maximum.
     pub fn subscribe(&mut self, pkid: u16, request: RemoteFilter<'_>) -> Result<(), PushFailure> {
         let qos = to_qos(request.qos.min(self.limits.max_qos));
         if self.version == BrokerProtocolVersion::V3 {
@@ -116,6 +118,7 @@ impl RemotePacketEncoder {
         self.append(|bytes| v5::Subscribe { pkid, filters: vec![filter], properties: None }.write(bytes))
     }
 
+    /// Queues one UNSUBSCRIBE for all `filters`.
     pub fn unsubscribe(&mut self, pkid: u16, filters: Vec<String>) -> Result<(), PushFailure> {
         if self.version == BrokerProtocolVersion::V3 {
             return self.append(|bytes| v3::Unsubscribe { pkid, topics: filters }.write(bytes));
@@ -143,6 +146,7 @@ impl RemotePacketEncoder {
         appended.map_err(|failure| failure.with_message_specific(true))
     }
 
+    /// Queues a PUBACK, PUBREC, PUBREL or PUBCOMP without a reason code.
     pub fn acknowledge(&mut self, RemoteAck { kind, packet_id }: RemoteAck) {
         let [high, low] = packet_id.to_be_bytes();
         self.buffer.extend_from_slice(&[kind as u8, 2, high, low]);

@@ -17,6 +17,7 @@ use crate::field_checks::{check_bytes, default_qos};
 
 const DEFAULT_SAS_TOKEN_SECONDS: u64 = 3600;
 
+/// The connection fields as the user wrote them, to be flattened into the struct of an output or a bridge.
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoginFields {
@@ -51,12 +52,15 @@ pub struct LoginOptions {
     /// `None` gives each connection a random id.
     pub client_id: Option<String>,
     pub(crate) keep_alive_seconds: Option<u16>,
+    /// What the broker publishes if the connection breaks.
     pub will: Option<WillOptions>,
     /// The path and query for MQTT over WebSocket.
     pub(crate) websocket_path: Option<String>,
+    /// Creates the password for each connection to Azure IoT Hub.
     pub sas: Option<SasSigner>,
 }
 
+/// The message that a broker publishes if the connection breaks.
 #[derive(Clone, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WillOptions {

@@ -37,8 +37,11 @@ pub fn random_client_id() -> String {
 #[derive(Clone, Copy, Debug)]
 pub struct BrokerLimits {
     pub(crate) max_packet_bytes: usize,
+    /// The highest quality of service that it accepts in a PUBLISH.
     pub max_qos: u8,
+    /// How many unacknowledged publications it accepts at a time.
     pub max_in_flight: usize,
+    /// Whether it supports the retain flag.
     pub can_retain: bool,
     pub(crate) keep_alive_seconds: Option<u16>,
 }
@@ -58,12 +61,17 @@ impl BrokerLimits {
 /// A PUBLISH packet.
 #[derive(Default)]
 pub struct RemoteMessage {
+    /// The name at the other broker.
     pub topic: String,
+    /// The application data, which may be empty.
     pub payload: Bytes,
+    /// The quality of service: 0 to 2.
     pub qos: u8,
+    /// The RETAIN flag of the fixed header.
     pub retain: bool,
     /// Ignored with QoS 0.
     pub packet_id: u16,
+    /// The DUP flag: the packet may have been sent before.
     pub is_duplicate: bool,
     /// MQTT 5 only.
     pub properties: Option<Box<PublishProperties>>,
@@ -80,21 +88,30 @@ impl RemoteMessage {
 /// PUBACK, PUBREC, PUBREL and PUBCOMP. The values are their first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckKind {
+    /// PUBACK, which ends a QoS 1 delivery.
     Acknowledged = 0x40,
+    /// PUBREC, the answer to a QoS 2 PUBLISH.
     Received = 0x50,
+    /// PUBREL, the answer to a PUBREC.
     Released = 0x62,
+    /// PUBCOMP, which ends a QoS 2 delivery.
     Completed = 0x70,
 }
 
+/// One step in the handshake of a QoS 1 or QoS 2 publication, in either direction.
 #[derive(Clone, Copy)]
 pub struct RemoteAck {
+    /// The packet type.
     pub kind: AckKind,
+    /// Identifies the PUBLISH that it belongs to.
     pub packet_id: u16,
 }
 
 /// The content of a SUBSCRIBE packet.
 pub struct RemoteFilter<'a> {
+    /// The topics to receive, with MQTT wildcards.
     pub filter: &'a str,
+    /// The highest quality of service at which to receive them.
     pub qos: u8,
     /// With MQTT 3.1.1, the broker always sends the retained messages.
     pub retained: RetainForwardRule,
@@ -102,17 +119,22 @@ pub struct RemoteFilter<'a> {
 
 /// A packet from the broker.
 pub enum RemotePacket {
+    /// A CONNACK that accepts the login.
     Connected {
+        /// Whether the broker has resumed an earlier session.
         has_session: bool,
+        /// What the client must respect on this connection.
         limits: BrokerLimits,
     },
     /// A DISCONNECT, or a CONNACK that refuses the login.
     Closed(BrokerRefusal),
     /// A SUBACK with its packet id.
     Subscribed(u16, Result<(), PushFailure>),
+    /// A PUBLISH.
     Message(RemoteMessage),
     /// A message without its payload, and why that cannot be used. It must still be acknowledged.
     Unusable(RemoteMessage, String),
+    /// A PUBACK, PUBREC, PUBREL or PUBCOMP, with the refusal if its reason code is an error.
     Ack(RemoteAck, Result<(), BrokerRefusal>),
     /// Needs no action.
     Other,

@@ -19,6 +19,7 @@ pub struct Reconnection {
 }
 
 impl Reconnection {
+    /// Starts without failures. `push.retry_seconds` caps the backoff.
     pub fn new(settings: &PushConfig) -> Self {
         Self { max_backoff: Duration::from_secs(settings.retry_seconds), attempts: 0, last_reason: String::new() }
     }

@@ -9,7 +9,9 @@ const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;
 
 /// A failure, and its likely cause. It never quotes the broker, which could repeat a secret.
 pub struct BrokerRefusal {
+    /// What happened, without the advice.
     pub failure: PushFailure,
+    /// `None` if no setting is a likely cause.
     pub advice: Option<RefusalAdvice>,
 }
 
@@ -37,19 +39,31 @@ impl BrokerRefusal {
 /// The setting that a refusal most likely concerns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RefusalAdvice {
+    /// The user or the password.
     Credentials,
+    /// The Azure device key, the device id, or this machine's clock.
     SasKey,
+    /// The broker does not allow this id.
     ClientId,
+    /// The broker does not speak this version of MQTT.
     Version,
+    /// The topic, QoS or retain flag of the last will.
     Will,
     /// The broker closed the connection instead of answering the login.
     UnansweredLogin,
+    /// The client may not publish to the topic.
     Permissions,
+    /// The broker considers the topic name invalid.
     Topic,
+    /// The client publishes too fast, or exceeds a quota.
     Rate,
+    /// The packet is larger than the broker accepts.
     Size,
+    /// The output's `format` or `contentType`.
     PayloadFormat,
+    /// The broker does not support the retain flag.
     Retained,
+    /// Another client has taken over the session.
     DuplicateClientId,
 }
 

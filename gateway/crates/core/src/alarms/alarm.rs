@@ -55,6 +55,7 @@ pub struct NewAlarm {
 }
 
 impl NewAlarm {
+    /// Whether it was sent with the status `CLEARED`.
     pub fn is_cleared(&self) -> bool {
         self.status == CLEARED
     }
@@ -134,6 +135,7 @@ fn check_field(name: &str, raw: &str) -> Result<(), InvalidInput> {
     }
 }
 
+/// Reads a raw JSON string that must be `ACTIVE`, `ACKNOWLEDGED` or `CLEARED`.
 pub fn parse_status_value(raw: &str) -> Result<&'static str, InvalidInput> {
     parse_enum(raw, "status", &STATUSES)
 }

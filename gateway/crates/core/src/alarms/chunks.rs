@@ -26,6 +26,7 @@ pub struct AlarmChunks<'a> {
 }
 
 impl<'a> AlarmChunks<'a> {
+    /// Starts an iteration. It allocates an id, which separates existing alarms from later ones.
     pub async fn new(app: &'a App, tenant: &'a Tenant, filter: ObjectFilter) -> Result<Self, ApiError> {
         let end_id = app.ids.allocate(1, &app.writer).await?;
         Ok(Self { app, tenant, filter, remaining_ids: (0, end_id), locks: Vec::new() })

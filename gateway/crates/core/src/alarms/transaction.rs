@@ -33,6 +33,7 @@ pub struct AlarmTransaction<'a> {
     caller: &'a Caller,
     tenant: &'a Tenant,
     mode: ProcessingOptions,
+    /// The time of all changes in this commit, in ms since the epoch.
     pub now_ms: i64,
     /// Open alarms by device and type, including the pending changes. `None` means that no such alarm is open.
     open_alarms: HashMap<(u64, Box<str>), Option<Alarm>>,
@@ -53,6 +54,7 @@ pub struct AlarmTransaction<'a> {
 }
 
 impl<'a> AlarmTransaction<'a> {
+    /// Starts without changes, at the current time.
     pub fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: ProcessingOptions) -> Self {
         Self {
             app,

@@ -26,17 +26,21 @@ const MAX_CELL_BYTES: usize = 1_024;
 /// One value at one time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
+    /// Milliseconds since the epoch.
     pub time_ms: i64,
     /// An index into the list of series that comes with the samples.
     pub series: usize,
+    /// The parsed content of the cell.
     pub value: DeviceValue,
 }
 
 /// The content of a file. `S` names a series.
 pub struct CsvTable<S> {
+    /// What the selected columns contain. [`Sample::series`] is an index into it.
     pub series: Vec<S>,
     /// Sorted by time, and never empty.
     pub samples: Vec<Sample>,
+    /// For the user: columns that may not have been read as intended.
     pub warnings: Vec<String>,
     /// The names of the columns that are neither the time nor selected.
     pub ignored_columns: Vec<String>,
@@ -50,6 +54,7 @@ pub struct ColumnSelection<'a, S> {
     pub series_named: &'a dyn Fn(&str) -> Option<S>,
     /// Completes the error "has no header".
     pub expected_header: &'a str,
+    /// A file with more selected values is refused.
     pub max_samples: usize,
     /// Tells the user where `max_samples` comes from.
     pub limit_origin: &'static str,

@@ -1,4 +1,4 @@
-//! Deletes events and operations. For measurements, see `core/measurements/deletion.rs`.
+//! Deletes events and operations. For measurements, see `measurements/deletion.rs`.
 
 use tidegate_base::message::{Action, Tenant};
 use tidegate_engine::pipeline::PipelineRequest;

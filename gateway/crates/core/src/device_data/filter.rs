@@ -1,5 +1,5 @@
 //! Selects measurements, events, alarms or operations. `filter_sql.rs` translates a filter to SQL, and
-//! `core/history/selection.rs` to a selection of measurements.
+//! `history/selection.rs` to a selection of measurements.
 
 use tidegate_base::json::InvalidInput;
 use tidegate_store::chunk::Position;
@@ -56,12 +56,14 @@ pub struct TimeRange {
 }
 
 impl TimeRange {
+    /// Whether it has at least one bound.
     pub fn is_set(self) -> bool {
         self.from_ms.is_some() || self.to_ms.is_some()
     }
 }
 
 impl ObjectFilter {
+    /// A filter with an empty result, because its source cannot exist.
     pub fn match_nothing() -> Self {
         Self { source: Some(NO_OBJECT), ..Self::default() }
     }

@@ -1,5 +1,5 @@
 //! Reads objects for all APIs: one by id, a page of a collection, or the ids that match a filter.
-//! Measurements are not in one table, so `core/measurements/storage.rs` reads them.
+//! Measurements are not in one table, so `measurements/storage.rs` reads them.
 
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, SqliteConnection, SqliteExecutor};

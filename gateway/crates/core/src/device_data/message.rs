@@ -20,6 +20,7 @@ pub fn message_from_body(tenant: &Tenant, api: Api, action: Action, body: &[u8])
     Ok(message_from_fields(tenant, api, action, text, &fields))
 }
 
+/// Builds the notification for `body`. `fields` must be its parsed form, which saves parsing it again.
 pub fn message_from_fields(tenant: &Tenant, api: Api, action: Action, body: &str, fields: &JsonFields<'_>) -> Message {
     let text = |name: &str| fields.get(name).and_then(|raw| json::string(raw, name).ok());
     let (source, time) = match api {

@@ -19,9 +19,13 @@ use crate::{App, ownership};
 
 /// The description of one kind of object.
 pub struct ObjectKind {
+    /// The kind as subscriptions and notifications name it.
     pub api: Api,
+    /// What media types, collections and errors call it.
     pub names: ApiNames,
+    /// What a user needs to query these objects.
     pub read_role: Role,
+    /// What a user needs to create, change or delete them.
     pub admin_role: Role,
     /// The first part of the identifiers of its errors.
     pub(crate) error_prefix: &'static str,

@@ -61,12 +61,14 @@ pub fn split_value_address(text: &str) -> Option<(&str, String)> {
     Some((device, name.replace("%2F", "/").replace("%25", "%")))
 }
 
+/// The 404 response for an unknown address, which explains how to find the right one.
 pub fn no_such_device() -> ApiError {
     let message = "There is no such device. Use the id in the first column of `tidegate device list --values`, which \
                    renaming does not change, or the device's number as in id:42.";
     ApiError::not_found("device", message)
 }
 
+/// The 409 response for an external id that several devices have. It lists their unique addresses.
 pub fn ambiguous_address(candidates: &[u64]) -> ApiError {
     let addresses: Vec<String> = candidates.iter().map(|id| format!("id:{id}")).collect();
     let message = format!("Several devices have this external id. Use one of: {}.", addresses.join(", "));

@@ -16,6 +16,7 @@ pub struct DeviceConnectionGuard {
 }
 
 impl DeviceConnections {
+    /// Counts a connection of `device` until the guard is dropped.
     pub fn add(&self, device: u64) -> DeviceConnectionGuard {
         *self.0.lock().entry(device).or_default() += 1;
         DeviceConnectionGuard { connections: self.clone(), device }

@@ -1,7 +1,7 @@
 //! Deletes managed objects, and the descendants that go with them.
 //!
 //! The data of a deleted object is hidden at once: a trigger records its id in the table `gone`, which all reads
-//! respect. `admin/retention/expiry.rs` deletes the data later.
+//! respect. `tidegate_admin::jobs::retention` deletes the data later.
 
 use std::collections::BTreeSet;
 

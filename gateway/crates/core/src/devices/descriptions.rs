@@ -20,20 +20,26 @@ pub const MAX_DESCRIBED_VALUES: usize = 1000;
 /// How a value is shown. This is also its JSON, in the store and in the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueDescription {
+    /// A title for people to read, in place of the value's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    /// Such as `°C`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
     /// Whether the value is about the device itself, such as its link quality or one of its settings.
     #[serde(rename = "diagnostic")]
     pub is_diagnostic: bool,
+    /// How many digits to show after the decimal point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimals: Option<u8>,
 }
 
+/// The details that an input has recorded for showing one device.
 #[derive(Default)]
 pub struct DeviceDescription {
+    /// The name of the product.
     pub model: Option<String>,
+    /// The company that makes the product.
     pub manufacturer: Option<String>,
     /// By the displayed name of the value.
     pub values: BTreeMap<String, ValueDescription>,

@@ -71,6 +71,7 @@ pub fn check_link_limits(app: &App, tenant: &Tenant, parent: u64, additional: us
     Ok(())
 }
 
+/// Links `parent` to each of `children`, without checking for existing links.
 pub fn insert_statement(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Statement {
     Statement {
         sql: "INSERT INTO link(parent, kind, child) SELECT ?, ?, value FROM json_each(?)",

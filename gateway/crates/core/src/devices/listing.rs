@@ -34,8 +34,11 @@ macro_rules! device_query {
 
 /// What the registry knows about a device.
 pub struct DeviceEntry {
+    /// The id of its managed object.
     pub id: u64,
+    /// What users call it. Not unique.
     pub name: Option<String>,
+    /// The name of the user that it belongs to.
     pub owner: Option<String>,
 }
 

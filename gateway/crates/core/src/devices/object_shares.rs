@@ -37,6 +37,7 @@ impl ObjectShares {
         Ok(())
     }
 
+    /// The count for `user`, including objects that were deleted since.
     pub fn created_by(&self, tenant: &Tenant, user: &str) -> usize {
         self.0.lock().get(tenant).and_then(|users| users.get(user)).copied().unwrap_or_default()
     }
@@ -48,6 +49,7 @@ impl ObjectShares {
         *created = created.saturating_add(count);
     }
 
+    /// Raises the stored count of `user`, but not the one in memory.
     pub fn add_statement(tenant: &Tenant, user: &str, count: usize) -> Statement {
         Statement {
             sql: "UPDATE user SET created_objects = created_objects + ? WHERE tenant = ? AND name = ?",

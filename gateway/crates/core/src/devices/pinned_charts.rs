@@ -122,6 +122,7 @@ fn check_values(field: &str, values: &[String]) -> Result<(), InvalidInput> {
     Ok(())
 }
 
+/// Accepts a printable title of limited length that can be a segment of a URL.
 pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     // Clients remove the path segments `.` and `..` from a URL.
     let is_blank = name.trim_matches(['.', ' ']).is_empty();
@@ -145,6 +146,7 @@ pub async fn load(
     Ok(rows.into_iter().map(|(name, spec)| (name, serde_json::from_str(&spec).unwrap_or_default())).collect())
 }
 
+/// Commits a chart, replacing any with the same name.
 pub async fn store(app: &App, tenant: &Tenant, name: String, chart: ChartSpec) -> Result<(), ApiError> {
     let sql = "INSERT OR REPLACE INTO pinned_chart(tenant, name, spec) VALUES (?, ?, ?)";
     let spec = serde_json::to_string(&chart).expect("invariant: all keys are text");
@@ -152,6 +154,7 @@ pub async fn store(app: &App, tenant: &Tenant, name: String, chart: ChartSpec) -
     Ok(app.writer.commit_rows(vec![Statement { sql, values }]).await?)
 }
 
+/// Deletes a chart. A missing one is not an error.
 pub async fn remove(app: &App, tenant: &Tenant, name: String) -> Result<(), ApiError> {
     let sql = "DELETE FROM pinned_chart WHERE tenant = ? AND name = ?";
     let values = vec![Value::Text(tenant.as_str().to_owned()), Value::Text(name)];

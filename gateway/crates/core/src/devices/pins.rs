@@ -10,6 +10,7 @@ pub const MAX_PINS: usize = 100;
 /// The id of a device, and the name of a value, which the device need not have reported yet.
 pub type PinnedValue = (u64, String);
 
+/// Reads the list in its stored order.
 pub async fn load(store: &SqlitePool, tenant: &Tenant) -> sqlx::Result<Vec<PinnedValue>> {
     let sql = "SELECT device, name FROM pinned_value WHERE tenant = ? ORDER BY position";
     sqlx::query_as(sql).bind(tenant.as_str()).fetch_all(store).await

@@ -22,13 +22,19 @@ use crate::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 /// Keeps each read short.
 const DEVICES_PER_READ: usize = 2000;
 
+/// A snapshot of one device, limited to what the caller may read.
 pub struct DeviceStatus {
+    /// The id of its managed object.
     pub id: u64,
+    /// How users refer to it: an external id, or as in `id:42`.
     pub address: String,
+    /// What users call it. Not unique.
     pub name: Option<String>,
+    /// Its model, and how to show its values.
     pub description: DeviceDescription,
     /// Only known for a device that is connected, or whose availability is reported or monitored.
     pub online: Option<bool>,
+    /// The time of its last message, or else of its newest data, in ms since the epoch.
     pub last_seen_ms: Option<i64>,
     /// `None` if the caller may not read the device's measurements.
     pub values: Option<DeviceValues>,

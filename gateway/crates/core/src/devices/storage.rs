@@ -24,10 +24,12 @@ pub fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {
     app.availability.on_stored(tenant, object.id, &object.body, &app.clock);
 }
 
+/// Cumulocity's 404 response for a managed object.
 pub fn not_found() -> ApiError {
     ApiError::not_found("inventory", "Finding device data from database failed")
 }
 
+/// Reads a managed object. Fails with [`not_found`] if `tenant` has no such object, or if `id` is `None`.
 pub async fn load(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<ManagedObject, ApiError> {
     let id = id.ok_or_else(not_found)?;
     managed_object::get(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)
@@ -57,6 +59,7 @@ pub fn build_message(tenant: &Tenant, object: &ManagedObject, action: Action, bo
     })
 }
 
+/// Adds the object's row, without links or external ids.
 pub fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> Statement {
     Statement {
         sql: "INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (?, ?, ?, ?, ?, ?)",
@@ -71,6 +74,7 @@ pub fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> Statement {
     }
 }
 
+/// Overwrites the type, the body and the update time in the object's row.
 pub fn update_statement(object: &ManagedObject) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET type = ?, updated = ?, body = ? WHERE id = ?",

@@ -13,6 +13,7 @@ use crate::processing_mode::ProcessingOptions;
 
 /// The object after an update.
 pub enum UpdateOutcome {
+    /// The patch was applied and committed.
     Changed(ManagedObject),
     /// The patch set no fields, and only counts as a sign of life.
     Heartbeat(ManagedObject),

@@ -26,10 +26,13 @@ const MAX_CACHE_BYTES: usize = 12 << 20;
 
 /// The discrete values that one message has for one device and time.
 pub struct DiscreteReport {
+    /// When the values were measured, in ms since the epoch.
     pub time_ms: i64,
+    /// The on/off and text values, with their names.
     pub values: NamedDiscreteValues,
     /// Whether the message also gave measurements or other objects.
     pub has_objects: bool,
+    /// When and how the message reached the gateway.
     pub arrival: Arrival,
 }
 
@@ -43,7 +46,9 @@ impl DiscreteReport {
 /// For each reason, the name of a value whose change a batch has not written.
 #[derive(Default)]
 pub struct UnwrittenValues<'a> {
+    /// It changes in nearly every message, so it was only updated in memory.
     pub volatile: Option<&'a str>,
+    /// It is new, and its device already has too many values.
     pub refused: Option<&'a str>,
 }
 

@@ -12,6 +12,7 @@ use tidegate_base::time::timestamps::DAY_MS;
 
 use crate::device_data::object::NewObject;
 
+/// How many on/off and text values one device can have. At the limit, a new one can only replace an abandoned one.
 pub const MAX_VALUES_PER_DEVICE: usize = 100;
 /// At `MAX_VALUES_PER_DEVICE`, a new value replaces one that has not been reported for this long.
 const ABANDONED_AFTER_MS: i64 = 7 * DAY_MS;

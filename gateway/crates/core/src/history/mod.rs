@@ -1,5 +1,5 @@
 //! The history of measurements: new ones are rows of `measurement`, and older ones are *sealed* in compressed chunks
-//! (`store/chunk/`). Clients cannot tell the two apart.
+//! ([`tidegate_store::chunk`]). Clients cannot tell the two apart.
 //!
 //! # Invariants
 //!

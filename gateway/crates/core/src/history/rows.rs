@@ -1,4 +1,4 @@
-//! Reads the measurements that are not sealed, through the indexes of `store/measurement_index.rs`.
+//! Reads the measurements that are not sealed, through the indexes of `tidegate_store::measurements::index`.
 
 use rusqlite::{Row, params};
 use tidegate_store::chunk::{ChunkRow, Position};
@@ -18,6 +18,7 @@ const IS_UNSEALED: &str =
 /// A measurement from a row or from a chunk.
 #[derive(Clone, Copy, Debug)]
 pub struct MeasurementRef<'a> {
+    /// Its time and id.
     pub position: Position,
     pub(crate) source: u64,
     pub(crate) kind: &'a str,

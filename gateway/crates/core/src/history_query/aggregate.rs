@@ -6,22 +6,33 @@ use tidegate_store::chunk::SeriesStatistics;
 /// The largest power of ten that a float represents exactly.
 const MAX_EXACT_EXPONENT: i32 = 22;
 
+/// The function that reduces a step to one cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aggregate {
+    /// The average of the readings. For an on/off value, the share of the time that it was on.
     Mean,
+    /// The lowest reading. For an on/off value, 1 if it was on throughout, otherwise 0.
     Min,
+    /// The highest reading. For an on/off value, 1 if it was ever on, otherwise 0.
     Max,
+    /// The total of the readings. Only for numbers.
     Sum,
+    /// The number of readings, or of the changes of an on/off or text value.
     Count,
+    /// The earliest reading or state in the step.
     First,
+    /// The latest reading or state in the step.
     Last,
+    /// How much a counter has risen, allowing for resets. Only for numbers.
     Increase,
 }
 
 impl Aggregate {
+    /// Every variant, for parsing names and listing the choices.
     pub const ALL: [Self; 8] =
         [Self::Mean, Self::Min, Self::Max, Self::Sum, Self::Count, Self::First, Self::Last, Self::Increase];
 
+    /// How a query spells it, such as `mean`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Mean => "mean",
@@ -36,12 +47,14 @@ impl Aggregate {
     }
 }
 
+/// What one value has in one row.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum TableCell<'a> {
     /// A number as its sender wrote it.
     Digits(&'a [u8]),
     /// Always finite.
     Number(f64),
+    /// An on/off or text value.
     State(&'a DiscreteValue),
 }
 

@@ -11,9 +11,11 @@ use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::history::rows::for_each_row;
 use crate::history::selection::Selection;
 
+/// The newest number that a search has found for one series.
 pub struct LatestReading {
     pub(super) position: Position,
     pub(super) number: f64,
+    /// Empty if the reading has none.
     pub unit: String,
 }
 
@@ -56,12 +58,14 @@ pub struct LatestSearch {
     /// `None` once the rows have been searched.
     rows: Option<Selection>,
     chunks: Selection,
+    /// The results so far, which are final only once the search has ended.
     pub found: LatestReadings,
     /// The newest damaged chunk that may hide a later reading.
     pub(super) damaged: Option<ChunkEntry>,
 }
 
 impl LatestSearch {
+    /// Prepares a search among the readings before `end_ms`, which is exclusive.
     pub fn new(device: u64, series: SeriesSet, end_ms: i64) -> Self {
         let chunks = Selection::of_source(device).between(0, end_ms - 1).newest_first();
         Self { series, end_ms, rows: Some(chunks.clone()), chunks, found: LatestReadings::default(), damaged: None }

@@ -9,24 +9,32 @@ use tidegate_store::chunk::{Position, SeriesStatistics};
 
 /// One item in the history of a value.
 pub struct HistoryEntry {
+    /// The time and id by which entries are merged.
     pub position: Position,
     /// The index of the value in the query.
     pub value: usize,
+    /// What was recorded at that position.
     pub data: EntryData,
 }
 
+/// The content of a [`HistoryEntry`].
 pub enum EntryData {
     /// A reading. `text` locates the sender's digits in [`HistoryPage::texts`].
     Number {
+        /// The parsed form.
         number: f64,
+        /// A range of bytes.
         text: Range<u32>,
     },
     /// Consecutive readings within one step.
     Statistics(Box<SeriesStatistics>),
+    /// An on/off or text value has taken this state.
     Change(DiscreteValue),
     /// A chunk of the value's device cannot be read.
     Damaged {
+        /// The time of the chunk's first measurement.
         first_ms: i64,
+        /// The time of its last one.
         last_ms: i64,
     },
 }

@@ -27,9 +27,21 @@ const MAX_INTERRUPTIONS: u32 = 20;
 #[derive(Clone)]
 pub enum StoredValue {
     /// If `needs_previous` is set, the history starts with the reading at which a counter stood before the period.
-    Number { device: u64, name: SeriesName, needs_previous: bool },
+    Number {
+        /// The id of the measurements' source.
+        device: u64,
+        /// The fragment and series within those measurements.
+        name: SeriesName,
+        /// Required to compute the increase in the first step.
+        needs_previous: bool,
+    },
     /// The history starts with the last change before the period.
-    Discrete { device: u64, name: String },
+    Discrete {
+        /// The id of the device that reports it.
+        device: u64,
+        /// The key of the on/off or text value within that device.
+        name: String,
+    },
 }
 
 enum ValueCursor {
@@ -43,6 +55,7 @@ struct BufferedCursor {
     is_last_page: bool,
 }
 
+/// Yields the entries of several values, oldest first. It can continue in another snapshot.
 pub struct HistoryReader {
     cursors: Vec<BufferedCursor>,
     /// The position of the next entry of each cursor that has one, with the cursor's index.

@@ -8,7 +8,9 @@ use crate::history::rows::MeasurementRef;
 /// An owned [`ValueName`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SeriesName {
+    /// The measurement's top-level field, such as `c8y_Temperature`.
     pub fragment: String,
+    /// The field within the fragment, such as `T`.
     pub series: String,
 }
 
@@ -37,6 +39,7 @@ impl SeriesName {
 pub struct SeriesSet(Vec<(SeriesName, usize)>);
 
 impl SeriesSet {
+    /// Adds `name` for the query's value at index `value`.
     pub fn insert(&mut self, name: SeriesName, value: usize) {
         let index = self.0.partition_point(|(other, _)| *other <= name);
         self.0.insert(index, (name, value));

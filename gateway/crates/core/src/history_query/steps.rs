@@ -23,6 +23,7 @@ enum StepLength {
     Months(i64),
 }
 
+/// The boundaries of a table's rows: a length, aligned to the calendar of a time zone.
 #[derive(Clone, Debug)]
 pub struct Steps {
     length: StepLength,
@@ -32,6 +33,7 @@ pub struct Steps {
 }
 
 impl Steps {
+    /// Reads a length such as `15m`, `1d` or `1mo`. The error is a message for the user.
     pub fn parse(text: &str, zone: &TimeZone) -> Result<Self, String> {
         let length = parse_length(text).ok_or_else(|| {
             format!(
@@ -43,6 +45,7 @@ impl Steps {
         Ok(Self { length, zone: zone.clone(), cached: 0..0 })
     }
 
+    /// The nominal length, for estimates: a day has 24 hours, and a month 30 days.
     pub fn typical_ms(&self) -> i64 {
         match self.length {
             StepLength::Milliseconds(length_ms) => length_ms,

@@ -10,17 +10,22 @@ use super::page::{EntryData, HistoryEntry};
 use super::reader::{HistoryReader, StoredValue};
 use super::steps::Steps;
 
+/// Why [`HistoryTable::advance`] has returned.
 pub enum TableEvent {
     /// A row for these times is complete. [`HistoryTable::cell`] returns its cells.
     Row(Range<i64>),
     /// A chunk of this value's device cannot be read. The table can continue without it.
     Damaged {
+        /// The index in the query.
         value: usize,
+        /// The time of the chunk's first measurement.
         first_ms: i64,
+        /// The time of its last one.
         last_ms: i64,
     },
     /// The deadline has passed. Continue with another snapshot.
     Paused,
+    /// There are no more rows.
     End,
 }
 
@@ -33,6 +38,7 @@ struct ValueCells {
     states: StateStep,
 }
 
+/// Produces the rows of a query one at a time, oldest first.
 pub struct HistoryTable {
     reader: HistoryReader,
     steps: Option<Steps>,
@@ -46,6 +52,7 @@ pub struct HistoryTable {
 }
 
 impl HistoryTable {
+    /// Without `steps`, there is a row for each time. On/off and text states are not extended beyond `now_ms`.
     pub fn new(values: Vec<StoredValue>, period: &Range<i64>, steps: Option<Steps>, now_ms: i64) -> Self {
         Self {
             values: values.iter().map(|_| ValueCells::default()).collect(),
@@ -58,6 +65,7 @@ impl HistoryTable {
         }
     }
 
+    /// Reads until a row is complete, a chunk is damaged, the history ends or `deadline` passes.
     pub fn advance(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<TableEvent, StoreError> {
         while self.reader.fill(snapshot, deadline)? {
             let next = self.reader.peek();

@@ -25,7 +25,9 @@ const MAX_SCANNED_PER_REQUEST: usize = 50_000;
 
 /// A row of `measurement_series`.
 pub struct SeriesEntry {
+    /// The measurement's top-level field, such as `c8y_Temperature`.
     pub fragment: String,
+    /// The field within the fragment, such as `T`.
     pub name: String,
     /// The id of a measurement that contains the series. Negative if that measurement was deleted.
     measurement_id: i64,

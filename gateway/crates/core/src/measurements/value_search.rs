@@ -20,24 +20,31 @@ const VALUE_BYTES: usize = 160;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ValueData {
+    /// From a measurement. An integer that fits into an `i64` keeps all its digits.
     Number(Number),
+    /// On, off or a text.
     Discrete(DiscreteValue),
 }
 
 /// The newest reading of one of a device's values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CurrentValue {
+    /// The measurement's top-level field. An on/off or text value has its name here and in `series`.
     pub fragment: String,
+    /// The field within the fragment.
     pub series: String,
+    /// The number or state that was reported.
     pub data: ValueData,
     /// Empty if the value has no unit.
     pub unit: String,
+    /// When it was measured, in ms since the epoch.
     pub time_ms: i64,
     /// Whether it comes from a retained state, and so may be much older than its time.
     pub is_retained: bool,
 }
 
 impl CurrentValue {
+    /// Returns `None` if the number is not finite. A long unit is truncated.
     pub fn from_reading(Reading { time_ms, value, .. }: &Reading<'_>) -> Option<Self> {
         let (data, unit) = data_and_unit(value)?;
         let ValueName { fragment, series } = value.name;
@@ -51,6 +58,7 @@ impl CurrentValue {
         })
     }
 
+    /// Uses `name` as both fragment and series.
     pub fn from_discrete(name: String, value: DiscreteValue, time_ms: i64) -> Self {
         Self {
             fragment: name.clone(),
@@ -62,6 +70,7 @@ impl CurrentValue {
         }
     }
 
+    /// The fragment and series, whose `Display` is what users see.
     pub fn name(&self) -> ValueName<'_> {
         ValueName { fragment: &self.fragment, series: &self.series }
     }
@@ -70,6 +79,7 @@ impl CurrentValue {
 /// The current values of a device.
 #[derive(Debug)]
 pub struct DeviceValues {
+    /// One entry for each value that has been found.
     pub values: Vec<CurrentValue>,
     /// False while the search has not reached some values.
     pub is_complete: bool,

@@ -18,10 +18,13 @@ pub const COMMAND_FRAGMENT: &str = "tidegate_Command";
 
 /// The sender of an operation, which is known to have the right to set values.
 pub enum Requester {
+    /// The name of a local user.
     User(String),
     /// The operation has waited in the cloud for `age_ms`, which counts towards its timeout.
     Uplink {
+        /// Identifies the uplink as the command's issuer.
         name: String,
+        /// The time since the cloud created the operation.
         age_ms: i64,
     },
 }
@@ -42,8 +45,10 @@ pub trait CommandExecutor: Send + Sync {
     /// `by` names the canceller.
     fn cancel<'a>(&'a self, ids: &'a [u64], by: &'a str) -> BoxFuture<'a, Result<bool, ApiError>>;
 
+    /// Whether an input can send commands to `device`.
     fn has_settable_values<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<bool, ApiError>>;
 
+    /// The tenant's commands that have not ended yet.
     fn pending_ids(&self, tenant: &Tenant) -> Vec<u64>;
 
     /// Ends a pending command of `device` with the device's answer.

@@ -25,8 +25,11 @@ pub(crate) const NAMES: ApiNames =
     ApiNames { singular: "operation", collection: "operationcollection", plural: "operations" };
 /// All statuses. New operations have the first.
 pub const STATUSES: [&str; 4] = [PENDING, "EXECUTING", SUCCESSFUL, FAILED];
+/// The status of an operation that its device has not started.
 pub const PENDING: &str = "PENDING";
+/// The status of an operation that was carried out.
 pub const SUCCESSFUL: &str = "SUCCESSFUL";
+/// The status of an operation that ended without success.
 pub const FAILED: &str = "FAILED";
 const PATH: &str = "/devicecontrol/operations/";
 /// Fields that the gateway sets on creation. Values from clients are ignored.

@@ -118,6 +118,7 @@ pub async fn cancel_command(app: &App, caller: &Caller, id: u64) -> Result<(), A
     Err(command_conflict("The command has already finished."))
 }
 
+/// The 409 response for a change that a command does not allow.
 pub fn command_conflict(message: &'static str) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, "command/Conflict", message)
 }
@@ -153,6 +154,7 @@ pub fn build_message(app: &App, caller: &Caller, operation: &Operation, action: 
     Operation::KIND.build_message(tenant, action, operation.device, operation.kind.clone(), time, body)
 }
 
+/// Adds the operation's row.
 pub fn insert_statement(tenant: &Tenant, operation: &Operation) -> Statement {
     Statement {
         sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -168,6 +170,7 @@ pub fn insert_statement(tenant: &Tenant, operation: &Operation) -> Statement {
     }
 }
 
+/// Overwrites the type, the status and the body in the operation's row.
 pub fn update_statement(after: &Operation) -> Statement {
     Statement {
         sql: "UPDATE operation SET type = ?, status = ?, body = ? WHERE id = ?",

@@ -32,6 +32,7 @@ impl From<SubscriptionError> for ApiError {
     }
 }
 
+/// Cumulocity's 404 response for a subscription.
 pub fn not_found() -> ApiError {
     ApiError::not_found("reliable-notification", "Finding subscription from database failed")
 }

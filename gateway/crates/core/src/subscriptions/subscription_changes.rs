@@ -27,8 +27,10 @@ pub enum SubscriptionError {
     /// A plugin could not be read or run.
     #[error(transparent)]
     Plugin(PluginLoadError),
+    /// The subscription does not exist, or was deleted meanwhile.
     #[error("There is no such subscription.")]
     NotFound,
+    /// No managed object has the id in `source`.
     #[error("There is no managed object '{0}'.")]
     UnknownSource(u64),
     /// The tenant was removed after the caller authenticated.
@@ -37,6 +39,7 @@ pub enum SubscriptionError {
     /// Another subscription has the same topic, context and source. The text is Cumulocity's.
     #[error("{0}")]
     Duplicate(String),
+    /// The update would change or move the plugin at this position, which has a canary.
     #[error(
         "A canary is running for the plugin at {0}, which the update would change or move. Promote or delete the \
          canary first."
@@ -44,7 +47,13 @@ pub enum SubscriptionError {
     CanaryRunning(PluginPosition),
     /// The caller adds how to ask for [`OrphanedState::Discard`].
     #[error("The update removes the processor '{plugin}', which has state such as open windows (sources: {sources}).")]
-    OrphanedState { plugin: String, sources: usize },
+    OrphanedState {
+        /// The name of the processor.
+        plugin: String,
+        /// How many sources have state in it.
+        sources: usize,
+    },
+    /// The commit failed.
     #[error(transparent)]
     Refused(#[from] WriteError),
 }

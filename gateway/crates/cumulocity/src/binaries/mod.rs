@@ -1,7 +1,7 @@
 //! Files in the inventory (`/inventory/binaries`) and attachments of events (`/event/events/{id}/binaries`).
 //!
 //! ```text
-//! request ─▶ upload.rs (multipart.rs) ─▶ core/blob_store.rs, chunk by chunk ─▶ commit that attaches the blob
+//! request ─▶ upload.rs (multipart.rs) ─▶ core's BlobStore, chunk by chunk ─▶ commit that attaches the blob
 //! ```
 
 mod download;

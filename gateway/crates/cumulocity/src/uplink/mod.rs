@@ -57,6 +57,7 @@ pub struct CumulocityUplinks {
 }
 
 impl CumulocityUplinks {
+    /// Keeps only a weak reference to `app`. `base_url` is the gateway's own URL.
     pub fn new(app: &Arc<App>, base_url: &str) -> Self {
         Self {
             app: Arc::downgrade(app),

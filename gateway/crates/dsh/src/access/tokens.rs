@@ -120,8 +120,9 @@ struct AdvertisedPorts {
 }
 
 impl TokenIssuer {
-    /// Uses the keys of [`tidegate_server::access::KeyKind::MessagingRest`] and [`tidegate_server::access::KeyKind::MessagingMqtt`].
-    /// Setting `clock` forward does not shorten the lifetime of a token.
+    /// Uses the keys of [`tidegate_server::access::KeyKind::MessagingRest`] and
+    /// [`tidegate_server::access::KeyKind::MessagingMqtt`]. Setting `clock` forward does not shorten the lifetime of a
+    /// token.
     #[must_use]
     pub(crate) fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {
         Self {

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Every gateway reads every partition, without a consumer group, and keeps its positions in its own database. The
-//! local half is `dsh::log::sqlite::replication`. Each partition has its own task, so a topic that cannot be written or
+//! local half is `log/sqlite/replication/`. Each partition has its own task, so a topic that cannot be written or
 //! read holds up no other.
 //!
 //! A stream has one topic for each *origin*, which is `dsh` or a tenant. `seq` is a record's sequence number in the

@@ -156,6 +156,7 @@ impl Topic {
         self.log().held.set_error(id, error);
     }
 
+    /// Why the held message `id` last failed, if that is known.
     pub fn held_error(&self, id: u64) -> Option<String> {
         self.log().held.error(id).map(str::to_owned)
     }

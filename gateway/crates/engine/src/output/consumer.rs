@@ -45,6 +45,7 @@ pub struct PushConsumer {
     pub created_ms: i64,
     /// The failures since the last successful delivery.
     pub status: PushStatus,
+    /// The messages that the endpoint has refused for good.
     pub dead_letters: Arc<DeadLetters>,
     /// Cancelled when the consumer is unsubscribed.
     pub(super) unsubscribed: CancellationToken,

@@ -34,9 +34,11 @@ pub(super) struct DeadLetterStore {
 
 /// A message that the endpoint has refused.
 pub struct DeadLetter {
+    /// Its id in the topic, which also identifies the entry.
     pub message_id: u64,
     /// The time of the latest refusal, in ms since the epoch.
     pub time_ms: i64,
+    /// Why it was last refused.
     pub error: String,
     /// The message as it was stored in its topic.
     pub frame: Bytes,
@@ -45,7 +47,9 @@ pub struct DeadLetter {
 /// The size of one consumer's list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadLetterTotals {
+    /// The number of entries.
     pub count: u64,
+    /// The total length of their frames.
     pub bytes: u64,
     /// How many entries the full list has dropped since it was last cleared.
     pub dropped: u64,
@@ -111,6 +115,7 @@ impl DeadLetterStore {
 }
 
 impl DeadLetters {
+    /// The current size of the list, without a query.
     pub fn totals(&self) -> DeadLetterTotals {
         let DeadLetterIndex { sizes, dropped } = &*self.index.lock();
         DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
@@ -185,6 +190,7 @@ impl DeadLetters {
         }
     }
 
+    /// Reads one entry from the database.
     pub async fn get(&self, message_id: u64) -> Result<Option<DeadLetter>, StoreError> {
         Ok(self.read_from(message_id, 1).await?.pop().filter(|entry| entry.message_id == message_id))
     }

@@ -30,6 +30,7 @@ const RETENTION: Duration = Duration::from_secs(15 * 60);
 /// An input, as long as its settings stay the same.
 #[derive(Clone)]
 pub struct InputRef {
+    /// For reporting which input is part of a loop.
     pub name: Arc<str>,
     /// The filter of the input's current settings. It is dropped when the input is changed or deleted.
     pub filter: Weak<str>,

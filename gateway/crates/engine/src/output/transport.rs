@@ -34,6 +34,7 @@ pub struct OutgoingMessage {
     pub headers: Vec<(Cow<'static, str>, String)>,
     /// The media type of the body.
     pub media_type: Cow<'static, str>,
+    /// The rendered content, without `headers`.
     pub body: Bytes,
     /// The topic, or the URL's path and query, if the target has placeholders.
     pub destination: Option<String>,
@@ -81,7 +82,9 @@ impl OutgoingMessage {
 /// The parts of a path such as `/edge/measurements/1001` that follow the tenant.
 #[derive(Clone, Copy)]
 pub struct NotificationPath<'a> {
+    /// The kind of object, such as `measurements`.
     pub api: &'a str,
+    /// The id of the device, such as `1001`.
     pub source: &'a str,
 }
 
@@ -106,6 +109,7 @@ pub struct DeliveryOptions {
     pub endpoint: PushEndpoint,
     /// Minimum delay after a failure.
     pub cooldown: Duration,
+    /// What happens to a message that the endpoint rejects.
     pub on_refusal: RefusalPolicy,
     /// Limit on messages in flight, besides the transport's own.
     pub max_in_flight: usize,

@@ -11,47 +11,73 @@ pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
 /// Reasons can quote plugins and devices.
 const MAX_REASON_CHARS: usize = 500;
 
+/// What a caller submits to create a command.
 #[derive(Clone, Debug)]
 pub struct CommandRequest {
+    /// What to set or publish.
     pub action: CommandAction,
     /// The default is the timeout that the decoder has declared, or else `commands.timeout_seconds`.
     pub timeout_ms: Option<i64>,
+    /// Who asks for it.
     pub origin: CommandIssuer,
     /// For the last off actions of a deleted rule, which nobody could retry.
     pub skips_rate_limit: bool,
 }
 
+/// What a command does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum CommandAction {
     /// Sets a value. A button takes `true`.
-    Set { device: u64, name: String, value: DeviceValue },
+    Set {
+        /// The id of the managed object.
+        device: u64,
+        /// Which of the device's values to change.
+        name: String,
+        /// What to change it to.
+        value: DeviceValue,
+    },
     /// Publishes on the gateway's broker.
-    Publish { topic: String, payload: String },
+    Publish {
+        /// Where to publish, without wildcards.
+        topic: String,
+        /// The text of the message.
+        payload: String,
+    },
 }
 
 /// Who asked for a command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum CommandIssuer {
+    /// The name of a local user.
     User(String),
+    /// The name of the uplink that relayed an operation from the cloud.
     Uplink(String),
     /// The rule gets `tag` back with the result.
     Rule {
+        /// Identifies the rule within its tenant.
         name: String,
+        /// Chosen by the rule, and not interpreted here.
         tag: String,
     },
 }
 
+/// Whether a command has ended, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CommandState {
+    /// It waits to be sent, or for its confirmation.
     Pending,
+    /// The device has reported the value, or has acknowledged the command.
     Confirmed,
     /// It was delivered, and no confirmation is expected.
     Sent,
+    /// It could not be delivered, was rejected, or was not confirmed in time.
     Failed,
+    /// A newer command for the same value has superseded it.
     Replaced,
+    /// It was withdrawn, or its device or tenant was deleted.
     Cancelled,
     /// It may have been sent before a restart or the end of a driver's connection, and must not be sent twice.
     Unknown,
@@ -210,12 +236,20 @@ pub fn delete_statements(mut ids: Vec<u64>) -> Vec<Statement> {
 /// The result of a rule's command. Each start reports it again, until the command is deleted from the outbox.
 #[derive(Clone, Debug)]
 pub struct RuleResult {
+    /// The owner of the rule.
     pub tenant: Tenant,
+    /// Identifies the command in the outbox.
     pub id: u64,
+    /// The name in [`CommandIssuer::Rule`].
     pub rule: String,
+    /// What the rule attached to the command.
     pub tag: String,
+    /// What the command was to do.
     pub action: CommandAction,
+    /// Whether the command must not be sent again, as for a button.
     pub at_most_once: bool,
+    /// How it ended.
     pub state: CommandState,
+    /// The explanation of `state`, if there is one.
     pub reason: Option<String>,
 }

@@ -22,12 +22,14 @@ use crate::registry::Inputs;
 /// A value that a device can set, and the input that sends its commands.
 #[derive(Clone)]
 pub struct CommandRoute {
+    /// The value's type, and how its commands are confirmed.
     pub settable: Settable,
     input: Arc<Input>,
     device: Arc<ServedDevice>,
 }
 
 impl CommandRoute {
+    /// Identifies the input that encodes and sends the commands.
     pub fn input_name(&self) -> &Arc<str> {
         &self.input.queue.name
     }
@@ -74,6 +76,7 @@ impl Inputs {
         self.find_routes(tenant, device, None).await
     }
 
+    /// Returns `None` if no input can set the value `name` of `device`.
     pub async fn command_route(
         &self,
         tenant: &Tenant,

@@ -21,7 +21,9 @@ const REFUSED_FRACTION: usize = 16;
 pub struct DiscoveryCounts {
     pub(crate) devices: usize,
     pub(crate) active: usize,
+    /// Entities that need an administrator's approval.
     pub waiting: usize,
+    /// Entities whose announcement was not accepted.
     pub refused: usize,
     pub(crate) unusable: usize,
 }

@@ -12,6 +12,7 @@ const TOPIC_BYTES: usize = 100;
 /// leaves the active entry alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryState {
+    /// It is accepted, and the input uses it.
     Active,
     /// It needs an administrator's approval.
     Waiting,
@@ -38,6 +39,7 @@ impl Announcer {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CatalogEntry {
+    /// What the decoder has read from the device's message.
     pub announcement: Announcement,
     /// `None` if it is unknown. If such an entry is active, an administrator has approved its topics.
     pub publisher: Option<Announcer>,

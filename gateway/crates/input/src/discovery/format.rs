@@ -25,8 +25,10 @@ pub enum DiscoveryFormat {
 }
 
 impl DiscoveryFormat {
+    /// Every variant, for trying each in turn.
     pub const ALL: [Self; 3] = [Self::HomeAssistant, Self::Tasmota, Self::Shelly];
 
+    /// How the field `discovery` spells it.
     pub fn name(self) -> &'static str {
         match self {
             Self::HomeAssistant => "homeassistant",

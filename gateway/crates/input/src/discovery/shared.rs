@@ -36,6 +36,7 @@ struct PendingAnnouncement {
 
 /// The discovery of one input.
 pub struct Discovery {
+    /// How the input's devices announce themselves.
     pub format: DiscoveryFormat,
     pub(super) catalog: RwLock<Catalog>,
     pub(super) budget: Arc<CatalogBudget>,
@@ -130,6 +131,7 @@ impl Discovery {
         StatefulEvent::Bound(message, bindings.into_iter().collect())
     }
 
+    /// The number of devices in the catalog, and of entities in each state.
     pub fn counts(&self) -> DiscoveryCounts {
         self.catalog.read().counts()
     }

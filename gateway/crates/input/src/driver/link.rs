@@ -14,13 +14,17 @@ use super::queries::DriverQueries;
 /// The counters start at 0 with the gateway.
 #[derive(Clone, Default)]
 pub struct DriverStatus {
+    /// Whether the link to the equipment is open.
     pub is_connected: bool,
     /// What the driver has reported on this connection.
     pub problems: Vec<String>,
+    /// How often that link has been opened.
     pub connections: u64,
     /// How often the driver has failed.
     pub restarts: u64,
+    /// Traffic to the equipment.
     pub sent_bytes: u64,
+    /// Traffic from the equipment.
     pub received_bytes: u64,
     /// How often a rate limit has delayed the driver.
     pub throttled: u64,

@@ -30,9 +30,11 @@ const NOT_CALLED: [&str; 2] = ["the plugin is in quarantine", "the plugin is una
 
 /// A held message as users see it.
 pub struct HeldMessage {
+    /// The key that groups it with the other messages of its device; see `sourceKey`.
     pub source: String,
     /// `None` if the message only waits behind another.
     pub error: Option<String>,
+    /// The topic and payload as they were received.
     pub message: RawMessage,
 }
 

@@ -55,17 +55,24 @@ pub enum AppendError {
     /// The input is full, and its `onFull` is `reject`.
     #[error("{0}")]
     Full(String),
+    /// The commit failed.
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
 /// The queue of one input.
 pub struct InputQueue {
+    /// Identifies the input's rows.
     pub id: u64,
+    /// The owner of the input.
     pub tenant: Tenant,
+    /// Identifies the input within the tenant.
     pub name: Arc<str>,
+    /// Probable mistakes, for the status.
     pub notices: InputNotices,
+    /// `None` unless the input has the field `discovery`.
     pub discovery: Option<Arc<Discovery>>,
+    /// What the input's driver, if any, shares with commands and the API.
     pub driver: DriverLink,
     /// Wakes the worker.
     pub(super) wakeup: Notify,

@@ -19,8 +19,11 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// What became of an input's held messages.
 #[derive(Clone, Copy, Default)]
 pub struct ReleaseOutcome {
+    /// How many succeeded this time.
     pub decoded: u64,
+    /// How many were discarded.
     pub dropped: u64,
+    /// How many remain.
     pub held: usize,
 }
 

@@ -76,6 +76,7 @@ impl SourceKind {
 
 /// Where the messages of an input come from.
 pub trait InputSource: SourceData {
+    /// Its entry in the list of kinds.
     fn kind(&self) -> &'static SourceKind;
 
     /// The `topic` of an input that has none. `None` makes it required.
@@ -177,6 +178,7 @@ pub trait InputSource: SourceData {
 
 /// `Clone` and `Serialize` for trait objects.
 pub trait SourceData: Any + Send + Sync {
+    /// Returns a boxed copy.
     fn clone_source(&self) -> Box<dyn InputSource>;
 
     /// All fields in the order of their declaration, including secrets.
@@ -243,13 +245,17 @@ impl SourceRequest<'_> {
 pub struct GeneratedSecret {
     /// Its name within the kind's field.
     pub field: &'static str,
+    /// In plain text.
     pub value: String,
 }
 
 /// Where a client finds an input.
 pub struct InputAddress<'a> {
+    /// The URL at which the client reaches the gateway.
     pub base_url: &'a str,
+    /// The owner of the input.
     pub tenant: &'a Tenant,
+    /// Identifies the input within the tenant.
     pub name: &'a str,
 }
 

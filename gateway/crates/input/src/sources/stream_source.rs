@@ -22,7 +22,9 @@ pub trait StreamSource: Send + Sync {
 pub struct StreamReadRequest<'a> {
     /// The name of the stream.
     pub stream: &'a str,
+    /// The input's owner, which must be allowed to read the stream.
     pub tenant: &'a Tenant,
+    /// Where the previous read ended.
     pub after: StreamPosition,
     /// The input's topic filter.
     pub filter: &'a str,
@@ -34,6 +36,7 @@ pub struct StreamReadRequest<'a> {
 
 /// The result of one read.
 pub struct StreamBatch {
+    /// The records that matched the filter, in order.
     pub messages: Vec<RawMessage>,
     /// The position after the last record that was read, even if it did not match.
     pub end: StreamPosition,
@@ -66,13 +69,16 @@ impl StreamPosition {
 /// Why an input cannot take messages from its stream.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamReadError {
+    /// No stream has this name any more.
     #[error("the stream was deleted; the input continues when a stream of that name is created")]
     Deleted,
     /// The tenant may not read the stream.
     #[error("{0}")]
     Forbidden(String),
+    /// Reading the stream's log failed.
     #[error("the stream cannot be read: {0}")]
     Store(#[from] StoreError),
+    /// The commit of the messages failed.
     #[error("the messages cannot be stored: {0}")]
     Write(#[from] WriteError),
 }

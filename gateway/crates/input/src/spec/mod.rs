@@ -98,10 +98,13 @@ pub struct InputSpec {
     #[serde(default)]
     pub(super) on_full: InputOnFull,
 
+    /// The kind of input, with its own fields.
     #[serde(skip, default = "default_source")]
     pub source: Box<dyn InputSource>,
+    /// Another version of the decoder, which is being tried on a share of the sources.
     #[serde(skip)]
     pub canary: Option<CanarySpec>,
+    /// Why the last canary was removed, if it failed.
     #[serde(skip)]
     pub rolled_back: Option<CanaryRollback>,
     /// With discovery, the user whose MQTT permissions limit the commands. `None` if the author had all rights.
@@ -171,6 +174,7 @@ impl InputSpec {
         if self.source.has_driver() { World::Driver } else { World::Decoder }
     }
 
+    /// Accepts 1 to 64 ASCII letters, digits, `-` and `_`.
     pub fn check_name(name: &str) -> Result<(), InvalidInput> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if name.is_empty() || name.len() > MAX_NAME_CHARS || !name.bytes().all(is_allowed) {
@@ -203,8 +207,11 @@ pub struct BuiltInSettings {
 /// An input's definition with its loaded plugins. It is replaced as a whole.
 #[derive(Clone)]
 pub struct ActiveInput {
+    /// The stored definition.
     pub spec: InputSpec,
+    /// The current version of `spec.decoder`, with its settings.
     pub decoder: PluginInstance,
+    /// The loaded form of `spec.canary`.
     pub canary: Option<Arc<ActiveCanary>>,
     /// `spec.topic`
     pub filter: Arc<str>,

@@ -26,6 +26,7 @@ const MAX_USERS: usize = 256;
 /// A notice with how often and where it occurred.
 #[derive(Clone)]
 pub struct InputNotice {
+    /// What was noticed.
     pub notice: Notice,
     /// How many messages it applied to.
     pub count: u64,

@@ -17,6 +17,7 @@ pub struct InputStatistics {
     pub queued: u64,
     /// Messages whose objects were stored.
     pub decoded: u64,
+    /// The results of decoding that were stored, such as measurements.
     pub objects: u64,
     /// Messages that failed. Retries do not count.
     pub faults: u64,
@@ -36,30 +37,39 @@ pub struct InputStatistics {
     pub is_shared_limit: bool,
     /// When a message last failed for the first time and was kept, in ms since the epoch.
     pub last_held_ms: Option<i64>,
+    /// The most recent message that failed.
     pub last_fault: Option<InputFault>,
     /// Why the source, such as another broker or equipment, cannot be read.
     pub connection_error: Option<String>,
     /// Why decoded objects cannot be stored. The input keeps trying.
     pub store_error: Option<String>,
+    /// Messages in the queue that are not decoded yet.
     pub waiting_messages: usize,
     /// How long the oldest waiting message has waited, if that is unusually long.
     pub behind_by: Option<Duration>,
+    /// Messages that have failed, or that wait behind a failed one or for the decoder.
     pub held_messages: usize,
     /// The held messages that have failed and block no others.
     pub set_aside_messages: usize,
     /// What waiting and held messages count towards the quota.
     pub bytes: u64,
+    /// How many sources the decoder keeps state for.
     pub sources_with_state: usize,
     /// Since the input was created.
     pub created_devices: u64,
+    /// `None` unless the input has the field `discovery`.
     pub discovery: Option<DiscoveryCounts>,
+    /// `None` unless the input has a driver.
     pub driver: Option<DriverStatus>,
 }
 
 /// A message that could not be decoded.
 #[derive(Clone)]
 pub struct InputFault {
+    /// When it failed, in ms since the epoch.
     pub time_ms: i64,
+    /// The error, for a user to read.
     pub reason: String,
+    /// The topic and payload as they were received.
     pub message: Arc<RawMessage>,
 }

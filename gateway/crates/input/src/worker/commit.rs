@@ -1,6 +1,6 @@
 //! Commits the results of a batch, and acknowledges those of its messages that have no raw row.
 //!
-//! While the pipeline runs filters and transforms, `fallback.rs` can still store the batch's messages raw. The
+//! While the pipeline runs filters and transforms, `queue/fallback.rs` can still store the batch's messages raw. The
 //! commit claims the messages only afterwards, when just the disk write remains. It also builds the statements that
 //! update the input's queue then, because they depend on which messages have a raw row. So no plugin has to run again
 //! after a fallback.

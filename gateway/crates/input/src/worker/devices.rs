@@ -87,7 +87,9 @@ pub(crate) fn described_device(
 /// A device that exists, or the index of one that a [`DevicePlan`] will create.
 #[derive(Clone, Copy)]
 pub enum PlannedDevice {
+    /// The id of its managed object.
     Existing(u64),
+    /// The index among the plan's new devices.
     New(usize),
 }
 
@@ -105,6 +107,7 @@ pub struct CreatedDevices {
 }
 
 impl CreatedDevices {
+    /// Starts at a stored total, without counts by client.
     pub fn new(total: u64) -> Self {
         Self { total, by_client: HashMap::new() }
     }
@@ -141,6 +144,7 @@ pub struct DevicePlan<'a> {
 }
 
 impl<'a> DevicePlan<'a> {
+    /// Starts an empty plan. `created_before` counts towards the input's limit on devices.
     pub fn new(app: &'a App, tenant: &'a Tenant, spec: &'a InputSpec, created_before: &'a CreatedDevices) -> Self {
         Self {
             app,

@@ -112,6 +112,7 @@ impl NgsiSubscription {
         self.changed.notify_one();
     }
 
+    /// Locks the outcome of the delivery attempts so far.
     pub fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
         self.status.lock()
     }

@@ -137,6 +137,7 @@ pub struct SubscriptionSpec {
     pub(crate) shows_changes: bool,
     /// How to include related entities, and to what depth.
     pub(crate) join: Option<(JoinMode, usize)>,
+    /// Where notifications are sent.
     pub endpoint: NotificationEndpoint,
 }
 

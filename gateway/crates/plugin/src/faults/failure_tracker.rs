@@ -6,8 +6,8 @@
 //! ends the quarantine.
 //!
 //! The errors that a decoder returns never count, and its input limits the time that crashes take
-//! (`input/scheduler.rs`). The built-in decoders bound their work, so that a hostile payload gives an error instead of
-//! a timeout.
+//! (`tidegate_input::worker::scheduler`). The built-in decoders bound their work, so that a hostile payload gives an
+//! error instead of a timeout.
 
 use std::hash::BuildHasher as _;
 use std::time::{Duration, Instant};

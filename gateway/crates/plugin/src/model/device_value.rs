@@ -70,6 +70,7 @@ impl DeviceValue {
         }
     }
 
+    /// Also parses a text. Returns `None` for on and off, and for anything that is not a finite number.
     pub fn as_number(&self) -> Option<f64> {
         let number = match self {
             Self::OnOff(_) => return None,

@@ -36,6 +36,7 @@ pub struct Calendar {
 }
 
 impl Calendar {
+    /// Fails for an unknown time zone, and for coordinates that are incomplete or out of range.
     pub fn new(settings: &SiteSettings) -> Result<Self, InvalidInput> {
         let zone = settings.time_zone.as_deref().map(time_zones::find).transpose();
         let zone = zone.map_err(|reason| InvalidInput::new("timeZone", reason))?;
@@ -49,6 +50,7 @@ impl Calendar {
         Ok(Self { zone, location })
     }
 
+    /// UTC if the site has set none.
     pub fn zone(&self) -> &TimeZone {
         static UTC: TimeZone = TimeZone::UTC;
         self.zone.as_ref().unwrap_or(&UTC)
@@ -63,6 +65,7 @@ impl Calendar {
         self.zone.is_some()
     }
 
+    /// Whether the site has coordinates, which sunrise and sunset need.
     pub fn has_location(&self) -> bool {
         self.location.is_some()
     }

@@ -33,9 +33,13 @@ pub(super) struct TimeBlocks {
     pub(super) is_complete: bool,
 }
 
+/// When a rule fired, and with which branch.
 pub struct FiringTime {
+    /// Milliseconds since the epoch.
     pub time_ms: i64,
+    /// Identifies the rule within its tenant.
     pub rule: Name,
+    /// Which list of actions ran.
     pub branch: Branch,
 }
 

@@ -10,8 +10,8 @@
 //! - A *step* is one commit: its cause, the rules' states and timers, the record of the firings, and their actions.
 //!   Only a device that an action needs is created before. A step that changes no stored state writes nothing.
 //! - The tenant's lock is released when a step is queued, so concurrent steps share flushes. They form a
-//!   [`CommitChain`](tidegate_engine::writer::CommitChain): if one fails, so do those behind it, and the next step loads
-//!   the committed states again, as after a restart.
+//!   [`CommitChain`](tidegate_engine::writer::CommitChain): if one fails, so do those behind it, and the next step
+//!   loads the committed states again, as after a restart.
 //! - Values that no rule uses never wait for that lock (`watched.rs`).
 //! - The order of locks is: edits, steps, objects. The subscription lock is taken only outside a step.
 //! - An action that cannot be done is recorded in its firing, and fails neither the step nor the reading.

@@ -170,14 +170,17 @@ impl Rules {
         self.committed(tenant).active().cloned().collect()
     }
 
+    /// The committed definition of one rule.
     pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<RuleSpec>> {
         Some(self.committed(tenant).definitions.get(name)?.spec.clone())
     }
 
+    /// The tenant's time zone and location, as the user wrote them.
     pub fn site_settings(&self, tenant: &Tenant) -> SiteSettings {
         self.committed(tenant).settings.clone()
     }
 
+    /// The validated form of the tenant's site settings.
     pub fn calendar(&self, tenant: &Tenant) -> Calendar {
         self.committed(tenant).calendar.clone()
     }
@@ -206,6 +209,7 @@ impl Rules {
         self.for_edit(&principal.tenant).await?.edit_rules(puts, deletes).await
     }
 
+    /// Validates and stores the time zone and location, which the tenant's rules then use.
     pub async fn set_site_settings(&self, tenant: &Tenant, settings: SiteSettings) -> Result<(), ApiError> {
         self.for_edit(tenant).await?.edit_settings(settings).await
     }

@@ -18,7 +18,9 @@ const MAX_TEXT_CHARS: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Branch {
+    /// Runs when the rule fires, unless `when` is false.
     Then,
+    /// Runs when the rule clears, or fires while `when` is false.
     Else,
 }
 
@@ -51,19 +53,25 @@ pub(crate) enum ActionKind {
 pub enum Write<'a> {
     /// The value is given if it is a constant.
     Set(&'a ValueRef, Option<&'a DeviceValue>),
+    /// Records a reading of this value, without sending a command.
     Store(&'a ValueRef),
     /// A topic filter.
     Publish(String),
+    /// Raises an alarm, which clears with the rule.
     Alarm,
+    /// Creates an event.
     Event,
 }
 
+/// One validated step of a rule's `then` or `else`, or one that its plugin can choose.
 #[derive(Debug)]
 pub struct Action {
     /// Such as `then[0]` or `actions.heat`.
     pub(crate) path: String,
+    /// The list that it belongs to.
     pub branch: Branch,
     pub(crate) kind: ActionKind,
+    /// The delay between the firing and the action.
     pub after_ms: Option<i64>,
     pub(crate) timeout_ms: Option<i64>,
     /// Whether the branch has an earlier command for the same target, and no later one: the "off" of an off delay.

@@ -18,6 +18,7 @@ use super::values::{Name, ValueRef};
 /// Rules of which each triggers the next, and the last the first.
 #[derive(Debug)]
 pub struct RuleLoop {
+    /// In the order in which they trigger each other.
     pub rules: Vec<Name>,
 }
 

@@ -27,8 +27,11 @@ pub fn check_name(name: &str) -> Result<(), InvalidInput> {
 /// See [`RuleSpec`] for the meaning of the fields.
 #[derive(Debug)]
 pub struct Rule {
+    /// Unique within the tenant.
     pub name: Name,
+    /// Whether the rule runs.
     pub enabled: bool,
+    /// Decides in place of `when`, `then` and `else`.
     pub plugin: Option<PluginRef>,
     /// Tells whether a stored state comes from this definition.
     pub(crate) fingerprint: u32,
@@ -38,6 +41,7 @@ pub struct Rule {
     pub(crate) trigger: Trigger,
     /// Indexes into the expressions.
     pub(crate) when: Option<usize>,
+    /// The index of the expression that clears the rule.
     pub until: Option<usize>,
     /// Whether the expressions also take the hour and the weekday.
     pub(crate) reads_clock: bool,
@@ -52,11 +56,13 @@ pub struct Rule {
     pub(crate) cooldown_ms: Option<i64>,
     pub(crate) repeat_ms: Option<i64>,
     pub(crate) override_ms: Option<i64>,
+    /// Those of both branches.
     pub actions: Vec<Action>,
     expressions: Vec<(String, Expression)>,
 }
 
 impl Rule {
+    /// Validates `spec`. The expressions are not evaluated yet.
     pub fn new(name: &str, spec: &RuleSpec) -> Result<Self, InvalidInput> {
         check_name(name)?;
         let sources = ValueSource::parse_all(spec)?;
@@ -140,6 +146,7 @@ impl Rule {
         values
     }
 
+    /// The values that its `set` actions send commands to.
     pub fn set_targets(&self) -> impl Iterator<Item = &ValueRef> {
         self.actions.iter().filter_map(Action::set_target)
     }
@@ -163,6 +170,7 @@ impl Rule {
         self.device.as_deref() == Some(WILDCARD)
     }
 
+    /// Whether its schedule depends on sunrise or sunset.
     pub fn needs_location(&self) -> bool {
         matches!(&self.trigger, Trigger::Schedule(schedule) if schedule.needs_location())
     }
@@ -171,6 +179,7 @@ impl Rule {
         self.reads_clock || matches!(self.trigger, Trigger::Schedule(_))
     }
 
+    /// Whether it depends on the site's time zone: through a schedule, the hour or weekday, or a daily value.
     pub fn uses_local_time(&self) -> bool {
         self.needs_clock() || self.sources.iter().any(ValueSource::is_daily)
     }

@@ -34,8 +34,10 @@ const MAX_NAME_BYTES: usize = 512;
 /// A value of a device.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ValueRef {
+    /// An address, or `*` for the device of the rule's instance.
     #[serde(with = "name_as_text")]
     pub device: Name,
+    /// The name within that device.
     #[serde(with = "name_as_text")]
     pub value: Name,
 }
@@ -60,6 +62,7 @@ impl ValueRef {
         Ok(Self::new(device, value))
     }
 
+    /// Whether the device is `*`, and so differs for each instance of the rule.
     pub fn is_wildcard(&self) -> bool {
         &*self.device == WILDCARD
     }

@@ -57,16 +57,21 @@ impl Default for TrialPermits {
 }
 
 impl TrialPermits {
+    /// Fails at once, without waiting, if too many trials are running.
     pub fn acquire(&self, tenant: &Tenant) -> Result<KeyedPermit<'_, Tenant>, Problem> {
         self.0.try_acquire(tenant).ok_or_else(|| Problem::unavailable("Another rule is being tried. Try again later."))
     }
 }
 
+/// The rule to try, and the data to try it on.
 pub struct RuleTrialRequest<'a> {
+    /// It need not be stored.
     pub rule: Rule,
+    /// The time zone and location for schedules and local times.
     pub calendar: Calendar,
     /// Like `to`, a time, or a duration before now or before the end of `csv`.
     pub from: Option<Cow<'a, str>>,
+    /// The end of the period. The default is now, or the end of `csv`.
     pub to: Option<Cow<'a, str>>,
     /// Replaces the stored history.
     pub csv: Option<Cow<'a, str>>,
@@ -109,6 +114,7 @@ pub struct Trial {
 }
 
 impl Trial {
+    /// Opens the history or parses the CSV text, and loads the rule's plugin, if any.
     pub async fn prepare(app: &App, tenant: &Tenant, request: RuleTrialRequest<'_>) -> Result<Self, ApiError> {
         let source = request.open_source(app, tenant).await?;
         let RuleTrialRequest { rule, calendar, .. } = request;

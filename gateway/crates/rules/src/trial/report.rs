@@ -19,6 +19,7 @@ const MAX_READ_SERIES: usize = 12;
 const MAX_WRITTEN_SERIES: usize = 4;
 const ACTIVITY_BUCKETS: i64 = 500;
 
+/// Collects the firings, charts and faults of a trial.
 pub struct RuleTrialReport {
     period: Period,
     zone_name: String,
@@ -34,6 +35,7 @@ pub struct RuleTrialReport {
     written_series: BTreeMap<ValueRef, ChartSeries>,
     fault_counts: BTreeMap<&'static str, u64>,
     first_problem: Option<String>,
+    /// For the user: why the result may not be what they expect.
     pub warnings: Vec<String>,
 }
 

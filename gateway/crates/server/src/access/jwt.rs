@@ -62,6 +62,7 @@ impl JwtCodec {
         Self { has_typ_header: true, max_bytes, ..Self::new(key) }
     }
 
+    /// Returns a token with these claims, in the compact form.
     pub fn sign(&self, claims: &impl Serialize) -> String {
         let mut header = Header::new(Algorithm::HS256);
         if !self.has_typ_header {

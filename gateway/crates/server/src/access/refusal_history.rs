@@ -15,6 +15,7 @@ pub const REPEATED_REFUSALS: u64 = 3;
 /// How a client tried to log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginProtocol {
+    /// A request with or without TLS.
     Http,
     /// The WebSocket of a consumer.
     WebSocket,
@@ -25,13 +26,19 @@ pub enum LoginProtocol {
 /// Why a login was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginFailure {
+    /// The user exists, but the credentials were not accepted.
     WrongPassword,
+    /// The client named a user that does not exist.
     UnknownUser,
+    /// The client did not try to authenticate.
     NoCredentials,
     /// The key of an API client, or the secret of a webhook.
     WrongKey,
+    /// The token was rejected for a reason other than its age.
     InvalidToken,
+    /// The token's lifetime has ended.
     ExpiredToken,
+    /// The client's TLS certificate was not accepted.
     Certificate,
     /// The client did not get as far as a valid CONNECT.
     Protocol,
@@ -42,20 +49,26 @@ pub enum LoginFailure {
 /// What the refusals of a group have in common.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusalKey {
+    /// How the clients tried to log in.
     pub protocol: LoginProtocol,
+    /// Where the attempts came from.
     pub address: IpAddr,
     /// `None` if the client did not name an existing tenant.
     pub tenant: Option<Tenant>,
     /// The user name, as far as it is safe to show.
     pub user: Option<String>,
+    /// Why they were refused.
     pub failure: LoginFailure,
 }
 
 /// The refusals with one key.
 #[derive(Clone, Debug)]
 pub struct RefusalGroup {
+    /// The address, user and cause that they share.
     pub key: RefusalKey,
+    /// The number of attempts, by all clients in the group.
     pub count: u64,
+    /// When the last attempt was refused.
     pub latest_at: Instant,
     /// The time between the last two refusals.
     pub interval: Duration,
@@ -88,6 +101,7 @@ pub(crate) struct AcceptedLogin<'a> {
 pub struct RefusalHistory(Vec<RefusalGroup>);
 
 impl RefusalHistory {
+    /// Counts an attempt in the group of `key`. A new group may evict an old one.
     pub fn record_refusal(&mut self, key: RefusalKey, client_id: String, explanation: String, now: Instant) {
         let mut group = match self.0.iter().position(|group| group.key == key) {
             Some(index) => self.0.remove(index),

@@ -26,6 +26,7 @@ const MAX_HOST_BYTES: usize = 261;
 /// The authenticated user of a request, and the URL at which that client reaches the gateway.
 #[derive(Clone)]
 pub struct Caller {
+    /// The user's tenant, name and roles.
     pub principal: Principal,
     /// The prefix of `self` links.
     pub base_url: String,

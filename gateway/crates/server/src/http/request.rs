@@ -26,6 +26,7 @@ use super::shared_state::{HandlerState, SharedState};
 /// The maximum size of a request body.
 #[derive(Clone, Copy)]
 pub struct BodyLimit {
+    /// The largest size that is still accepted.
     pub bytes: usize,
     /// The setting that controls the limit, if any, for the error message.
     pub setting: Option<&'static str>,

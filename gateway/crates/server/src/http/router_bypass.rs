@@ -23,6 +23,7 @@ pub struct FastRoute {
 }
 
 impl FastRoute {
+    /// `handler` and `state` must be those that the router has for `path`.
     pub fn post<T, S: Clone + Send + Sync + 'static>(
         path: &'static str,
         handler: impl Handler<T, S, Future = BoxFuture<'static, Response>>,
@@ -35,7 +36,9 @@ impl FastRoute {
 /// The router and its fast routes. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpHandlers {
+    /// Serves every request that no fast route matches.
     pub router: Router,
+    /// Tried before the router.
     pub fast_routes: Arc<[FastRoute]>,
 }
 

@@ -20,6 +20,7 @@ pub struct HttpRoute<S> {
     methods: MethodRouter<S>,
 }
 
+/// Creates one table entry. `allowed` lists `methods` as an `Allow` header does.
 pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &'static str, methods: MethodRouter<S>) -> HttpRoute<S> {
     HttpRoute { path: path.into(), allowed, methods }
 }

@@ -13,9 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 /// A message for the gateway to publish. It is never retained.
 pub struct Outbound {
+    /// Where to publish it, without wildcards.
     pub topic: String,
+    /// The bytes that subscribers receive.
     pub payload: Bytes,
+    /// From this time on, it is no longer sent.
     pub deadline: Instant,
+    /// Forbids sending it again after a lost connection.
     pub at_most_once: bool,
 }
 
@@ -23,6 +27,7 @@ pub struct Outbound {
 #[derive(Debug)]
 pub struct Ticket {
     deadline: Instant,
+    /// Forbids sending the message again after a lost connection.
     pub at_most_once: bool,
     clock: Clock,
     sent_ms: Arc<OnceLock<i64>>,
@@ -30,10 +35,12 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    /// Takes the conditions from `message`.
     pub fn new(message: &Outbound, clock: &Clock) -> Arc<Self> {
         Self::with_deadline(message.deadline, message.at_most_once, clock)
     }
 
+    /// For a command that is not published as an [`Outbound`], such as one for a driver.
     pub fn with_deadline(deadline: Instant, at_most_once: bool, clock: &Clock) -> Arc<Self> {
         Arc::new(Self {
             deadline,
@@ -44,6 +51,7 @@ impl Ticket {
         })
     }
 
+    /// Whether it is too late to send the message.
     pub fn is_expired(&self) -> bool {
         Instant::now() >= self.deadline
     }

@@ -1,7 +1,7 @@
 //! Records the chunks that could not be decoded, for the log, the metrics and `tidegate status`.
 //!
-//! Unlike a damaged page (`read_faults.rs`), a damaged chunk affects no other data. So it neither fails the readiness
-//! check nor starts a recovery. The list is global, since a process has one database.
+//! Unlike a damaged page (`reads/read_faults.rs`), a damaged chunk affects no other data. So it neither fails the
+//! readiness check nor starts a recovery. The list is global, since a process has one database.
 
 use std::fmt;
 use std::sync::LazyLock;

@@ -176,10 +176,12 @@ pub struct CompensatedSum {
 }
 
 impl CompensatedSum {
+    /// Starts a sum with one term.
     pub fn new(first: f64) -> Self {
         Self { rounded: first, error: 0.0 }
     }
 
+    /// Includes `term`, and keeps what rounding would lose.
     pub fn add(&mut self, term: f64) {
         let (large, small) = if self.rounded.abs() >= term.abs() { (self.rounded, term) } else { (term, self.rounded) };
         self.rounded = large + small;
@@ -194,6 +196,7 @@ impl CompensatedSum {
         self.error += other.error;
     }
 
+    /// The sum, corrected by the accumulated error.
     pub fn total(self) -> f64 {
         self.rounded + self.error
     }

@@ -39,6 +39,7 @@ pub fn insert(tenant: &str, source: u64, chunk: EncodedChunk) -> Statement {
     }
 }
 
+/// The statement that removes one chunk's row.
 pub fn delete(chunk_id: i64) -> Statement {
     Statement { sql: "DELETE FROM measurement_chunk WHERE id = ?", values: vec![Value::Int(chunk_id)] }
 }

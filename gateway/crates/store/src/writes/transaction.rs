@@ -98,7 +98,7 @@ pub struct MessageRow {
     pub held: Option<String>,
 }
 
-/// A consumer's position in its topic; see `consumer::Cursor`.
+/// A consumer's position in its topic; see `tidegate_engine::consumer::Cursor`.
 #[derive(Clone, Debug)]
 pub struct CursorRow {
     /// Row id of the consumer.

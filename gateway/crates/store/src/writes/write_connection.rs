@@ -148,7 +148,7 @@ impl WriteConnection {
             disk_failure: None,
         };
         writer.apply_size_limit().await?;
-        // The writes made at startup must not depend on the WAL; see `unclean_stop.rs`. On a full disk that is
+        // The writes made at startup must not depend on the WAL; see `wal/unclean_stop.rs`. On a full disk that is
         // unavoidable, so other errors are ignored.
         if let Err(error @ StoreError::DiskFailed(_)) = writer.checkpoint_now() {
             return Err(error);
@@ -382,7 +382,7 @@ impl WriteConnection {
         self.disk_failure.clone().map(StoreError::DiskFailed)
     }
 
-    /// Moves measurements into the index by source while too many are pending; see `measurement_index.rs`.
+    /// Moves measurements into the index by source while too many are pending; see `measurements/index.rs`.
     pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
         while self.indexer.needs_move() {
             fault_points::point("place");

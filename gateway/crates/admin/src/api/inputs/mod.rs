@@ -1,4 +1,4 @@
-//! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `admin::plugins` has the routes for explain and canaries.
+//! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `api::plugins` has the routes for explain and canaries.
 
 pub mod discovery;
 pub(crate) mod drivers;

@@ -1,7 +1,7 @@
 //! Parses sample messages for plugin trials, and renders the results as JSON.
 //!
 //! ```text
-//! JSON ─▶ Message ─▶ plugin::Trials ─▶ TrialOutcome ─▶ JSON
+//! JSON ─▶ Message ─▶ TrialRunner ─▶ TrialOutcome ─▶ JSON
 //! ```
 
 use std::borrow::Cow;

@@ -15,11 +15,34 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum CompactionProgress {
+    /// The job has not taken the request yet.
     Waiting,
-    Sealing { sealed: u64 },
-    Shrinking { sealed: u64 },
-    Done { sealed: u64, unsealable: u64, bytes_before: u64, bytes_after: u64 },
-    Failed { message: String },
+    /// Measurements are being moved from rows into chunks.
+    Sealing {
+        /// The measurements sealed so far.
+        sealed: u64,
+    },
+    /// Free pages are being returned to the file system.
+    Shrinking {
+        /// The measurements that this compaction has sealed.
+        sealed: u64,
+    },
+    /// The compaction has succeeded.
+    Done {
+        /// The measurements that this compaction has sealed.
+        sealed: u64,
+        /// The measurements that cannot be stored in a chunk, and remain rows.
+        unsealable: u64,
+        /// The size of the database at the start.
+        bytes_before: u64,
+        /// The size of the database at the end.
+        bytes_after: u64,
+    },
+    /// The compaction has stopped early. What it has sealed stays sealed.
+    Failed {
+        /// The reason, for an operator to read.
+        message: String,
+    },
 }
 
 impl CompactionProgress {

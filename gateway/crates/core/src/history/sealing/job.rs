@@ -26,6 +26,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The background task that moves measurements from rows into compressed chunks.
 pub struct SealingJob {
     history: History,
     space: SpaceGauge,
@@ -39,6 +40,7 @@ pub struct SealingJob {
 }
 
 impl SealingJob {
+    /// Prepares the task. Nothing happens until [`Self::run`].
     pub fn new(history: History, readers: SqlitePool, config: &StoreConfig, clock: Clock) -> Self {
         Self {
             history,

@@ -1,5 +1,5 @@
 //! The format `cumulocity`, and the interface to the uplink that makes its requests. The uplink needs the inventory and
-//! operations, which are above this module.
+//! operations, which are in a higher crate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,7 +109,9 @@ pub struct UplinkOptions {
     pub gateway_id: String,
     /// The user in the cloud, such as `t123/box1`.
     pub user: String,
+    /// How often to ask the cloud for pending operations.
     pub operation_poll_interval: Duration,
+    /// Whether operations from the cloud may set the values of devices.
     pub sets_values: bool,
 }
 
@@ -121,6 +123,7 @@ pub struct UplinkSpec {
     pub tenant: Tenant,
     /// The URL of the cloud tenant, without a final slash.
     pub base_url: String,
+    /// The gateway's identity in the cloud, and how it handles operations.
     pub options: UplinkOptions,
     /// Adds the credentials and the consumer's headers to each request.
     pub client: EndpointClient,

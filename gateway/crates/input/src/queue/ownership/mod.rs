@@ -1,4 +1,4 @@
-//! Decides whether the worker commits a waiting message's results, or `fallback.rs` first stores it raw. These
+//! Decides whether the worker commits a waiting message's results, or `queue/fallback.rs` first stores it raw. These
 //! functions run under the queue's lock.
 
 use std::collections::HashSet;

@@ -248,6 +248,7 @@ impl Account {
         Self::from_row(UserRow { tenant: tenant.clone(), name, hash, roles: Roles::NONE, is_mqtt_only: true })
     }
 
+    /// Validates `row`, and gives it an empty profile.
     pub fn from_row(row: UserRow) -> Result<Self, InvalidInput> {
         if matches!(row.name.as_str(), "." | "..") {
             return Err(InvalidInput::new("userName", "must not be '.' or '..'"));

@@ -23,6 +23,7 @@ static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(1
 pub enum ConnectionOwner {
     /// The clients at this address that have not logged in.
     Address(IpAddr),
+    /// The clients that have logged in with this user name.
     User(Tenant, Arc<str>),
     /// The clients with a consumer token for this topic.
     Consumers(Tenant, Arc<str>),
@@ -31,6 +32,7 @@ pub enum ConnectionOwner {
 }
 
 impl ConnectionOwner {
+    /// `None` for addresses and API clients, which belong to no tenant.
     pub fn tenant(&self) -> Option<&Tenant> {
         match self {
             Self::User(tenant, _) | Self::Consumers(tenant, _) => Some(tenant),
@@ -53,9 +55,13 @@ impl fmt::Display for ConnectionOwner {
 /// The limit at which a connection was closed or refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionLimit {
+    /// The number of clients on a listener, `limits.connections`.
     Connections,
+    /// The share of `mqtt.memory_bytes` for unfinished packets.
     PacketMemory,
+    /// `limits.unsent_bytes`, for unread messages and other buffers.
     BufferMemory,
+    /// `limits.request_seconds`, for an unfinished packet that makes no progress.
     StalledPacket,
 }
 
@@ -70,6 +76,7 @@ impl ConnectionLimit {
         }
     }
 
+    /// A clause that explains the limit to an operator, and names its setting.
     pub fn description(self) -> &'static str {
         match self {
             Self::Connections => "the listener has reached limits.connections",
@@ -83,9 +90,13 @@ impl ConnectionLimit {
 /// The connections that one owner has lost at one limit.
 #[derive(Clone, Debug)]
 pub struct Offender {
+    /// Whose connections they were.
     pub owner: ConnectionOwner,
+    /// Why they were closed or refused.
     pub limit: ConnectionLimit,
+    /// The number of lost connections.
     pub count: u64,
+    /// When the last one was lost.
     pub latest_at: Instant,
 }
 

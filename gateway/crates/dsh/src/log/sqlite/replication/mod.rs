@@ -1,4 +1,4 @@
-//! The local half of a stream that is backed by Kafka. `dsh::kafka` is the half that talks to the cluster.
+//! The local half of a stream that is backed by Kafka. [`crate::kafka`] is the half that talks to the cluster.
 //!
 //! The log stays the only source for subscribers and readers. Local records are also copied to the spool, and records
 //! of other writers are imported into the log.
@@ -12,7 +12,7 @@
 //! |---|---|---|
 //! | `kafka_run` | opening of a stream | the id that marks the run's records in Kafka (`runs.rs`) |
 //! | `kafka_spool` | partition and commit | local records that Kafka may not have yet (`spool.rs`) |
-//! | `kafka_position` | Kafka partition | progress, encoded by `dsh::kafka` |
+//! | `kafka_position` | Kafka partition | progress, encoded by [`crate::kafka`] |
 //! | `kafka_deletion` | deleted key | when its latest value was deleted (`versions.rs`) |
 //! | `stream_superseded` | record | an imported record that lost against the latest value, until the next checkpoint |
 //!
