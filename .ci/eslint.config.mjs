@@ -4,7 +4,7 @@ import globals from "globals";
 export default [
   js.configs.recommended,
   { files: ["gateway/**"], languageOptions: { globals: globals.browser } },
-  // The gateway serves these modules without indentation; see gateway/src/admin/console/bundle.rs.
+  // The gateway serves these modules without indentation; see gateway/crates/admin/src/console/bundle.rs.
   {
     files: ["gateway/console/**"],
     ignores: ["**/workbench/starters.js"],

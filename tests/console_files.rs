@@ -36,7 +36,7 @@ fn embedded_list_matches_the_folder() {
     let source = fs::read_to_string(folder().join("../src/admin/console/files.rs")).unwrap();
     let lines = source.lines().skip_while(|line| *line != "embedded! {").skip(1).take_while(|line| *line != "}");
     let listed: Vec<_> = lines.map(|line| line.trim_matches([' ', '"', ','])).collect();
-    assert_eq!(listed, files(), "update the sorted list in gateway/src/admin/console/files.rs");
+    assert_eq!(listed, files(), "update the sorted list in gateway/crates/admin/src/console/files.rs");
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
             "js" => "text/javascript; charset=utf-8",
             "css" => "text/css; charset=utf-8",
             "svg" => "image/svg+xml",
-            _ => panic!("add the type of {path} here and in gateway/src/admin/console.rs"),
+            _ => panic!("add the type of {path} here and in gateway/crates/admin/src/console/mod.rs"),
         };
         for (name, value) in [
             ("content-type", content_type),

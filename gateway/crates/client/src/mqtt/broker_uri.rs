@@ -25,6 +25,7 @@ const MAX_AZURE_DEVICE_ID_BYTES: usize = 128;
 /// The MQTT version to use with a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("x-error" = "must be mqtt3.1.1 or mqtt5.0"))]
+#[allow(missing_docs, reason = "comments on the variants would turn the schema's `enum` into a `oneOf`")]
 pub enum BrokerProtocolVersion {
     #[serde(rename = "mqtt3.1.1")]
     V3,
