@@ -247,7 +247,8 @@ impl Store {
         let long_reads =
             LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), config.cache_bytes / 8);
         let readers = pool_options(MAX_SHORT_READERS).connect_lazy_with(read_options);
-        let writer = WriteConnection::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
+        let writer =
+            WriteConnection::new(connection, dir.to_owned(), config, readers.clone(), long_reads.clone()).await?;
         reads::read_faults::reset();
         Ok(Self { writer, readers, long_reads, data_loss })
     }
@@ -320,6 +321,11 @@ fn connect_options(file: &Path) -> SqliteConnectOptions {
 fn pool_options(max_connections: u32) -> SqlitePoolOptions {
     // A connection to a file cannot break while it is idle, and the test would cost each query two thread switches.
     SqlitePoolOptions::new().max_connections(max_connections).test_before_acquire(false)
+}
+
+/// Whether a connection of `pool` is checked out.
+fn is_in_use(pool: &SqlitePool) -> bool {
+    pool.size() as usize > pool.num_idle()
 }
 
 /// The write-ahead log in the data directory `dir`. Every commit modifies this file.

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::read_timer::ReadLimit;
 use super::snapshot::{ReadJob, ReadLength, Snapshot, SnapshotPool};
-use crate::{StoreError, pool_options};
+use crate::{StoreError, is_in_use, pool_options};
 
 /// Concurrent long reads per pool. Further ones are queued.
 const MAX_CONNECTIONS: u32 = 2;
@@ -132,6 +132,11 @@ impl LongReads {
     /// While set, all but the shortest reads are interrupted.
     pub(crate) fn set_wal_pressure(&self, has_pressure: bool) {
         self.limit.wal_pressure.store(has_pressure, Ordering::Relaxed);
+    }
+
+    /// Whether any read is running.
+    pub(crate) fn is_in_use(&self) -> bool {
+        is_in_use(&self.pool) || is_in_use(&self.step_pool) || self.snapshots.is_in_use()
     }
 
     /// The database file.

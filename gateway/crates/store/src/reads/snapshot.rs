@@ -27,6 +27,8 @@ pub struct Snapshot {
     connection: Connection,
     timer: ReadTimer,
     abandoned: CancellationToken,
+    /// See [`SnapshotPool::open_snapshots`].
+    _open: Arc<()>,
 }
 
 impl Snapshot {
@@ -63,6 +65,8 @@ pub(crate) struct SnapshotPool {
     limit: ReadLimit,
     long_reads: Arc<Semaphore>,
     steps: Arc<Semaphore>,
+    /// Each open snapshot holds a clone.
+    open_snapshots: Arc<()>,
     /// `None` once the pool is closed.
     idle: Mutex<Option<Vec<Connection>>>,
 }
@@ -75,6 +79,7 @@ impl SnapshotPool {
             limit,
             long_reads: Arc::new(Semaphore::new(MAX_LONG_READS as usize)),
             steps: Arc::new(Semaphore::new(MAX_STEPS as usize)),
+            open_snapshots: Arc::new(()),
             idle: Mutex::new(Some(Vec::new())),
         }
     }
@@ -112,7 +117,7 @@ impl SnapshotPool {
         let idle = self.idle.lock().as_mut().ok_or(sqlx::Error::PoolClosed)?.pop();
         let connection = idle.map_or_else(|| self.connect(), Ok)?;
         connection.prepare_cached("BEGIN")?.execute([])?;
-        Ok(Snapshot { connection, timer: self.limit.start(), abandoned })
+        Ok(Snapshot { connection, timer: self.limit.start(), abandoned, _open: self.open_snapshots.clone() })
     }
 
     /// Ends the transaction, and keeps the connection if that succeeds.
@@ -122,6 +127,10 @@ impl SnapshotPool {
         if has_ended && let Some(idle) = self.idle.lock().as_mut() {
             idle.push(connection);
         }
+    }
+
+    pub(crate) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.open_snapshots) > 1
     }
 
     fn connect(&self) -> rusqlite::Result<Connection> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sqlx::sqlite::SqliteConnection;
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqlitePool};
 use tidegate_base::config;
 use tidegate_base::config::Durability;
 use tidegate_base::process::fault_points;
@@ -23,7 +23,9 @@ use crate::measurements::watch::MeasurementWatch;
 use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
 use crate::wal::format::FRAME_BYTES;
 use crate::wal::unclean_stop::CLEAR_RUNNING;
-use crate::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path};
+use crate::{
+    BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, is_in_use, wal_path,
+};
 
 /// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
 const FULL_STORE_RESERVE_PAGES: u64 = 1024;
@@ -45,8 +47,13 @@ const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PERSISTENT_AFTER_FAILURES: u32 = 3;
 /// Pages to vacuum after warming up the WAL.
 const WARM_UP_PAGES: u64 = WAL_RESTART_PAGES + 200;
-/// How long a truncating checkpoint waits for readers.
-const TRUNCATE_BUSY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long commits wait for the gateway's own reads to release an oversized WAL. A cancelled read can take long to end
+/// on a busy CPU. After 10 seconds, the writer would be reported as stuck.
+const OWN_READS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long commits wait for another program to release an oversized WAL.
+const OTHER_PROGRAM_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delay between attempts to truncate the WAL while commits wait.
+const TRUNCATE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay before retrying a truncating checkpoint that timed out.
 const TRUNCATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// With `store.durability = "second"`, a power cut loses at most this interval plus the duration of the flush.
@@ -76,6 +83,7 @@ pub struct WriteConnection {
     kept_free_pages: u64,
     /// Free disk space is close to `reserve_bytes`.
     disk_is_low: bool,
+    readers: SqlitePool,
     long_reads: LongReads,
     indexer: MeasurementIndexer,
     series: SeriesCache,
@@ -107,6 +115,7 @@ impl WriteConnection {
         mut connection: SqliteConnection,
         directory: PathBuf,
         config: &config::StoreConfig,
+        readers: SqlitePool,
         long_reads: LongReads,
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);
@@ -137,6 +146,7 @@ impl WriteConnection {
             max_pages: config.max_bytes / PAGE_BYTES,
             kept_free_pages: 0,
             disk_is_low: false,
+            readers,
             long_reads,
             checkpointer: BackgroundCheckpointer::spawn(&file)?,
             pending_maintenance: None,
@@ -403,6 +413,7 @@ impl WriteConnection {
         }
         fault_points::point("vacuum");
         self.execute(format!("PRAGMA incremental_vacuum({})", pages.min(free - MIN_FREE_PAGES))).await?;
+        self.pending_maintenance = Some(BACKGROUND_CHECKPOINT_PAGES);
         Ok(true)
     }
 
@@ -615,8 +626,10 @@ impl WriteConnection {
         if must_wait || self.wal_length() <= self.max_wal_bytes {
             return;
         }
+        // After a timeout, another program is probably reading, even if the gateway's own reads never pause.
+        let timeout = if self.next_truncate.is_some() { OTHER_PROGRAM_TIMEOUT } else { OWN_READS_TIMEOUT };
         self.long_reads.set_wal_pressure(true);
-        let truncated = self.truncate_wal().await;
+        let truncated = self.truncate_wal(timeout).await;
         self.long_reads.set_wal_pressure(false);
         self.next_truncate = match truncated {
             Ok(true) => None,
@@ -625,7 +638,7 @@ impl WriteConnection {
                     "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents \
                      truncating it"
                 );
-                Some(now + TRUNCATE_RETRY_INTERVAL)
+                Some(Instant::now() + TRUNCATE_RETRY_INTERVAL)
             }
             Err(error) => {
                 self.record_checkpoint_failure(error);
@@ -634,12 +647,176 @@ impl WriteConnection {
         };
     }
 
-    async fn truncate_wal(&mut self) -> Result<bool, StoreError> {
+    /// Returns false if the WAL is still in use after `timeout`, or if another program is using it.
+    ///
+    /// This polls, because SQLite's busy handler waits for one reader's lock slot to become free. If the next read
+    /// takes the same slot, the handler keeps waiting, although that read is no obstacle to the checkpoint.
+    async fn truncate_wal(&mut self, timeout: Duration) -> Result<bool, StoreError> {
         self.checkpointer.wait().map_err(|error| self.record_error(error))?;
-        self.execute(format!("PRAGMA busy_timeout = {}", TRUNCATE_BUSY_TIMEOUT.as_millis())).await?;
+        let deadline = Instant::now() + timeout;
+        let mut blocked_by_others = Duration::ZERO;
+        loop {
+            let has_own_reads = is_in_use(&self.readers) || self.long_reads.is_in_use();
+            if self.try_truncate_wal().await? {
+                return Ok(true);
+            }
+            if !has_own_reads {
+                blocked_by_others += TRUNCATE_POLL_INTERVAL;
+            }
+            let now = Instant::now();
+            if now >= deadline || blocked_by_others >= OTHER_PROGRAM_TIMEOUT {
+                return Ok(false);
+            }
+            if self.flush_due().is_some_and(|due| due <= now) {
+                self.flush().await?;
+            }
+            tokio::time::sleep(TRUNCATE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Copies as much of the WAL as readers allow, and truncates it if none of them needs it. Never waits for a lock.
+    async fn try_truncate_wal(&mut self) -> Result<bool, StoreError> {
+        self.execute("PRAGMA busy_timeout = 0".to_owned()).await?;
         let row = sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut self.connection).await;
         self.execute(format!("PRAGMA busy_timeout = {}", BUSY_TIMEOUT.as_millis())).await?;
         let (busy, _, _): (bool, i64, i64) = row.map_err(|error| self.record_error(error))?;
         Ok(!busy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::ops::Range;
+    use std::sync::mpsc;
+    use std::thread;
+
+    use bytes::Bytes;
+    use tempfile::TempDir;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::{MessageRow, Snapshot, Store};
+
+    const WAL_BYTES: u64 = 8 << 20;
+    const QUERY: &str = "SELECT count(*) FROM meta";
+    /// Longer than the writer waits for another program.
+    const STALL: Duration = Duration::from_secs(1);
+
+    /// Opens a store whose WAL has a commit that is not checkpointed, as under load.
+    async fn open() -> (TempDir, Store) {
+        let dir = TempDir::new().unwrap();
+        let config = config::StoreConfig { wal_bytes: WAL_BYTES, ..config::StoreConfig::default() };
+        let mut store = Store::open(dir.path(), &config).await.unwrap();
+        write_pages(&mut store.writer, 0..1).await;
+        (dir, store)
+    }
+
+    async fn write_pages(writer: &mut WriteConnection, ids: Range<u64>) {
+        let body = Bytes::from(vec![b'x'; 4000]);
+        let messages = ids.map(|id| MessageRow { id, topic: 1, slot: 0, body: body.clone(), held: None });
+        writer.commit(&Transaction { messages: messages.collect(), ..Transaction::default() }).await.unwrap();
+    }
+
+    async fn exceed_wal_limit(writer: &mut WriteConnection) {
+        write_pages(writer, 1..2200).await;
+        assert!(writer.wal_length() > WAL_BYTES);
+    }
+
+    /// SQLite takes a transaction's read lock at its first query.
+    fn take_read_lock(connection: &rusqlite::Connection) {
+        connection.query_row(QUERY, [], |row| row.get::<_, i64>(0)).unwrap();
+    }
+
+    #[tokio::test]
+    async fn wal_is_truncated_although_reads_follow_each_other_without_a_pause() {
+        let (_dir, mut store) = open().await;
+        let stop = CancellationToken::new();
+        let (started, has_started) = mpsc::channel();
+        let reader = thread::spawn({
+            let (long_reads, stop) = (store.long_reads.clone(), stop.clone());
+            move || {
+                let read = |snapshot: &Snapshot| -> Result<(), StoreError> {
+                    take_read_lock(snapshot);
+                    started.send(()).unwrap();
+                    while snapshot.check_time().is_ok() && !stop.is_cancelled() {
+                        thread::sleep(Duration::from_millis(1));
+                    }
+                    Ok(())
+                };
+                while !stop.is_cancelled() {
+                    long_reads.read_blocking(read).unwrap();
+                }
+            }
+        });
+        has_started.recv().unwrap();
+        exceed_wal_limit(&mut store.writer).await;
+        store.writer.maintain_wal().await;
+        stop.cancel();
+        reader.join().unwrap();
+        assert_eq!(store.writer.wal_length(), 0);
+    }
+
+    #[tokio::test]
+    async fn writer_waits_for_a_stalled_snapshot() {
+        let (_dir, mut store) = open().await;
+        let (started, has_started) = mpsc::channel();
+        let long_reads = store.long_reads.clone();
+        let reader = thread::spawn(move || {
+            long_reads.read_blocking(|snapshot| {
+                take_read_lock(snapshot);
+                started.send(()).unwrap();
+                while snapshot.check_time().is_ok() {
+                    thread::sleep(Duration::from_millis(1));
+                }
+                thread::sleep(STALL);
+                Ok(())
+            })
+        });
+        has_started.recv().unwrap();
+        exceed_wal_limit(&mut store.writer).await;
+        store.writer.maintain_wal().await;
+        assert_eq!(store.writer.wal_length(), 0);
+        reader.join().unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn writer_waits_for_a_stalled_connection_of_each_pool() {
+        for pool in ["short", "long", "step"] {
+            let (_dir, mut store) = open().await;
+            let acquired = match pool {
+                "short" => store.readers.acquire().await,
+                "long" => store.long_reads.begin().await,
+                _ => store.long_reads.begin_step().await,
+            };
+            let mut connection = acquired.unwrap();
+            let mut transaction = connection.begin().await.unwrap();
+            sqlx::query(QUERY).execute(&mut *transaction).await.unwrap();
+            exceed_wal_limit(&mut store.writer).await;
+            let end_read = async {
+                tokio::time::sleep(STALL).await;
+                transaction.rollback().await.unwrap();
+            };
+            tokio::join!(store.writer.maintain_wal(), end_read);
+            assert_eq!(store.writer.wal_length(), 0, "{pool}");
+        }
+    }
+
+    #[tokio::test]
+    async fn commits_continue_while_another_program_reads() {
+        let (dir, mut store) = open().await;
+        let other = rusqlite::Connection::open(dir.path().join(FILE_NAME)).unwrap();
+        other.execute_batch("BEGIN").unwrap();
+        take_read_lock(&other);
+        exceed_wal_limit(&mut store.writer).await;
+        write_pages(&mut store.writer, 3000..3001).await;
+        assert!(store.writer.wal_length() > WAL_BYTES);
+
+        drop(other);
+        assert!(store.writer.next_truncate.is_some(), "a retry is scheduled");
+        store.writer.next_truncate = Some(Instant::now());
+        store.writer.maintain_wal().await;
+        assert_eq!(store.writer.wal_length(), 0);
     }
 }
