@@ -466,9 +466,9 @@ async fn path_parameters_cannot_give_a_reader_write_access() {
 fn routes_are_added_only_through_the_route_tables() {
     const ADDS_ROUTES: [&str; 6] =
         [".route(", ".route_service(", ".nest(", ".nest_service(", ".fallback_service(", "routes::router("];
-    let root = Path::new(repository_root!()).join("gateway/src");
+    let root = Path::new(repository_root!()).join("gateway");
     let mut found = BTreeMap::new();
-    let mut pending = vec![root.clone()];
+    let mut pending = vec![root.join("src"), root.join("crates")];
     while let Some(path) = pending.pop() {
         if path.is_dir() {
             pending.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
@@ -477,11 +477,16 @@ fn routes_are_added_only_through_the_route_tables() {
         let text = fs::read_to_string(&path).unwrap_or_default();
         let count: usize = ADDS_ROUTES.iter().map(|call| text.matches(call).count()).sum();
         // The engine's routes are unrelated to HTTP.
-        if count > 0 && !path.starts_with(root.join("engine")) {
+        if count > 0 && !path.starts_with(root.join("crates/engine")) {
             found.insert(path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned(), count);
         }
     }
-    let expected = ["cli/serve/mod.rs", "http/routes.rs", "mqtt/websocket/mod.rs", "admin/routes.rs"]
-        .map(|file| (file.to_owned(), 1));
-    assert_eq!(found, expected.into(), "add routes to a table of `admin::routes::families`");
+    let expected = [
+        "src/cli/serve/mod.rs",
+        "crates/server/src/http/routes.rs",
+        "crates/server/src/mqtt/websocket/mod.rs",
+        "crates/admin/src/routes.rs",
+    ]
+    .map(|file| (file.to_owned(), 1));
+    assert_eq!(found, expected.into(), "add routes to a list that `tidegate_admin::routes::families` reads");
 }

@@ -6,13 +6,13 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use tidegate_admin::api::mqtt::bridges::BRIDGES_PATH;
+use tidegate_admin::api::mqtt::bridges::{BRIDGES_PATH, Bridge, BridgeList};
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, GatewayClient};
+use super::client::ClientArgs;
 use super::field_assignments::FieldAssignments;
 use super::secrets::read_secret;
-use super::terminal::{cell, escape_line, print, print_result, table};
+use super::terminal::{cell, escape_line, print, print_table, table};
 
 /// `tidegate bridge`
 #[derive(Args, Debug)]
@@ -78,7 +78,8 @@ struct BridgeOptions {
 }
 
 impl BridgeOptions {
-    /// Changes the fields for which an option is given.
+    /// Changes the fields for which an option is given. `bridge` is plain JSON, so that it keeps the fields that only a
+    /// newer gateway knows.
     fn apply(&self, bridge: &mut Value) -> anyhow::Result<()> {
         let password =
             read_secret(self.broker_password_file.as_deref(), "TIDEGATE_BROKER_PASSWORD", self.broker_user.is_some())?;
@@ -105,7 +106,10 @@ impl BridgeOptions {
 pub(crate) async fn run(BridgeArgs { gateway, json, command }: BridgeArgs) -> anyhow::Result<()> {
     let client = gateway.client()?;
     match command {
-        BridgeCommand::List => list(&client, json).await,
+        BridgeCommand::List => {
+            let response = client.get_unlimited(BRIDGES_PATH).await?;
+            print_table(json, response, bridge_table, "there are no bridges; add one with `tidegate bridge set`")
+        }
         BridgeCommand::Show(BridgeName { name }) => {
             let bridge = client.get(&bridge_path(&name)).await?;
             if json { print(&[bridge]) } else { print(&bridge_lines(&bridge)) }
@@ -130,17 +134,23 @@ fn bridge_path(name: &str) -> String {
     format!("{BRIDGES_PATH}/{}", encode_path_segment(name))
 }
 
-async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
-    let response = client.get_unlimited(BRIDGES_PATH).await?;
-    let row = |bridge: &Value| {
-        let status = ["state", "queued", "sent", "received", "dropped"].map(|field| &bridge["status"][field]);
-        [&bridge["name"], &bridge["uri"]].into_iter().chain(status).map(cell).collect()
+fn bridge_table(list: &BridgeList) -> Vec<String> {
+    let row = |Bridge { name, uri, status, .. }: &Bridge| {
+        vec![
+            name.clone(),
+            uri.clone(),
+            status.state.to_string(),
+            status.queued.to_string(),
+            status.sent.to_string(),
+            status.received.to_string(),
+            status.dropped.to_string(),
+        ]
     };
     let headers = ["NAME", "URI", "STATE", "QUEUED", "SENT", "RECEIVED", "DROPPED"];
-    let lines = table(&headers, 3, response["bridges"].as_array().into_iter().flatten().map(row));
-    print_result(json, response, &lines, "there are no bridges; add one with `tidegate bridge set`")
+    table(&headers, 3, list.bridges.iter().map(row))
 }
 
+/// Shows every field of the response, including those that this version does not know.
 fn bridge_lines(bridge: &Value) -> Vec<String> {
     let fields = [bridge, &bridge["status"]].into_iter().filter_map(Value::as_object).flatten();
     let shown = fields.filter(|(name, value)| *name != "status" && !value.is_null());

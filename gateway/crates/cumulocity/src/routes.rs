@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::routing::{get, post, put};
+use axum::routing::{get, post};
 use tidegate_core::App;
 use tidegate_core::alarms::alarm::Alarm;
 use tidegate_core::devices::relation::LinkKind;
@@ -124,9 +124,9 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
             "GET, DELETE",
             get(subscriptions::get).delete(subscriptions::delete),
         ),
-        route("/tidegate/v1/subscriptions/{id}", "PUT", put(subscriptions::update)),
     ]
     .into_iter()
+    .chain(subscriptions::routes())
 }
 
 /// Fast paths for the most frequent of the [`stateless_routes`].

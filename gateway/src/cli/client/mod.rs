@@ -329,14 +329,12 @@ impl GatewayClient {
 
     /// Sends `body` with PUT and returns the JSON response.
     pub(crate) async fn put(&self, path: &str, body: &impl Serialize) -> Result<Value, Error> {
-        let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
-        self.send(Method::PUT, path, body.into()).await
+        self.send(Method::PUT, path, json_body(body)).await
     }
 
     /// Sends `body` with POST and returns the JSON response, or [`Value::Null`] if the response is empty.
     pub(crate) async fn post(&self, path: &str, body: &impl Serialize) -> Result<Value, Error> {
-        let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
-        self.send(Method::POST, path, body.into()).await
+        self.send(Method::POST, path, json_body(body)).await
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Error> {
@@ -456,8 +454,7 @@ impl HttpConnection {
         path: &str,
         body: &impl Serialize,
     ) -> Result<Value, Error> {
-        let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
-        let exchange = self.send(client, Method::POST, path, body.into());
+        let exchange = self.send(client, Method::POST, path, json_body(body));
         let (request, body) =
             tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(timeout_error()))?;
         parse_json(request, &body)
@@ -536,6 +533,21 @@ async fn read_response(request: String, response: Response<Incoming>) -> Result<
         return Err(Error::Refused { request, status, message: error_message(&body), body });
     }
     Ok((request, body))
+}
+
+/// Serializes a request.
+pub(crate) fn json_body(body: &impl Serialize) -> Bytes {
+    serde_json::to_vec(body).expect("invariant: request bodies have only string keys").into()
+}
+
+/// Reads a response into its type. The client returns plain JSON, so that `--json` can print unknown fields.
+pub(crate) fn decode<T: DeserializeOwned>(response: &Value) -> anyhow::Result<T> {
+    T::deserialize(response).context("cannot read the gateway's response: check TIDEGATE_URL")
+}
+
+/// Like [`decode`], for the result of [`GatewayClient::get_all_pages`].
+pub(crate) fn decode_all<T: DeserializeOwned>(elements: &[Value]) -> anyhow::Result<Vec<T>> {
+    elements.iter().map(decode).collect()
 }
 
 fn parse_json(request: String, body: &[u8]) -> Result<Value, Error> {

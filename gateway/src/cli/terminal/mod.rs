@@ -8,10 +8,12 @@ pub(crate) mod payload_display;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use anyhow::Context as _;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::fields::parse_id;
+
+use super::client::{decode, decode_all};
 
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +67,11 @@ pub(crate) fn cell(value: &Value) -> String {
     }
 }
 
+/// Like [`cell`], for a typed field.
+pub(crate) fn optional_cell(value: Option<impl std::fmt::Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
 /// Formats a table. The first `left_aligned` columns are aligned left and the rest right. Control characters are
 /// replaced, so that user-supplied names cannot inject terminal escapes.
 pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
@@ -114,6 +121,39 @@ pub(crate) fn print_result(json: bool, response: Value, table: &[String], empty_
         return print(table);
     }
     writeln!(io::stderr(), "{}", escape_line(empty_notice)).context("cannot write to standard error")
+}
+
+/// Like [`print_result`], with a table that is made from the typed response. With `json`, the response is not decoded,
+/// so it is printed whatever version the gateway has.
+pub(crate) fn print_table<T: DeserializeOwned>(
+    json: bool,
+    response: Value,
+    to_table: impl FnOnce(&T) -> Vec<String>,
+    empty_notice: &str,
+) -> anyhow::Result<()> {
+    let table = if json { Vec::new() } else { to_table(&decode(&response)?) };
+    print_result(json, response, &table, empty_notice)
+}
+
+/// Like [`print_table`], for the elements of all pages of a collection. With `json`, they are printed in `field`.
+pub(crate) fn print_pages<T: DeserializeOwned>(
+    json: bool,
+    field: &str,
+    elements: Vec<Value>,
+    to_table: impl FnOnce(&[T]) -> Vec<String>,
+    empty_notice: &str,
+) -> anyhow::Result<()> {
+    let table = if json { Vec::new() } else { to_table(&decode_all(&elements)?) };
+    print_result(json, Value::from_iter([(field, elements)]), &table, empty_notice)
+}
+
+/// Prints the JSON response, or the lines that are made from its type.
+pub(crate) fn print_response<T: DeserializeOwned>(
+    json: bool,
+    response: &Value,
+    to_lines: impl FnOnce(&T) -> Vec<String>,
+) -> anyhow::Result<()> {
+    if json { print(&[response]) } else { print(&to_lines(&decode(response)?)) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! `/tidegate/v1/allowed-destinations`: lists, stores and removes the entries of [`AllowedDestinations`].
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -17,10 +16,11 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::PathParams;
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::route;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{Statement, StoreError, Value};
 
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 pub const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";
@@ -28,12 +28,11 @@ pub(crate) const MAX_DESTINATIONS: usize = 1_000;
 const ROLE: Role = Role::TidegateOperator;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    [
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
         route(DESTINATIONS_PATH, "GET", routing::get(list)),
         route(format!("{DESTINATIONS_PATH}/{{destination}}"), "PUT, DELETE", routing::put(put).delete(delete)),
     ]
-    .into_iter()
 }
 
 pub(crate) fn allowed(app: &SharedState) -> &AllowedDestinations {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing;
 use hyper::Uri;
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
@@ -21,13 +22,22 @@ use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::route;
 
 use super::outputs::dead_letters::render_stored_message;
 use super::support::pagination::parse_limit;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The list is truncated once its messages reach this total size.
 const MAX_LISTED_BYTES: usize = 4 << 20;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/subscriptions/{id}/held", "GET, DELETE", routing::get(list).delete(discard)),
+        route("/tidegate/v1/subscriptions/{id}/release", "POST", routing::post(release)),
+    ]
+}
 
 /// GET: lists the oldest held messages.
 pub(crate) async fn list(

@@ -14,12 +14,13 @@ use tidegate_server::access::{AuthError, IssuedToken, PasswordLogin, Principal, 
 use tidegate_server::http::caller::{Caller, bearer_token};
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::{Problem, ProblemKind};
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::route;
 
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    std::iter::once(route("/tidegate/v1/login", "POST, PUT, DELETE", post(log_in).put(renew).delete(log_out)))
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/login", "POST, PUT, DELETE", post(log_in).put(renew).delete(log_out))]
 }
 
 /// POST: starts a login.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
@@ -21,7 +22,9 @@ use tidegate_server::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_p
 use tidegate_server::http::caller::{Caller, require_password_login};
 use tidegate_server::http::json_response::created;
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::routes::route;
 
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const ROLE: Role = Role::TenantManagementAdmin;
@@ -29,6 +32,13 @@ const PATH: &str = "/tidegate/v1/tenants";
 
 /// The name of a tenant's first administrator if the request specifies none.
 pub const DEFAULT_ADMIN_NAME: &str = "admin";
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/tenants", "GET, POST", routing::get(list).post(create)),
+        route("/tidegate/v1/tenants/{id}", "GET, DELETE", routing::get(get).delete(delete)),
+    ]
+}
 
 /// POST `{"id", "adminName", "adminPassword"}`: creates a tenant. Only `id` is required. If there is no password, one
 /// is generated and shown only in this response.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
@@ -27,15 +28,33 @@ use tidegate_server::access::{AuthError, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::route;
 
 use super::support::pagination::paginate;
 use super::tenants::tenant_table;
+use crate::routes::AdminRoute;
 use crate::site::queue_policy::{defaults_key, site_defaults};
 use crate::{AdminState, AdminStateExtractor};
 
 const PATH: &str = "/tidegate/v1/topics";
 /// A message for a processor is held until it is processed. Beyond this age, the processor counts as failing.
 const MAX_PROCESSING_MS: u64 = 5_000;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/topics", "GET", routing::get(list)),
+        route(
+            "/tidegate/v1/topics/{persistence}/{topic}",
+            "GET, PUT, DELETE",
+            routing::get(get).put(update).delete(delete),
+        ),
+        route(
+            "/tidegate/v1/tenants/{tenant}/backlog",
+            "GET, PUT, DELETE",
+            routing::get(get_defaults).put(update_defaults).delete(delete_defaults),
+        ),
+    ]
+}
 
 /// GET: lists a page of the topics that have subscriptions, consumers or settings, sorted by name.
 pub(crate) async fn list(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
+use axum::routing;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::http::request::Parts;
@@ -17,8 +18,10 @@ use tidegate_server::access::{AuthError, LoginTokens};
 use tidegate_server::http::caller::client_connection;
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
+use tidegate_server::http::routes::route;
 use tidegate_server::mqtt::topics::{check_name, filters_overlap};
 
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const SECRET_PARAMETER: &str = "secret";
@@ -28,6 +31,13 @@ pub(crate) struct WebhookPath {
     tenant: String,
     name: String,
     topic: Option<String>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/webhooks/{tenant}/{name}", "POST", routing::post(receive)),
+        route("/tidegate/v1/webhooks/{tenant}/{name}/{*topic}", "POST", routing::post(receive)),
+    ]
 }
 
 /// POST: stores the body as a message, and responds after the commit.

@@ -204,7 +204,7 @@ pub(crate) async fn accept_all(State(app): AdminStateExtractor, caller: Caller) 
         None => json!({"id": id, "successful": true}),
         Some(_) => json!({"id": id, "successful": false, "error": "The device has sent a security token."}),
     };
-    Ok(ok(&pending.into_iter().map(render_outcome).collect()))
+    Ok(ok(&pending.into_iter().map(render_outcome).collect::<Vec<_>>()))
 }
 
 /// GET `…/limit`: whether the tenant has reached its user limit.

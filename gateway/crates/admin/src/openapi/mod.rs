@@ -1,10 +1,16 @@
 //! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 //!
-//! The schemas of inputs, rules and outputs are generated from their structs. The rest is written by hand,
-//! because the other handlers stream their input and respond with stored text, and have no types to generate it from.
+//! A test generates the paths of `/tidegate/v1` and their schemas from the routes and their types. The other APIs are
+//! described by hand, because their handlers stream their input and respond with stored text.
 
 #[cfg(test)]
-mod generated_schemas;
+mod document_text;
+#[cfg(test)]
+mod generator;
+#[cfg(test)]
+mod spec_schemas;
+#[cfg(test)]
+mod type_schemas;
 
 use std::convert::Infallible;
 use std::iter;
@@ -51,6 +57,7 @@ mod tests {
     use tidegate_cumulocity::{alarms, events, measurements, operations};
     use tidegate_server::mqtt::websocket;
 
+    use super::generator::resolve;
     use super::*;
     use crate::console;
     use crate::routes::families;
@@ -69,14 +76,6 @@ mod tests {
         serde_json::from_str(DOCUMENT).unwrap()
     }
 
-    /// Resolves a `$ref`. Any other value is returned unchanged.
-    #[track_caller]
-    fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
-        let Some(reference) = value.get("$ref") else { return value };
-        let target = document.pointer(reference.as_str().unwrap().strip_prefix('#').unwrap());
-        target.unwrap_or_else(|| panic!("{reference} does not resolve"))
-    }
-
     /// Returns a path's methods, sorted and in upper case as in an `Allow` header.
     fn methods(item: &Value) -> BTreeSet<String> {
         let names = item.as_object().unwrap().keys().filter(|name| *name != "parameters");
@@ -90,13 +89,14 @@ mod tests {
             .as_object()
             .unwrap()
             .iter()
-            .map(|(path, item)| (path.clone(), methods(resolve_ref(&document, item))))
+            .map(|(path, item)| (path.clone(), methods(resolve(&document, item))))
             .collect();
         let routed: BTreeMap<_, _> = families()
             .into_iter()
             .flat_map(|family| family.paths)
+            .map(|(path, allowed, _)| (path, allowed))
             .filter(|(path, _)| !console::PATHS.contains(&path.as_str()))
-            .chain([(websocket::PATH.to_owned(), "GET")])
+            .chain([(websocket::PATH.to_owned(), "GET".to_owned())])
             .map(|(path, allowed)| (path.replace("{*", "{"), allowed.split(", ").map(str::to_owned).collect()))
             .collect();
         assert_eq!(documented, routed);
@@ -105,7 +105,7 @@ mod tests {
     /// Returns the names of an operation's query parameters.
     fn query_parameters<'d>(document: &'d Value, operation: &'d Value) -> Vec<&'d str> {
         let parameters = operation["parameters"].as_array().into_iter().flatten();
-        let parameters = parameters.map(|parameter| resolve_ref(document, parameter));
+        let parameters = parameters.map(|parameter| resolve(document, parameter));
         parameters
             .filter(|parameter| parameter["in"] == "query")
             .map(|parameter| parameter["name"].as_str().unwrap())

@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
@@ -14,15 +15,21 @@ use tidegate_server::access::{AuthError, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
+use tidegate_server::http::routes::route;
 
 use super::PLUGIN_CONTENT;
 use super::apply::{ApplyOptions, apply};
 use super::document::ItemKind;
 use super::export::export;
 use super::toml_writer::format_site;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const TOML: &str = "application/toml";
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/site", "GET, PUT", routing::get(get).put(put))]
+}
 
 /// GET: returns the current state as a site, with references to environment variables in place of secrets. As TOML, it
 /// is the file that `tidegate export` writes, which only names the plugins' files.

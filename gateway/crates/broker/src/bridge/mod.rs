@@ -35,4 +35,4 @@ mod task;
 
 pub use self::definition::BridgeDefinition;
 pub use self::registry::Bridges;
-pub use self::status::{BridgeState, BridgeSummary};
+pub use self::status::{BridgeState, BridgeStatus, BridgeSummary};

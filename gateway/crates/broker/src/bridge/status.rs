@@ -3,60 +3,65 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
+use tidegate_server::http::open_enum::OpenEnum;
 
 use super::definition::BridgeDefinition;
 use crate::permissions::reserved_topics::MAX_QUOTED_TOPIC_CHARS;
 
-/// The condition of the link to the other broker.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
+/// The state of a bridge's connection.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum BridgeState {
-    /// The first attempt has not ended yet.
+    /// The first attempt to connect has not ended.
     #[default]
     Connecting,
-    /// The other broker has accepted the login.
+    /// The bridge is connected.
     Connected,
-    /// The last attempt or connection ended with an error, and the bridge will retry.
+    /// The connection failed, and the bridge tries again.
     Failing,
-    /// The definition has `enabled = false`.
+    /// The bridge has `enabled` set to `false`.
     Disabled,
 }
 
-/// The counters start with the gateway.
-#[derive(Clone, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+/// A bridge's connection, queue and counters. The counters start with the gateway.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
 pub struct BridgeStatus {
-    /// The condition of the link.
-    pub state: BridgeState,
+    /// The state of the connection.
+    pub state: OpenEnum<BridgeState>,
     /// Why the bridge is not connected, or does only part of its work.
     pub error: Option<String>,
-    pub(crate) protocol: Option<&'static str>,
+    /// The protocol with which the bridge logs in.
+    pub(crate) protocol: Option<String>,
+    /// The client id at the other broker.
     pub(crate) client_id: String,
     /// Whether the other broker has answered all subscriptions on this connection.
     pub(crate) subscribed: bool,
     /// Outgoing messages that wait or are in flight.
     pub queued: usize,
-    /// The size of those messages.
+    /// The size of the outgoing messages that are not sent yet.
     pub queued_bytes: usize,
-    /// Messages forwarded to the other broker.
+    /// Messages sent to the other broker.
     pub sent: u64,
-    /// Messages that came from the other broker.
+    /// Messages received from the other broker.
     pub received: u64,
-    /// Messages that were discarded instead of forwarded.
+    /// Messages that were dropped or refused.
     pub dropped: u64,
-    /// Why messages were last lost.
+    /// The topic and reason of the last refused message, or that the other broker has lost the session.
     pub last_drop: Option<String>,
-    /// When that happened.
+    /// When `last_drop` was set.
     #[serde(skip)]
     pub last_drop_at: Option<Instant>,
 }
 
 impl BridgeStatus {
     pub(super) fn set_state(&mut self, state: BridgeState, error: Option<String>) {
-        self.state = state;
+        self.state = state.into();
         self.error = error;
         self.subscribed = false;
     }

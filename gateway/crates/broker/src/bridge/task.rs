@@ -102,7 +102,7 @@ impl BridgeTask {
             self.status.lock().record_lost_session();
         }
         *known_dialect = Some(dialect);
-        self.status.lock().protocol = Some(dialect.description());
+        self.status.lock().protocol = Some(dialect.description().to_owned());
         Ok((client, has_session))
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
@@ -20,10 +21,15 @@ use tidegate_core::{App, AppState};
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::{HttpRoute, route};
 
 use crate::request::PathId;
 
 const PATH: &str = "/notification2/subscriptions";
+
+pub(crate) fn routes() -> Vec<HttpRoute<Arc<App>>> {
+    vec![route("/tidegate/v1/subscriptions/{id}", "PUT", routing::put(update))]
+}
 
 /// GET `/notification2`: returns the API's links.
 pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {

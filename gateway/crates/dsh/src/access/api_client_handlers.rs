@@ -1,7 +1,10 @@
 //! Handlers for `/tidegate/v1/api-clients`, where operators manage API clients.
 
+use std::sync::Arc;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
@@ -14,14 +17,23 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created, ok};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::{HttpRoute, route};
 
 use super::api_clients::{ApiClient, ApiClientCredentials, ApiClientError};
 use super::permissions::Permissions;
-use crate::DshStateExtractor;
 use crate::error::Error;
+use crate::{DshState, DshStateExtractor};
 
 const PATH: &str = "/tidegate/v1/api-clients";
 const ROLE: Role = Role::TidegateStreamAdmin;
+
+pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
+    vec![
+        route("/tidegate/v1/api-clients", "GET", routing::get(list)).stateless(),
+        route("/tidegate/v1/api-clients/{id}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
+        route("/tidegate/v1/api-clients/{id}/key", "POST", routing::post(rotate_key)),
+    ]
+}
 
 /// GET: lists all API clients.
 pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller, uri: Uri) -> Result<Response, Error> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue};
@@ -19,6 +20,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body, too_large};
+use tidegate_server::http::routes::{HttpRoute, route};
 use tidegate_store::StoreError;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -35,6 +37,13 @@ use crate::{DshState, DshStateExtractor};
 const ROLE: Role = Role::TidegateStreamData;
 /// An idle streaming response sends an empty line this often, so that each end notices a dead peer.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);
+
+pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
+    vec![
+        route("/tidegate/v1/streams/{name}/records", "GET, POST", routing::get(list).post(create)).stateless(),
+        route("/tidegate/v1/streams/{name}/latest", "GET", routing::get(list_latest)).stateless(),
+    ]
+}
 
 /// POST: appends one or more records, and responds after the commit.
 pub(crate) async fn create(

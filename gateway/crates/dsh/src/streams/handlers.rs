@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created, ok};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::routes::{HttpRoute, route};
 
 use super::{Stream, StreamSettings};
 use crate::error::Error;
@@ -24,6 +26,13 @@ const PATH: &str = "/tidegate/v1/streams";
 const ROLE: Role = Role::TidegateStreamAdmin;
 /// Matches DSH's limit for streams with several owners.
 const MAX_NAME_BYTES: usize = 143;
+
+pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
+    vec![
+        route("/tidegate/v1/streams", "GET", routing::get(list)).stateless(),
+        route("/tidegate/v1/streams/{name}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
+    ]
+}
 
 /// GET: lists all streams.
 pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {

@@ -12,6 +12,8 @@ pub mod keep_alive;
 pub mod listener;
 pub(crate) mod metered_socket;
 mod method_override;
+pub mod open_enum;
+pub mod openapi;
 mod path_normalization;
 pub mod problem;
 pub mod refused_logins;

@@ -1,43 +1,124 @@
-//! Builds routers from tables of paths and methods. The OpenAPI document is checked against the same tables.
+//! Builds routers from lists of routes. The OpenAPI document is generated from, or checked against, the same lists.
 
 use std::borrow::Cow;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::handler::Handler;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 
+use super::openapi::{Operation, Parameter};
 use super::problem::Problem;
 use super::shared_state::HandlerState;
+
+/// Only a test generates the OpenAPI document. A release build drops the functions that describe routes, so that the
+/// linker can leave out their text and schemas.
+const KEEPS_DESCRIPTIONS: bool = cfg!(debug_assertions);
+
+type DescribeOperation = fn() -> Operation;
 
 /// A path and its handlers.
 pub struct HttpRoute<S> {
     /// The path pattern, in the router's syntax.
     pub path: Cow<'static, str>,
     /// The methods, formatted for an `Allow` header. GET implies HEAD.
-    pub allowed: &'static str,
+    pub allowed: String,
+    /// What the OpenAPI document says about the path.
+    pub description: RouteDescription,
     methods: MethodRouter<S>,
+    is_stateless: bool,
 }
 
-/// Creates one table entry. `allowed` lists `methods` as an `Allow` header does.
-pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &'static str, methods: MethodRouter<S>) -> HttpRoute<S> {
-    HttpRoute { path: path.into(), allowed, methods }
+/// The functions that describe a route. It is empty if the route's part of the OpenAPI document is written by hand.
+#[derive(Clone, Default)]
+pub struct RouteDescription {
+    /// The parameters that all methods have.
+    pub parameters: Vec<fn() -> Parameter>,
+    /// Each method, in upper case, with its operation.
+    pub operations: Vec<(&'static str, DescribeOperation)>,
 }
 
-/// Builds the router of a protocol family. The `stateful` routes take locks or change in-memory state, so they always
-/// run to completion.
-pub fn router<S: HandlerState + Clone>(
-    stateful: impl Iterator<Item = HttpRoute<S>>,
-    stateless: impl Iterator<Item = HttpRoute<S>>,
-    state: S,
-) -> Router {
-    let add_route = |router: Router<S>, HttpRoute { path, allowed, methods }: HttpRoute<S>| {
+/// A route whose part of the OpenAPI document is written by hand, as for the APIs that others define.
+pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &str, methods: MethodRouter<S>) -> HttpRoute<S> {
+    let description = RouteDescription::default();
+    HttpRoute { path: path.into(), allowed: allowed.to_owned(), description, methods, is_stateless: false }
+}
+
+impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
+    /// A route whose part of the OpenAPI document is generated. It has no methods yet.
+    pub fn new(path: impl Into<Cow<'static, str>>) -> Self {
+        route(path, "", MethodRouter::new())
+    }
+
+    /// Describes a parameter that all methods have. Each placeholder in the path needs one.
+    #[inline]
+    pub fn parameter(mut self, describe: fn() -> Parameter) -> Self {
+        if KEEPS_DESCRIPTIONS {
+            self.description.parameters.push(describe);
+        }
+        self
+    }
+
+    /// Handles GET and HEAD.
+    #[inline]
+    pub fn get<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+        Self { methods: self.methods.get(handler), ..self }.add_operation("GET", describe)
+    }
+
+    /// Handles POST.
+    #[inline]
+    pub fn post<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+        Self { methods: self.methods.post(handler), ..self }.add_operation("POST", describe)
+    }
+
+    /// Handles PUT.
+    #[inline]
+    pub fn put<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+        Self { methods: self.methods.put(handler), ..self }.add_operation("PUT", describe)
+    }
+
+    /// Handles DELETE.
+    #[inline]
+    pub fn delete<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+        Self { methods: self.methods.delete(handler), ..self }.add_operation("DELETE", describe)
+    }
+
+    /// Declares that the handlers neither take locks nor change in-memory state, and so need no task of their own.
+    pub fn stateless(self) -> Self {
+        Self { is_stateless: true, ..self }
+    }
+
+    #[inline]
+    fn add_operation(mut self, method: &'static str, describe: DescribeOperation) -> Self {
+        if KEEPS_DESCRIPTIONS {
+            self.description.operations.push((method, describe));
+        }
+        self.allow(method)
+    }
+
+    fn allow(mut self, method: &str) -> Self {
+        if !self.allowed.is_empty() {
+            self.allowed.push_str(", ");
+        }
+        self.allowed.push_str(method);
+        self
+    }
+}
+
+/// Builds the router of a protocol family. Requests always run to completion, unless their route is
+/// [stateless](HttpRoute::stateless).
+pub fn router<S: HandlerState + Clone>(routes: Vec<HttpRoute<S>>, state: S) -> Router {
+    let add_route = |router: Router<S>, HttpRoute { path, allowed, methods, .. }: HttpRoute<S>| {
+        // The router is built once, and lives as long as the process.
+        let allowed: &'static str = allowed.leak();
         let method_not_allowed = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
         router.route(&path, methods.fallback(method_not_allowed))
     };
-    let stateful = stateful.fold(Router::new(), add_route);
-    let stateless = stateless.fold(Router::new(), add_route);
+    let (stateless, stateful): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_stateless);
+    let stateful = stateful.into_iter().fold(Router::new(), add_route);
+    let stateless = stateless.into_iter().fold(Router::new(), add_route);
     S::add_middleware(
         stateless.merge(stateful.route_layer(middleware::from_fn(run_to_completion::<S>))).with_state(state),
     )

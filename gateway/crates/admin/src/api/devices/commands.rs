@@ -2,7 +2,6 @@
 //!
 //! Owning a device grants none of these: a login that may report data need not be allowed to switch anything.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -26,20 +25,20 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::route;
 
 use super::DEVICES_PATH;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const MAX_WAIT_SECONDS: u64 = 20;
 
-pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    [
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
         route(format!("{DEVICES_PATH}/{{id}}/values/{{name}}"), "PUT", put(set_value)),
         route(format!("{DEVICES_PATH}/{{id}}/commands"), "GET", get(list_commands)),
         route(format!("{DEVICES_PATH}/{{id}}/commands/{{commandId}}"), "GET, DELETE", get(show).delete(cancel)),
     ]
-    .into_iter()
 }
 
 /// PUT `{"value", "timeout"}`: answers once the command is stored.

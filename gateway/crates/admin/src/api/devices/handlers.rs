@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
@@ -22,10 +23,19 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::route;
 
 use super::DEVICES_PATH;
 use super::device_json::render_device;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/devices", "GET", routing::get(list)),
+        route("/tidegate/v1/devices/{id}", "GET, PUT, DELETE", routing::get(get).put(rename).delete(delete)),
+    ]
+}
 
 /// GET: lists a page of devices, sorted by name.
 pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {

@@ -1,7 +1,5 @@
 //! `/tidegate/v1/pins`: the values and charts at the top of the console's first page.
 
-use std::sync::Arc;
-
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::{get, put};
@@ -18,19 +16,19 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::route;
 
 use super::{CHARTS_PATH, PINS_PATH};
 use crate::api::support::request_body::read_object;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    [
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
         route(PINS_PATH, "GET, PUT", get(list).put(replace)),
         route(CHARTS_PATH, "GET", get(list_charts)),
         route(format!("{CHARTS_PATH}/{{name}}"), "PUT, DELETE", put(pin_chart).delete(unpin_chart)),
     ]
-    .into_iter()
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {

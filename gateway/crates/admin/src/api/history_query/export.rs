@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::Uri;
@@ -23,6 +24,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::routes::route;
 use tidegate_store::Snapshot;
 
 use super::FAILURE_PREFIX;
@@ -30,6 +32,7 @@ use super::format::TableWriter;
 use super::parameters::HistoryRequest;
 use super::values::{self, ResolvedValue};
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const LIMITS: StreamLimits = StreamLimits {
@@ -42,6 +45,10 @@ const LIMITS: StreamLimits = StreamLimits {
 const PART_BYTES: usize = 128 << 10;
 /// A smaller part is sent after this time, so that clients and proxies see progress.
 const PART_TIME: Duration = Duration::from_secs(2);
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route(super::HISTORY_PATH, "GET", routing::get(get)).stateless()]
+}
 
 /// GET: streams the history of the requested values.
 pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {

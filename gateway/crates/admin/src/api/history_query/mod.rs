@@ -5,7 +5,7 @@ mod format;
 mod parameters;
 mod values;
 
-pub(crate) use self::export::get;
+pub(crate) use self::export::routes;
 
 pub const HISTORY_PATH: &str = "/tidegate/v1/history";
 /// Starts the last line of a response that has failed after its status was sent.

@@ -11,6 +11,7 @@ mod users;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use axum::routing;
 use hyper::http::request::Parts;
 use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
@@ -20,11 +21,17 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::{Caller, require_password_login};
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{json_limits, query, read_body};
+use tidegate_server::http::routes::route;
 
 use self::document::{ImportRequest, MAX_ITEMS};
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
 
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route(IMPORT_PATH, "POST", routing::post(create))]
+}
 
 /// POST: adds what does not exist yet, and returns the result for each item.
 pub(crate) async fn create(

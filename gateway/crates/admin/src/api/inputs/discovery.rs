@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing;
 use hyper::Uri;
 use serde::Serialize;
 use serde_json::json;
@@ -15,10 +16,12 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::route;
 
 use super::{INPUTS_PATH, ROLE, find_input, find_readable_input};
 use crate::AdminStateExtractor;
 use crate::api::support::pagination::{page_response, paginate};
+use crate::routes::AdminRoute;
 
 pub const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";
 /// In the order of the list: first what needs attention.
@@ -41,6 +44,14 @@ struct EntityJson<'a> {
     command_topic: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route(DISCOVERY_PATH, "GET", routing::get(overview)),
+        route("/tidegate/v1/inputs/{name}/entities", "GET", routing::get(list_entities)),
+        route("/tidegate/v1/inputs/{name}/approve", "POST", routing::post(approve)),
+    ]
 }
 
 /// GET `/tidegate/v1/discovery`: the inputs with discovery, and the formats that are announced but have none.
@@ -90,7 +101,7 @@ pub(crate) async fn list_entities(
         if let (None, Some(topic)) = (&entity.reason, entity.command_topic) {
             entity.reason = active.spec.check_announced_topic(&app, &input.queue.tenant, topic).err();
         }
-        json!(entity).to_string()
+        json!(entity)
     });
     let url = format!("{}{INPUTS_PATH}/{name}/entities", caller.base_url);
     Ok(page_response(&url, &query, "entities", page, entities().count(), rendered))

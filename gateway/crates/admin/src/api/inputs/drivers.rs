@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CONTENT_TYPE;
 use serde_json::json;
 use tidegate_core::error::ApiError;
@@ -12,10 +13,19 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::routes::route;
 
 use super::{ROLE, find_input};
 use crate::api::support::request_body::read_object;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/inputs/{name}/frames", "GET", routing::get(list_frames)),
+        route("/tidegate/v1/inputs/{name}/query", "POST", routing::post(query)).stateless(),
+    ]
+}
 
 /// POST `/{name}/query`: passes the body to the driver, and returns its answer. A query can read more of the equipment
 /// than the input's settings do, so it needs the role that changes them.

@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
@@ -17,15 +18,27 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::route;
 
 use super::input_json::InputJson;
 use super::raw_json::render_raw;
 use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, find_input, find_readable_input, no_such_input};
-use crate::api::support::pagination::{page_response, paginate, parse_limit};
+use crate::api::support::pagination::{page_response, paginate, parse_limit, raw_json};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/inputs", "GET", routing::get(list)),
+        route("/tidegate/v1/inputs/{name}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
+        route("/tidegate/v1/inputs/{name}/samples", "GET", routing::get(list_samples)),
+        route("/tidegate/v1/inputs/{name}/held", "GET, DELETE", routing::get(list_held).delete(discard_held)),
+        route("/tidegate/v1/inputs/{name}/release", "POST", routing::post(release)),
+    ]
+}
 
 /// GET: lists a page of inputs, sorted by name.
 pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
@@ -35,7 +48,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let url = format!("{}{INPUTS_PATH}", caller.base_url);
     let rendered = paginate(&inputs, page)
         .map(|input| InputJson::summary(input, &caller.base_url).into_text_for(&caller.principal));
-    Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered))
+    Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered.map(raw_json)))
 }
 
 /// GET `/{name}`.

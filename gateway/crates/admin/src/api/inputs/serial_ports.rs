@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing;
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
@@ -17,9 +18,11 @@ use tidegate_input::{Input, InputSpec};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::routes::route;
 
 use super::ROLE;
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
 
 pub const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";
 /// The directories of udev's links, best first. Identical adapters without a serial number share one id.
@@ -45,6 +48,10 @@ impl PortClaims {
             format!("the input '{holder}' already uses this serial port; list all units of a bus in one input");
         Err(InvalidInput::new(spec.source.kind().name, reason))
     }
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route(SERIAL_PORTS_PATH, "GET", routing::get(list)).stateless()]
 }
 
 /// GET: lists the serial ports that the gateway can see. It opens none of them.

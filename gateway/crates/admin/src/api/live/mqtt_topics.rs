@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing;
 use hyper::Uri;
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
@@ -13,16 +14,29 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::routes::route;
 use tidegate_server::mqtt::topics::check_name;
 
 use crate::AdminStateExtractor;
 use crate::api::inputs::raw_json::add_payload;
 use crate::api::support::pagination::parse_limit;
+use crate::routes::AdminRoute;
 
 pub(super) const ROLE: Role = Role::TidegateMqttAdmin;
 const MAX_SEARCH_BYTES: usize = 256;
 /// A list ends once its topics and payloads reach this size.
 const MAX_PAGE_BYTES: usize = 2 << 20;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/mqtt/topics", "GET", routing::get(list_topics)),
+        route(
+            "/tidegate/v1/mqtt/messages",
+            "GET, POST",
+            routing::get(list_messages).post(crate::api::mqtt::publish::publish),
+        ),
+    ]
+}
 
 /// GET `/topics`: lists the nodes directly below `prefix`, or with `search` all matching topics below it.
 pub(super) async fn list_topics(

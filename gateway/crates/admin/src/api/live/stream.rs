@@ -13,6 +13,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use futures_util::{StreamExt as _, stream};
 use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
 use hyper::{HeaderMap, Uri};
@@ -27,6 +28,7 @@ use tidegate_server::access::{AuthError, Principal};
 use tidegate_server::http::caller::{Caller, bearer_token};
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::routes::route;
 use tidegate_server::mqtt::topics::check_filter;
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +37,7 @@ use super::mqtt_topics::{self, render_message};
 use super::topic_messages::{self, RenderedMessage};
 use crate::api::overview;
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const LIMITS: StreamLimits = StreamLimits {
@@ -68,6 +71,10 @@ impl Line<'_> {
     fn render(&self) -> String {
         serde_json::to_string(self).expect("invariant: all variants are objects with string keys") + "\n"
     }
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/live", "GET", routing::get(open))]
 }
 
 /// GET: streams lines until the client disconnects or loses access, or the gateway stops.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use bytes::Bytes;
 use hyper::Uri;
 use hyper::header::CONTENT_TYPE;
@@ -17,13 +18,19 @@ use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::{AuthError, Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::route;
 
 use crate::AdminStateExtractor;
 use crate::api::support::pagination::parse_limit;
 use crate::api::topics::topic_key;
+use crate::routes::AdminRoute;
 
 /// A longer body is truncated, and becomes a string.
 const MAX_BODY_BYTES: usize = 64 << 10;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/topics/{persistence}/{topic}/messages", "GET", routing::get(list))]
+}
 
 /// GET: returns the oldest messages that wait for `subscriber`, or else the newest ones, without consuming them.
 pub(super) async fn list(

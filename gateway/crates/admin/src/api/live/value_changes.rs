@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use hyper::Uri;
 use hyper::header::CONTENT_TYPE;
 use serde_json::json;
@@ -17,8 +18,14 @@ use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::route;
 
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/devices/{id}/changes", "GET", routing::get(list))]
+}
 
 /// GET: lists a page of changes, newest first.
 pub(super) async fn list(

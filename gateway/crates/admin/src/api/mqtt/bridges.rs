@@ -3,68 +3,124 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use hyper::StatusCode;
-use hyper::header::LOCATION;
 use metrics::{counter, gauge};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_label;
-use tidegate_broker::bridge::{BridgeDefinition, BridgeState, BridgeSummary, Bridges};
+use tidegate_broker::bridge::{BridgeDefinition, BridgeState, BridgeStatus, BridgeSummary, Bridges};
 use tidegate_core::error::ApiError;
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
+use tidegate_server::http::json_response::{created_at, ok};
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::PathParams;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::StoreError;
 
 use crate::api::support::request_body::read_object;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
+/// The path of the list of bridges.
 pub const BRIDGES_PATH: &str = "/tidegate/v1/bridges";
+const TAG: &str = "MQTT broker";
 const ROLE: Role = Role::TidegateMqttAdmin;
 /// A request can have these fields, so that a response can be edited and sent back.
 const RESPONSE_FIELDS: [&str; 2] = ["name", "status"];
 
-fn no_such_bridge() -> ApiError {
-    ApiError::not_found("bridge", "there is no such bridge")
+/// A bridge's definition, with its secrets as `***`, and its status.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("allOf" = [component("NewBridge")]))]
+pub struct Bridge {
+    /// The name of the bridge.
+    pub name: String,
+    /// The other broker.
+    pub uri: String,
+    /// See `docs/reference/bridges.md`.
+    pub status: BridgeStatus,
+    /// The rest of the definition, as the user gave it.
+    #[serde(flatten, skip_deserializing)]
+    #[schemars(skip)]
+    other_fields: Map<String, Value>,
 }
 
-fn render(bridge: &BridgeSummary, viewer: &Principal) -> Value {
-    let mut rendered = bridge.definition.redacted_fields();
-    // Some brokers expect a token in the query.
-    if let Some(path) = rendered.get_mut("webSocket").filter(|_| !viewer.allows(ROLE)) {
-        *path = "/***".into();
+/// The bridges of a tenant.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct BridgeList {
+    /// Sorted by name.
+    pub bridges: Vec<Bridge>,
+}
+
+impl Bridge {
+    fn new(summary: BridgeSummary, viewer: &Principal) -> Self {
+        let mut fields = match summary.definition.redacted_fields() {
+            Value::Object(fields) => fields,
+            _ => Map::new(),
+        };
+        // Some brokers expect a token in the query.
+        if let Some(path) = fields.get_mut("webSocket").filter(|_| !viewer.allows(ROLE)) {
+            *path = "/***".into();
+        }
+        let uri = fields.remove("uri").unwrap_or_default();
+        Self {
+            name: summary.definition.name.clone(),
+            uri: uri.as_str().unwrap_or_default().to_owned(),
+            status: summary.status,
+            other_fields: fields,
+        }
     }
-    rendered["name"] = json!(bridge.definition.name);
-    rendered["status"] = json!(bridge.status);
-    rendered
 }
 
-fn bridge_response(app: &AdminState, viewer: &Principal, name: &str) -> Result<Response, ApiError> {
-    let bridge = app.bridges.summary(&viewer.tenant, name).ok_or_else(no_such_bridge)?;
-    Ok(ok(&render(&bridge, viewer)))
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        HttpRoute::new(BRIDGES_PATH).get(list, describe_list),
+        HttpRoute::new(format!("{BRIDGES_PATH}/{{name}}"))
+            .parameter(|| Parameter::path("name", "The name of the bridge."))
+            .get(get, describe_get)
+            .put(put, describe_put)
+            .delete(delete, describe_delete),
+    ]
 }
 
-/// GET: lists the bridges, sorted by name.
-pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the bridges").read_role(ROLE).response(200, "All bridges.", schema::<BridgeList>())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let viewer = caller.require_read(ROLE)?;
-    let bridges: Vec<_> =
-        app.bridges.summaries(Some(&viewer.tenant)).iter().map(|bridge| render(bridge, viewer)).collect();
-    Ok(ok(&json!({"bridges": bridges})))
+    let summaries = app.bridges.summaries(Some(&viewer.tenant));
+    let bridges = summaries.into_iter().map(|summary| Bridge::new(summary, viewer)).collect();
+    Ok(ok(&BridgeList { bridges }))
 }
 
-/// GET `/{name}`.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get a bridge").read_role(ROLE).response(200, "The bridge.", schema::<Bridge>()).errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    bridge_response(&app, caller.require_read(ROLE)?, &name)
+    Ok(ok(&find(&app, caller.require_read(ROLE)?, &name)?))
 }
 
-/// PUT `/{name}`: creates or replaces a bridge.
-pub(crate) async fn put(
+fn describe_put() -> Operation {
+    Operation::new(TAG, "Create or replace a bridge")
+        .description("An existing bridge keeps its queue, and reconnects. A secret that is sent as `***` is kept.")
+        .role(ROLE)
+        .body(component("NewBridge"))
+        .response(200, "The bridge was replaced.", schema::<Bridge>())
+        .response(201, "The bridge was created.", schema::<Bridge>())
+        .location_header()
+        .errors(&[404, 507])
+}
+
+async fn put(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -80,16 +136,21 @@ pub(crate) async fn put(
         app.bridges.check_address(&definition)?;
     }
     store(&app, tenant, definition).await?;
-    let response = bridge_response(&app, &caller.principal, &name)?;
+    let bridge = find(&app, &caller.principal, &name)?;
     if previous.is_some() {
-        return Ok(response);
+        return Ok(ok(&bridge));
     }
-    let location = format!("{}{BRIDGES_PATH}/{name}", caller.base_url);
-    Ok((StatusCode::CREATED, [(LOCATION, location)], response).into_response())
+    Ok(created_at(&format!("{}{BRIDGES_PATH}/{name}", caller.base_url), &bridge))
 }
 
-/// DELETE `/{name}`: also deletes the bridge's queue.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a bridge and its queue")
+        .role(ROLE)
+        .empty_response(204, "The bridge was deleted.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -98,6 +159,15 @@ pub(crate) async fn delete(
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     remove(&app, tenant, &name).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn find(app: &AdminState, viewer: &Principal, name: &str) -> Result<Bridge, ApiError> {
+    let summary = app.bridges.summary(&viewer.tenant, name).ok_or_else(no_such_bridge)?;
+    Ok(Bridge::new(summary, viewer))
+}
+
+fn no_such_bridge() -> ApiError {
+    ApiError::not_found("bridge", "there is no such bridge")
 }
 
 pub(crate) async fn store(

@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
@@ -18,16 +19,34 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::route;
 use tidegate_server::mqtt::codec::ProtocolVersion;
 use tidegate_server::mqtt::topics::TopicFilter;
 
 use crate::api::inputs::raw_json::add_payload;
 use crate::api::support::pagination::{paginate, parse_limit};
 use crate::cumulocity_api::users::user_table;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const ROLE: Role = Role::TidegateMqttAdmin;
 const PATH: &str = "/tidegate/v1/mqtt";
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/mqtt/clients", "GET", routing::get(list_clients)),
+        route("/tidegate/v1/mqtt/clients/{clientId}", "DELETE", routing::delete(disconnect)),
+        route("/tidegate/v1/mqtt/sessions", "GET", routing::get(list_sessions)),
+        route("/tidegate/v1/mqtt/sessions/{clientId}", "DELETE", routing::delete(delete_session)),
+        route("/tidegate/v1/mqtt/retained", "GET", routing::get(list_retained)),
+        route("/tidegate/v1/mqtt/permissions", "GET", routing::get(list_permissions)),
+        route(
+            "/tidegate/v1/mqtt/permissions/{user}",
+            "GET, PUT, DELETE",
+            routing::get(get_permissions).put(update_permissions).delete(delete_permissions),
+        ),
+    ]
+}
 
 /// GET `/clients`: lists a page of connected clients.
 pub(crate) async fn list_clients(

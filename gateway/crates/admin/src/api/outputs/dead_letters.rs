@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -17,9 +18,19 @@ use tidegate_engine::output::dead_letters::DeadLetter;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, query};
+use tidegate_server::http::routes::route;
 
 use super::handlers::{attempt_response, find};
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/consumers/{id}/dead-letters", "GET, DELETE", routing::get(list).delete(delete_all)),
+        route("/tidegate/v1/consumers/{id}/dead-letters/{messageId}", "DELETE", routing::delete(delete)),
+        route("/tidegate/v1/consumers/{id}/dead-letters/{messageId}/retry", "POST", routing::post(retry)),
+    ]
+}
 
 /// GET: lists a page of dead letters, oldest first.
 pub(crate) async fn list(

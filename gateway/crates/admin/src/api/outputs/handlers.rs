@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
@@ -28,6 +29,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::routes::route;
 
 use super::queues::changes;
 use super::queues::changes::{OutputDefinition, OwnQueue};
@@ -35,6 +37,7 @@ use super::queues::limits::queue_settings;
 use super::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueSpec};
 use crate::api::support::pagination::paginate;
 use crate::api::support::read_only::visible_json;
+use crate::routes::AdminRoute;
 use crate::site::queue_policy::protect_backlog;
 use crate::{AdminState, AdminStateExtractor};
 
@@ -59,6 +62,14 @@ const READ_ONLY_FIELDS: [&str; 11] = [
     "heldMessages",
 ];
 const REQUEST_FIELDS: [&str; 5] = ["subscription", "subscriber", "nonPersistent", "push", "paused"];
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/consumers", "GET, POST", routing::get(list).post(create)),
+        route("/tidegate/v1/consumers/{id}", "GET, PUT, DELETE", routing::get(get).put(update).delete(delete)),
+        route("/tidegate/v1/consumers/{id}/test", "POST", routing::post(test)),
+    ]
+}
 
 /// POST `{"subscription", "subscriber", "nonPersistent", "push", "paused"}`: creates a push consumer. See
 /// [`PushTarget::parse`] for `push`. The consumer receives all later messages, and any that are already pending for a

@@ -24,7 +24,7 @@ use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::route;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::MissedTickBehavior;
@@ -38,6 +38,7 @@ use super::topics::{monitored_statistics, round_to_hundredths};
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::status;
 use crate::monitoring::store_forecast::StoreUsage;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// What the overview keeps between requests. It is only in memory.
@@ -47,12 +48,11 @@ pub struct OverviewState {
     stored_totals: StoredTotalsCache,
 }
 
-pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    [
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
         route("/tidegate/v1/overview", "GET", get(get_overview)),
         route("/tidegate/v1/overview/history", "GET", get(get_history)),
     ]
-    .into_iter()
 }
 
 /// Samples the counters of all tenants until the gateway stops.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
@@ -27,14 +28,27 @@ use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLo
 use tidegate_plugin::World;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::routes::route;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::canary_response::CanaryView;
 use super::input_canary;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route(
+            "/tidegate/v1/subscriptions/{id}/canary",
+            "GET, PUT, DELETE",
+            routing::get(get).put(update).delete(delete),
+        ),
+        route("/tidegate/v1/subscriptions/{id}/canary/promote", "POST", routing::post(promote)),
+    ]
+}
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.
 pub(crate) async fn get(

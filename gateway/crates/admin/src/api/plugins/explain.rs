@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
@@ -29,6 +30,7 @@ use tidegate_plugin::{PluginFault, Verdict, World};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::routes::route;
 
 use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
 use super::sample_validation::{self, ValidationFailure};
@@ -36,6 +38,7 @@ use super::samples;
 use super::samples::{EmittedMessage, MessageMeta, RenderedBody};
 use super::trial::{acquire_permit, reached_limit};
 use crate::api::topics;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The response body.
@@ -88,6 +91,10 @@ struct FramePreview {
     headers: Vec<String>,
     /// The size of the whole frame.
     bytes: usize,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/subscriptions/{id}/explain", "POST", routing::post(explain)).stateless()]
 }
 
 /// POST: explains one message, given in the format of plugin samples.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
@@ -29,13 +30,31 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created, ok};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_body};
+use tidegate_server::http::routes::route;
 
 use crate::api::support::pagination::paginate;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const PATH: &str = "/tidegate/v1/plugins";
 /// How many users of each kind the "in use" error lists.
 const MAX_LISTED_USERS: usize = 10;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/plugins", "GET, POST", routing::get(list).post(upload)),
+        route("/tidegate/v1/plugins/{name}", "GET, DELETE", routing::get(get).delete(delete)),
+        route("/tidegate/v1/plugins/{name}/release", "POST", routing::post(release)),
+        route(
+            "/tidegate/v1/plugins/{name}/versions/{version}",
+            "GET, DELETE",
+            routing::get(get_version).delete(delete_version),
+        ),
+        route("/tidegate/v1/plugins/{name}/versions/{version}/wasm", "GET", routing::get(download)),
+        route("/tidegate/v1/plugins/{name}/versions/{version}/release", "POST", routing::post(release_version)),
+        route("/tidegate/v1/subscriptions/{id}/usage", "GET", routing::get(get_subscription_usage)),
+    ]
+}
 
 /// POST: uploads a component or script as the next version of the plugin `name`, even if it is identical to the
 /// previous one. The `settings` parameter is tested against it, and `world` gives a script's role.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
@@ -17,10 +18,19 @@ use tidegate_plugin::World;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::routes::route;
 
 use super::canary_response::CanaryView;
 use crate::api::inputs::{INPUTS_PATH, find_input};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route("/tidegate/v1/inputs/{name}/canary", "GET, PUT, DELETE", routing::get(get).put(update).delete(delete)),
+        route("/tidegate/v1/inputs/{name}/canary/promote", "POST", routing::post(promote)),
+    ]
+}
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.
 pub(crate) async fn get(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use serde::Serialize;
@@ -22,11 +23,13 @@ use tidegate_plugin::{PluginFault, Verdict};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::routes::route;
 
 use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
 use super::trial::acquire_permit;
 use crate::api::inputs::find_input;
 use crate::api::inputs::raw_json::{parse_raw, render_raw};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 type ValidObjects = Vec<(ExternalId, ParsedObject)>;
@@ -64,6 +67,10 @@ struct ExplainedDevice {
     exists: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/inputs/{name}/explain", "POST", routing::post(explain)).stateless()]
 }
 
 /// POST: explains a raw message, or the input's newest sample if the body is `{}`.

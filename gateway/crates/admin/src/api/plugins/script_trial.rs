@@ -3,6 +3,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use axum::routing;
 use hyper::http::request::Parts;
 use serde::Serialize;
 use tidegate_base::json;
@@ -13,9 +14,11 @@ use tidegate_plugin::{MAX_SCRIPT_BYTES, Plugin, PluginError, PluginFault, Script
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{json_limits, read_body};
+use tidegate_server::http::routes::route;
 
 use super::handlers::parse_world;
 use super::trial::{TrialSpec, acquire_permit, reject_unknown_fields, report_response, run_trials};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The response for a script that cannot start. It has the status 200, because that is an ordinary result of trying an
@@ -33,6 +36,10 @@ struct StartError {
     reason: String,
     #[serde(flatten)]
     position: Option<ScriptPosition>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/script-trials", "POST", routing::post(try_script)).stateless()]
 }
 
 /// POST `{"script","world"}`, together with the fields of any other trial.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use serde::Serialize;
@@ -27,6 +28,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::routes::route;
 
 use super::handlers::parse_version;
 use super::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
@@ -34,6 +36,7 @@ use super::samples;
 use super::samples::{BatchFault, MessageMeta, RenderedBody, TrialOutcome, VerdictCounts};
 use crate::api::inputs::find_input;
 use crate::api::inputs::raw_json::render_raw;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The fields that every trial accepts.
@@ -48,6 +51,10 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// for its response.
 const MAX_CONCURRENT_TRIALS: usize = 4;
 const MAX_CONCURRENT_TRIALS_PER_TENANT: usize = 2;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", routing::post(try_plugin)).stateless()]
+}
 
 /// Creates the permits that limit concurrent trials.
 pub fn new_permits() -> KeyedSemaphore<Tenant> {

@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing;
 use hyper::Uri;
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
@@ -11,11 +12,17 @@ use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::routes::route;
 
 use super::ROLE;
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
 
 const MAX_VALUES: usize = 40;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/firings", "GET", routing::get(list))]
+}
 
 pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require_read(ROLE)?.tenant;

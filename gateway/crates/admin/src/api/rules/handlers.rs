@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::{StatusCode, Uri};
 use serde::Serialize;
@@ -20,14 +21,16 @@ use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::route;
 
 use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, no_such_rule};
-use crate::api::support::pagination::{page_response, paginate};
+use crate::api::support::pagination::{page_response, paginate, raw_json};
 use crate::api::support::read_only::visible_json;
 use crate::api::support::request_body::read_object;
+use crate::routes::AdminRoute;
 use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::{AdminState, AdminStateExtractor};
 
@@ -44,6 +47,14 @@ struct RuleJson<'a> {
     status: RuleStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<FieldError>>,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        route(RULES_PATH, "GET", routing::get(list)),
+        route("/tidegate/v1/rules/{name}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
+        route(super::SITE_SETTINGS_PATH, "GET, PUT", routing::get(get_settings).put(put_settings)),
+    ]
 }
 
 fn to_text(caller: &Caller, value: &impl Serialize) -> String {
@@ -74,7 +85,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
         Some(to_text(&caller, &RuleJson { name, url: rule_url(&caller, name), spec, status: status?, warnings: None }))
     });
     let url = format!("{}{RULES_PATH}", caller.base_url);
-    Ok(page_response(&url, &query, "rules", page, rules.len(), rendered))
+    Ok(page_response(&url, &query, "rules", page, rules.len(), rendered.map(raw_json)))
 }
 
 /// GET `/{name}`.

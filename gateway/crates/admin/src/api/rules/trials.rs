@@ -10,6 +10,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use axum::routing;
 use futures_util::stream;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
@@ -28,17 +29,23 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{BodyLimit, json_limits, query, read_body};
+use tidegate_server::http::routes::route;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
 use super::{ROLE, no_such_rule};
+use crate::routes::AdminRoute;
 use crate::site::field_errors::{DocumentError, FieldErrors, SitePath};
 use crate::{AdminState, AdminStateExtractor};
 
 const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route(super::TRIALS_PATH, "POST", routing::post(create)).stateless()]
+}
 
 /// With `progress=true`, the response is lines of JSON: `{"percent":40}` while the trial runs, and then the report.
 pub(crate) async fn create(

@@ -6,6 +6,7 @@ use std::io::{self, Read as _};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
@@ -13,11 +14,17 @@ use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::routes::route;
 
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
 
 /// The backup is streamed in chunks of this size.
 const CHUNK_BYTES: usize = 256 << 10;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/backup", "POST", routing::post(create))]
+}
 
 /// POST: returns a backup. The copy is complete before the response starts, so a slow client does not block the
 /// database.

@@ -3,13 +3,20 @@
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use axum::routing;
 use futures_util::StreamExt as _;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::routes::route;
 
 use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/compact", "POST", routing::post(compact))]
+}
 
 /// POST: streams the progress as lines of JSON. The last line is the result, unless the gateway stops first.
 pub(crate) async fn compact(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {

@@ -1,7 +1,6 @@
 //! `/tidegate/v1/retention`: shows and changes how long history is kept.
 
 use std::fmt;
-use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -19,11 +18,12 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::query;
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::route;
 
 use crate::api::support::request_body::read_object;
 use crate::jobs::retention::history_size::{history_tenants, measure};
 use crate::monitoring::store_forecast::{HistoryOutlook, StoreUsage};
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 pub const RETENTION_PATH: &str = "/tidegate/v1/retention";
@@ -55,8 +55,8 @@ fn max_days() -> u64 {
     *allowed_range(RETENTION_KEY).end()
 }
 
-pub(crate) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    [route(RETENTION_PATH, "GET, PUT", routing::get(get).put(put))].into_iter()
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route(RETENTION_PATH, "GET, PUT", routing::get(get).put(put))]
 }
 
 async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {

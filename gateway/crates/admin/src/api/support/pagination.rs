@@ -1,10 +1,12 @@
 //! Pagination of in-memory lists.
 
-use axum::response::{IntoResponse as _, Response};
-use hyper::header::CONTENT_TYPE;
+use axum::response::Response;
+use serde::Serialize;
+use serde_json::value::RawValue;
 use tidegate_base::json::InvalidInput;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::parameters::QueryParameters;
+use tidegate_server::http::json_response::{ok_serialized, write_json};
 
 const DEFAULT_LIMIT: u32 = 100;
 const MAX_LIMIT: u32 = 1_000;
@@ -22,19 +24,36 @@ pub(crate) fn paginate<T>(items: impl IntoIterator<Item = T>, page: PageRequest)
     items.into_iter().skip(usize::try_from(page.offset()).unwrap_or(usize::MAX)).take(page.size as usize)
 }
 
-/// Responds with one page of a list of `total` items. `rendered` is the JSON of the items on that page.
+/// Makes an item from JSON text, which would otherwise be serialized as a string.
+pub(crate) fn raw_json(text: String) -> Box<RawValue> {
+    RawValue::from_string(text).expect("invariant: the item is JSON")
+}
+
+/// Responds with one page of a list of `total` items. `items` are those on that page.
 pub(crate) fn page_response(
     url: &str,
     query: &QueryParameters<'_>,
     name: &str,
     page: PageRequest,
     total: usize,
-    rendered: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    items: impl IntoIterator<Item = impl Serialize>,
 ) -> Response {
+    ok_serialized(page_body(url, query, name, page, total, items))
+}
+
+/// The body of [`page_response`], for a response with another media type.
+pub(crate) fn page_body(
+    url: &str,
+    query: &QueryParameters<'_>,
+    name: &str,
+    page: PageRequest,
+    total: usize,
+    items: impl IntoIterator<Item = impl Serialize>,
+) -> Vec<u8> {
     let total = total as u64;
     let has_more = page.offset() + u64::from(page.size) < total;
     let envelope = PageEnvelope { url, query, name, page, has_more, total: Some(total) };
     let mut body = Vec::new();
-    envelope.render(rendered, |item, out| out.extend_from_slice(item.as_ref()), &mut body);
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
+    envelope.render(items, |item, out| write_json(&item, out), &mut body);
+    body
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing;
 use serde_json::{Value, json};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::{Config, FullStorePolicy};
@@ -25,6 +26,7 @@ use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::problem::Problem;
+use tidegate_server::http::routes::route;
 use tidegate_store::refresh_damaged_chunks;
 
 use super::bridge_checks::check_bridges;
@@ -40,6 +42,7 @@ use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
 use crate::monitoring::health;
 use crate::monitoring::store_forecast::StoreUsage;
+use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
@@ -70,6 +73,10 @@ const OK: &str = "ok";
 
 /// Pairs of state and description, most severe first.
 pub(super) type StatusProblems = Vec<(&'static str, String)>;
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![route("/tidegate/v1/status", "GET", routing::get(get)).stateless()]
+}
 
 /// Whether a user may read the statistics of the whole gateway.
 pub(crate) fn sees_all_tenants(principal: &Principal) -> bool {

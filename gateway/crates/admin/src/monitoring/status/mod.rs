@@ -18,6 +18,6 @@ pub use self::checks::format_bytes;
 use self::checks::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, percent, pluralize, tenant_suffix,
 };
-pub(crate) use self::checks::{consumer_state, get, reads_statistics, report, sees_all_tenants, topic_state};
+pub(crate) use self::checks::{consumer_state, reads_statistics, report, routes, sees_all_tenants, topic_state};
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;

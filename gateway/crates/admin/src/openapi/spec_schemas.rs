@@ -1,9 +1,7 @@
-//! Generates the schemas of bridges, inputs, rules and outputs in `docs/openapi.json`.
+//! The schemas of bridges, inputs, rules and outputs, which `tidegate_base::spec` checks and the site file shares.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Map, Value, json};
-use tidegate_base::generated_docs::check_file;
-use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
@@ -14,31 +12,16 @@ use tidegate_rules::spec::RuleSpec;
 
 use crate::api::outputs::queues::spec::OutputQueueSpec;
 
-const MAX_LINE_CHARS: usize = 120;
-/// The indentation of the entries of `components.schemas`.
-const SCHEMA_INDENT: &str = "      ";
-
-#[test]
-fn openapi_document_is_up_to_date() {
-    check_file("docs/openapi.json", |document| {
-        let mut document = document.to_owned();
-        for (name, mut schema) in schemas() {
-            spec::transform(&mut schema, adapt_to_api);
-            document = replace_schema(&document, name, &schema);
-        }
-        document
-    });
-}
-
 /// For fields that requests and responses have next to others.
 fn allow_other_fields(mut schema: Value) -> Value {
     schema.as_object_mut().unwrap().remove("additionalProperties");
     schema
 }
 
-fn schemas() -> [(&'static str, Value); 8] {
+/// Routes refer to these with `component`.
+pub(super) fn schemas() -> [(&'static str, Value); 8] {
     let target = json!({"description": "Where and how an output sends.", "anyOf": output::kinds::schemas()});
-    [
+    let mut schemas = [
         ("NewBridge", allow_other_fields(BridgeDefinition::schema().clone())),
         ("NewChart", allow_other_fields(spec::schema::<ChartSpec>())),
         ("NewInput", tidegate_input::schema()),
@@ -47,7 +30,11 @@ fn schemas() -> [(&'static str, Value); 8] {
         ("SiteSettings", spec::schema::<SiteSettings>()),
         ("OutputQueue", allow_other_fields(spec::schema::<OutputQueueSpec>())),
         ("PushTarget", target),
-    ]
+    ];
+    for (_, schema) in &mut schemas {
+        spec::transform(schema, adapt_to_api);
+    }
+    schemas
 }
 
 fn adapt_to_api(keywords: &mut Map<String, Value>) {
@@ -77,32 +64,4 @@ fn allow_null(field: &mut Value) {
             alternatives.push(json!({"type": "null"}));
         }
     }
-}
-
-/// Works on the text, so that the hand-written parts keep their order and layout.
-fn replace_schema(document: &str, name: &str, schema: &Value) -> String {
-    let mut old = document.trim();
-    for field in ["components", "schemas", name] {
-        old = JsonFields::from_validated(old, &JsonLimits::default()).unwrap().get(field).unwrap();
-    }
-    let label = format!("\"{name}\": ");
-    document.replace(&format!("{SCHEMA_INDENT}{label}{old}"), &format_json(SCHEMA_INDENT, &label, schema))
-}
-
-/// Writes `value` on one line if it fits, and otherwise with a line for each entry.
-fn format_json(indent: &str, label: &str, value: &Value) -> String {
-    let line = format!("{indent}{label}{value}");
-    if line.len() < MAX_LINE_CHARS {
-        return line;
-    }
-    let inner = format!("{indent}  ");
-    let (open, entries, close): (_, Vec<_>, _) = match value {
-        Value::Array(elements) => ('[', elements.iter().map(|element| format_json(&inner, "", element)).collect(), ']'),
-        Value::Object(fields) => {
-            let entries = fields.iter().map(|(name, field)| format_json(&inner, &format!("\"{name}\": "), field));
-            ('{', entries.collect(), '}')
-        }
-        _ => return line,
-    };
-    format!("{indent}{label}{open}\n{}\n{indent}{close}", entries.join(",\n"))
 }

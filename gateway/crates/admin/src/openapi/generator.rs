@@ -1,0 +1,129 @@
+//! Writes the routes that describe themselves, and their schemas, to `docs/openapi.json`.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use tidegate_base::generated_docs::check_file;
+use tidegate_server::http::openapi::{SchemaBuilder, SchemaSource};
+use tidegate_server::http::routes::RouteDescription;
+
+use super::document_text::{retain_entries, set_entries};
+use super::spec_schemas;
+use super::type_schemas::TypeSchemas;
+use crate::routes::families;
+
+/// The generated schemas that the other APIs refer to. No type may replace any other schema of theirs.
+const SHARED_SCHEMAS: [&str; 2] = ["NewPluginUse", "PluginUse"];
+/// The parts of `components.schemas` that `site::schema` reads.
+const SITE_FILE_SCHEMAS: [&str; 7] = [
+    "/NewMqttPermissions/properties",
+    "/NewSubscriptionExtension/properties",
+    "/NewSubscriptionFilter/properties",
+    "/Site/properties/plugins/additionalProperties/properties/file",
+    "/Site/properties/plugins/additionalProperties/properties/world",
+    "/StreamSettings/properties",
+    "/TopicSettings/properties",
+];
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "release builds drop the descriptions of routes")]
+fn openapi_document_is_up_to_date() {
+    check_file("docs/openapi.json", regenerate);
+}
+
+fn regenerate(text: &str) -> String {
+    let mut types = TypeSchemas::new();
+    let paths = generate_paths(&mut |contract, source: &SchemaSource| types.build(&contract, source));
+    let mut schemas = types.into_named();
+    for (name, schema) in spec_schemas::schemas() {
+        assert!(schemas.insert(name.to_owned(), schema).is_none(), "two types have the schema name {name}");
+    }
+    check_foreign_schemas_are_kept(&serde_json::from_str(text).unwrap(), &schemas);
+
+    let mut text = text.to_owned();
+    set_entries(&mut text, &["info"], [("version", json!(env!("CARGO_PKG_VERSION")))]);
+    set_entries(&mut text, &["paths"], paths.clone());
+    set_entries(&mut text, &["components", "schemas"], schemas);
+
+    let document: Value = serde_json::from_str(&text).unwrap();
+    for (path, item) in &paths {
+        check_path_parameters(&document, path, item);
+    }
+    let used = used_components(&document, vec![&document["paths"]]);
+    for kind in ["parameters", "responses", "schemas"] {
+        retain_entries(&mut text, &["components", kind], |name| used.contains(&*format!("/components/{kind}/{name}")));
+    }
+    check_site_file_schemas(&serde_json::from_str(&text).unwrap());
+    text
+}
+
+fn generate_paths(build: &mut SchemaBuilder<'_>) -> Map<String, Value> {
+    let mut paths = Map::new();
+    for (path, _, RouteDescription { parameters, operations }) in families().into_iter().flat_map(|family| family.paths)
+    {
+        if operations.is_empty() {
+            continue;
+        }
+        let mut item = json!({});
+        if !parameters.is_empty() {
+            item["parameters"] = parameters.iter().map(|describe| describe().render(build)).collect();
+        }
+        for (method, describe) in operations {
+            item[method.to_ascii_lowercase()] = describe().render(build);
+        }
+        paths.insert(path.replace("{*", "{"), item);
+    }
+    paths
+}
+
+/// Returns the JSON pointers of the components that the `pending` values refer to, directly or through others.
+fn used_components<'d>(document: &'d Value, mut pending: Vec<&'d Value>) -> BTreeSet<&'d str> {
+    let mut used = BTreeSet::new();
+    while let Some(value) = pending.pop() {
+        if let Some(pointer) = reference_pointer(value)
+            && used.insert(pointer)
+        {
+            pending.push(resolve(document, value));
+        }
+        match value {
+            Value::Array(elements) => pending.extend(elements),
+            Value::Object(fields) => pending.extend(fields.values()),
+            _ => {}
+        }
+    }
+    used
+}
+
+fn reference_pointer(value: &Value) -> Option<&str> {
+    value["$ref"].as_str()?.strip_prefix('#')
+}
+
+/// Returns the target of a reference. Any other value is returned unchanged.
+pub(super) fn resolve<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
+    let Some(pointer) = reference_pointer(value) else { return value };
+    document.pointer(pointer).unwrap_or_else(|| panic!("{pointer} does not resolve"))
+}
+
+fn check_foreign_schemas_are_kept(document: &Value, generated: &Map<String, Value>) {
+    let paths = document["paths"].as_object().unwrap();
+    let foreign = paths.iter().filter(|(path, _)| !path.starts_with("/tidegate/v1/")).map(|(_, item)| item);
+    let used = used_components(document, foreign.collect());
+    for name in generated.keys().filter(|name| !SHARED_SCHEMAS.contains(&name.as_str())) {
+        assert!(!used.contains(&*format!("/components/schemas/{name}")), "another API has a schema called {name}");
+    }
+}
+
+fn check_path_parameters(document: &Value, path: &str, item: &Value) {
+    let placeholders = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+    let parameters = item["parameters"].as_array().into_iter().flatten().map(|parameter| resolve(document, parameter));
+    let described = parameters.filter(|parameter| parameter["in"] == "path");
+    let described: Vec<_> = described.map(|parameter| parameter["name"].as_str().unwrap()).collect();
+    assert_eq!(described, placeholders.collect::<Vec<_>>(), "the parameters of {path}");
+}
+
+fn check_site_file_schemas(document: &Value) {
+    for pointer in SITE_FILE_SCHEMAS {
+        assert!(document["components"]["schemas"].pointer(pointer).is_some(), "the site file's schema needs {pointer}");
+    }
+}
