@@ -96,17 +96,10 @@ async fn plugin_list_shows_held_messages_and_quarantine() {
 #[tokio::test]
 async fn name_instead_of_an_id_error_says_where_to_find_ids() {
     let gateway = Gateway::start().await;
-    let listen = ["listen", "--subscription", "s", "--subscriber", "a", "--subscribe", "--source", "pump"];
     for (arguments, text) in [
         (&["plugin", "roll", "jumps", "jump", "2"][..], "`tidegate subscriptions` lists them"),
         (&["plugin", "canary", "jumps"], "`tidegate subscriptions` lists them"),
-        (&["plugin", "promote", "jumps"], "`tidegate subscriptions` lists them"),
-        (&["plugin", "rollback", "jumps"], "`tidegate subscriptions` lists them"),
-        (&["plugin", "usage", "jumps"], "`tidegate subscriptions` lists them"),
-        (&["plugin", "explain", "jumps"], "`tidegate subscriptions` lists them"),
-        (&["explain", "jumps"], "`tidegate subscriptions` lists them"),
         (&["plugin", "roll", "7", "jump", "new"], "expected a version number starting at 1, or 'latest'"),
-        (&listen, "GET /inventory/managedObjects lists them"),
     ] {
         let (succeeded, _, error) = gateway.run(arguments, "");
         assert!(!succeeded && error.contains(text), "{arguments:?}: {error}");

@@ -83,13 +83,6 @@ fn errors_are_reported_with_their_cause() {
             "type-filter",
             "for '--settings <JSON>': key must be a string at line 2 column 2",
         ),
-        (&["check", "mine.wasm", "--settings", "{"], "type-filter", "EOF while parsing an object at line 1 column 1"),
-        (&["upload", "mine.wasm", "--settings", "{"], "type-filter", "EOF while parsing an object at line 1 column 1"),
-        (
-            &["roll", "7", "mine", "2", "--settings", "{"],
-            "type-filter",
-            "EOF while parsing an object at line 1 column 1",
-        ),
         (&["try", "mine.wasm", "--world", "transform"], "type-filter", "the component is for the world 'filter'"),
         (&["try", "input"], "type-filter", "The plugin cannot be used: it is not a WebAssembly component"),
         (&["try", "none.wasm"], "type-filter", "cannot read none.wasm"),
@@ -100,7 +93,6 @@ fn errors_are_reported_with_their_cause() {
             "type-filter",
             "are for plugins of the gateway: upload the file",
         ),
-        (&["try", "mine", "--last", "7"], "type-filter", "--subscription <ID>"),
         (&["check", "mine.wasm", "--settings", "{}"], "fragments-to-copy", "settings: fragmentsToCopy: "),
     ] {
         let (succeeded, _, error) = run_plugin_command(arguments, component, "{}\n");

@@ -207,12 +207,6 @@ async fn invalid_tls_settings_fail_at_startup() {
     let mixed = ca.config().replace(ca.file("key.pem").to_str().unwrap(), other.file("key.pem").to_str().unwrap());
     let stderr = startup_error(&mixed, "127.0.0.1:0", "mixed").await;
     assert!(stderr.contains("is not the key of the certificate"), "{stderr}");
-    let stderr = startup_error(&ca.config().replace("cert.pem", "none.pem"), "127.0.0.1:0", "absent").await;
-    assert!(stderr.contains("http.tls_cert") && stderr.contains("none.pem"), "{stderr}");
-    let stderr = startup_error("[http]\nhttps_addr = '127.0.0.1:0'\n", "127.0.0.1:0", "missing").await;
-    assert!(stderr.contains("http.tls_cert must name a PEM file"), "{stderr}");
-    let stderr = startup_error("", "off", "off").await;
-    assert!(stderr.contains("http.addr and http.https_addr are both off"), "{stderr}");
     let stderr = startup_error("", "0.0.0.0:0", "open").await;
     assert!(stderr.contains("http.allow_plain = true") && stderr.contains("http.https_addr"), "{stderr}");
     assert_eq!(stderr.trim_end().lines().count(), 1, "{stderr}");

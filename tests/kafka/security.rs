@@ -146,18 +146,13 @@ async fn bad_properties_file_prevents_the_start() {
     let (gateway, file) = (&fixture.gateway, fixture.gateway.path("kafka.properties"));
     fixture.configure(&config(broker().plaintext, &format!("properties_file = '{}'", file.display())));
     for (content, expected) in [
-        (None, "kafka.properties"),
-        (Some("no.such.property=1"), "no.such.property"),
-        (Some("compression.type=zip"), "compression"),
-        (Some("compression.type=\"lz4\""), "remove the quotes"),
-        (Some("security.protocol=ssl\nssl.ca.location=missing.pem"), "kafka.ca must name a readable PEM file"),
-        (Some("acks=1"), "acks"),
-        (Some("enable.idempotence=false"), "enable.idempotence"),
-        (Some(&*format!("linger.ms=5\nsasl.password {KAFKA_PASSWORD}")), "line 2"),
+        ("no.such.property=1", "no.such.property"),
+        ("compression.type=zip", "compression"),
+        ("compression.type=\"lz4\"", "remove the quotes"),
+        ("security.protocol=ssl\nssl.ca.location=missing.pem", "kafka.ca must name a readable PEM file"),
+        (&*format!("linger.ms=5\nsasl.password {KAFKA_PASSWORD}"), "line 2"),
     ] {
-        if let Some(content) = content {
-            fs::write(&file, content).unwrap();
-        }
+        fs::write(&file, content).unwrap();
         let mut process = ChildProcess::spawn(&gateway.serve_arguments(), &[], &gateway.path("."), &unique_name());
         assert!(!process.wait().await.success(), "{content:?}");
         let error = process.stderr();

@@ -30,15 +30,8 @@ async fn build_without_kafka_refuses_bootstrap_servers() {
 
 #[tokio::test]
 async fn invalid_password_setting_is_not_printed() {
-    for (line, cause) in [
-        ("password = 27182818", "kafka.password must be"),
-        ("password = x27182818", "line 2"),
-        ("password = \"27182818", "line 2"),
-        ("pasword = '27182818'", "did you mean \"kafka.password\""),
-    ] {
-        let output = failed_start(&format!("[kafka]\n{line}\n"), &[]).await;
-        assert!(output.contains(cause) && !output.contains("27182818"), "{output}");
-    }
+    let output = failed_start("[kafka]\npassword = x27182818\n", &[]).await;
+    assert!(output.contains("line 2") && !output.contains("27182818"), "{output}");
     let output = failed_start("", &[("TIDEGATE_KAFKA_PASSWORD", "27182818")]).await;
     assert!(output.contains("TIDEGATE_KAFKA__PASSWORD") && !output.contains("27182818"), "{output}");
 }

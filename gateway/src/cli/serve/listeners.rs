@@ -355,4 +355,23 @@ mod tests {
         assert_eq!(listeners.summary(Some(ListenAddr::Off)), http);
         assert_eq!(listeners.summary(None), format!("{http}, no mqtt: 127.0.0.1:1883 was in use"));
     }
+
+    #[test]
+    fn unusable_listener_settings_name_their_key() {
+        let https = ("TIDEGATE_HTTP__HTTPS_ADDR", "127.0.0.1:0");
+        let absent_files = [https, ("TIDEGATE_HTTP__TLS_CERT", "none.pem"), ("TIDEGATE_HTTP__TLS_KEY", "key.pem")];
+        for (env, reason) in [
+            (&absent_files[..], "http.tls_cert none.pem"),
+            (&[https], "http.tls_cert must name a PEM file"),
+            (&[("TIDEGATE_HTTP__ADDR", "off")], "http.addr and http.https_addr are both off"),
+        ] {
+            let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+            let config = config::Config::load(None, env).unwrap();
+            let mut errors = StartErrors::default();
+            check_addresses(&config.http, &config.mqtt, &mut errors);
+            ListenerTls::load(&config.http, &config.mqtt, &mut errors);
+            let error = format!("{:#}", errors.into_result().unwrap_err());
+            assert!(error.contains(reason), "{error}");
+        }
+    }
 }

@@ -435,6 +435,7 @@ mod tests {
             ("[store]\nmaxbytes = 5", "store.maxbytes", "store.max_bytes"),
             ("[Log]\nfilter = \"info\"", "Log.filter", "log.filter"),
             ("[http.adr]", "http.adr", "http.addr"),
+            ("[htpp]\naddr = '127.0.0.1:0'", "htpp.addr", "http.addr"),
         ] {
             let error = file_error(text);
             let suffix = format!("there is no key \"{key}\"; did you mean \"{nearest}\"?");
@@ -479,6 +480,7 @@ mod tests {
     fn wrong_type_error_names_accepted_values() {
         for (text, suffix) in [
             ("[consumer]\nwindow = \"5\"", "consumer.window must be a whole number from 1 to 10000, not \"5\""),
+            ("[consumer]\nwindow = 'many'", "consumer.window must be a whole number from 1 to 10000, not \"many\""),
             ("[consumer]\nwindow = 5.0", "consumer.window must be a whole number from 1 to 10000, not 5.0"),
             ("[consumer]\nwindow = true", "consumer.window must be a whole number from 1 to 10000, not true"),
             ("[consumer]\nwindow = [5]", "consumer.window must be a whole number from 1 to 10000, not a list"),

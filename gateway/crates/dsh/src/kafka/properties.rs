@@ -134,6 +134,8 @@ mod tests {
             ("sasl.password: s3cret==", "line 1 must have the form name=value"),
             ("=s3cret", "line 1 must have the form name=value"),
             ("acks=s3cret", "line 1: the gateway sets acks itself"),
+            ("acks=1", "line 1: the gateway sets acks itself"),
+            ("enable.idempotence=false", "line 1: the gateway sets enable.idempotence itself"),
             ("topic.message.timeout.ms=s3cret", "the gateway sets topic.message.timeout.ms itself"),
             (&"#".repeat(MAX_FILE_BYTES as usize + 1), "larger than 1 MiB"),
         ] {
@@ -141,5 +143,16 @@ mod tests {
             assert!(error.contains("kafka.properties_file") && error.contains(expected), "{error}");
             assert!(!error.contains("s3cret"), "{error}");
         }
+    }
+
+    #[test]
+    fn missing_file_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let properties_file = Some(directory.path().join("kafka.properties"));
+        let error = from_config(&KafkaConfig { properties_file, ..Config::default().kafka }).unwrap_err().to_string();
+        assert!(
+            error.starts_with("cannot use kafka.properties_file ") && error.ends_with("/kafka.properties"),
+            "{error}"
+        );
     }
 }
