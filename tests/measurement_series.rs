@@ -109,27 +109,7 @@ async fn invalid_series_queries_fail_as_on_the_platform() {
     let range = format!("source={device}&dateFrom=2026-03-01&dateTo=2026-03-02");
     for (query, status, error, field) in [
         ("dateFrom=2026-03-01&dateTo=2026-03-02".to_owned(), 400, "measurement/Bad Request", "source: "),
-        (format!("source={device}&dateTo=2026-03-02"), 400, "measurement/Bad Request", "dateFrom: "),
-        (format!("source={device}&dateFrom=2026-03-02"), 400, "measurement/Bad Request", "dateTo: "),
         (format!("{range}&aggregationInterval=1H&aggregationType=x"), 422, "measurements/Invalid Data", "as 15m"),
-        (format!("{range}&aggregationInterval="), 422, "measurements/Invalid Data", "aggregationInterval: "),
-        (format!("{range}&aggregationType=WEEKLY"), 400, "measurements/Bad Request", "MINUTELY, HOURLY, DAILY"),
-        (format!("{range}&aggregationType="), 400, "measurements/Bad Request", "aggregationType: "),
-        (
-            format!("{range}&aggregationInterval=1h&aggregationFunction=min,max"),
-            400,
-            "measurements/Bad Request",
-            "stdDevPop",
-        ),
-        (format!("{range}&aggregationFunction=avg"), 422, "measurements/Invalid Data", "needs aggregationInterval"),
-        (format!("{range}&series=c8y_T.T&series=T"), 422, "measurement/Unprocessable Entity", "series: "),
-        (format!("{range}&series=T."), 422, "measurement/Unprocessable Entity", "c8y_Temperature.T"),
-        (
-            format!("source={device}&dateFrom=noon&dateTo=2026-03-02"),
-            422,
-            "noon is not a valid date./Invalid Data",
-            "dateFrom: ",
-        ),
     ] {
         let refused = gateway.get(&format!("{SERIES}?{query}")).await;
         assert_eq!(refused.json()["error"], error, "{query}");

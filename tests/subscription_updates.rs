@@ -217,12 +217,7 @@ async fn invalid_updates_change_nothing_and_inventory_updates_can_be_enabled() {
         (&path, json!({"context": "mo", "source": {"id": device}}), "context: cannot be changed"),
         (&path, json!({"nonPersistent": true}), "nonPersistent: cannot be changed"),
         (&of_device, json!({"source": {"id": other}}), "source: cannot be changed"),
-        (&path, json!({"colour": 1}), "colour: is not a known field"),
-        (&path, json!({"subscriptionFilter": {"apis": ["audits"]}}), "'audits' is not a known API"),
         (&path, json!({"tidegate": {"filters": [{"plugin": "nothing"}]}}), "tidegate.filters[0].plugin"),
-        (&path, json!({"tidegate": {"inventoryUpdates": 1}}), "tidegate.inventoryUpdates: must be true or false"),
-        (&path, measurements_with(updates.clone()), "tidegate.inventoryUpdates: needs 'managedobjects'"),
-        (&of_device, json!({"tidegate": updates}), "tidegate.inventoryUpdates: is only for the context 'tenant'"),
         (&format!("{path}?discardState=yes"), json!({}), "discardState: must be"),
     ] {
         gateway.put(path, &body).await.expect_error(422, expected);

@@ -21,16 +21,6 @@ async fn definitions_are_checked_and_limited() {
     put_bridge(&gateway, "a%20b", &valid).await.expect_error(422, "name: must have 1 to 64");
     for (fields, error) in [
         (json!({"uri": format!("{uri}/topic")}), "uri: must have only a host and a port"),
-        (json!({"out": []}), "needs 1 to 256 filters"),
-        (json!({"out": vec!["a"; 257]}), "needs 1 to 256 filters"),
-        (json!({"out": ["x".repeat(1025)]}), "out[0]: must have 1 to 1024 bytes"),
-        (json!({"out": ["#"], "remotePrefix": "site"}), "end the prefix with /"),
-        (json!({"localPrefix": "+/"}), "prefixes without the wildcards"),
-        (json!({"in": ["$SYS/#"]}), "reserved on the gateway"),
-        (json!({"topics": [{"filter": "a", "direction": "out", "qos": 1}]}), "topics[0].qos: is not a known field"),
-        (json!({"remotePrefx": "a/"}), "remotePrefix"),
-        (json!({"password": "***"}), "no stored secret"),
-        (json!({"in": ["+/b"], "mqttVersion": "mqtt3.1.1", "bridgeFlag": false}), "messages would come back"),
         (json!({"in": ["+/b"]}), "would loop through the bridge 'first'"),
         (json!({"clientId": "box"}), "in use by the bridge 'first'"),
     ] {

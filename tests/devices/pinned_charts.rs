@@ -10,21 +10,9 @@ async fn charts(gateway: &Gateway) -> Value {
 }
 
 async fn assert_bad_charts_are_refused(gateway: &Gateway) {
-    let time = "2026-01-01T00:00:00Z";
-    for (name, chart, reason) in [
-        ("a", json!({}), "1 to 10 values"),
-        ("a", json!({"values": vec!["a/b"; 10], "consumption": ["a/c"]}), "1 to 10 values"),
-        ("a", json!({"consumption": ["a/b", "energy"]}), "consumption[1]: must be DEVICE/VALUE"),
-        ("a", json!({"values": ["a/b".repeat(400)]}), "up to 1024 bytes"),
-        ("a", json!({"values": ["a/b"], "range": "0d"}), "range: must be"),
-        ("a", json!({"values": ["a/b"], "range": "7d", "from": time}), "cannot be combined"),
-        ("a", json!({"values": ["a/b"], "to": time}), "needs `from`"),
-        ("a", json!({"values": ["a/b"], "from": time, "to": time}), "must be later"),
-        ("a", json!({"values": ["a/b", "a/b"]}), "values[1]: is given twice"),
-        (&"x".repeat(81), json!({"values": ["a/b"]}), "1 to 80"),
-    ] {
-        gateway.put(&format!("{CHARTS}/{name}"), &chart).await.expect_error(422, reason);
-    }
+    gateway.put(&format!("{CHARTS}/a"), &json!({})).await.expect_error(422, "1 to 10 values");
+    let long_name = format!("{CHARTS}/{}", "x".repeat(81));
+    gateway.put(&long_name, &json!({"values": ["a/b"]})).await.expect_error(422, "1 to 80");
 }
 
 #[tokio::test]

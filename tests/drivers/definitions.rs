@@ -45,13 +45,8 @@ async fn only_an_operator_defines_a_driver_and_mistakes_name_their_field() {
     let cellar = modbus_input(&mock.url());
     for (fields, error) in [
         (json!({"connect": "tcp://127.0.0.1"}), "connect: needs a port"),
-        (json!({"connect": null}), "driver: needs the equipment's address"),
-        (json!({"driver": null}), "driver: is required"),
-        (json!({"decoder": {"plugin": "json"}}), "decoder: cannot be combined with 'connect'"),
         (json!({"driver": {"plugin": "json"}}), "driver.plugin: 'json' is a decoder"),
         (json!({"driver": {"plugin": "modbus", "settings": {"seconds": -1}}}), "driver.settings: "),
-        (json!({"topic": "a/#"}), "topic: cannot be combined with a driver"),
-        (json!({"host": {}}), "only one of 'connect' and 'host'"),
     ] {
         put_input(&gateway, "cellar", &with_fields(cellar.clone(), &fields)).await.expect_error(422, error);
     }

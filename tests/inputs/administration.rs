@@ -58,22 +58,10 @@ async fn inputs_are_validated_rendered_and_kept_apart_by_tenant() {
     const DEFAULT_QUOTA: u64 = 1 << 20;
     let mut gateway = Gateway::with_config("[backlog]\nquota_bytes = 1048576").await;
     for (fields, expected) in [
-        (json!({"topic": null}), "topic: "),
         (json!({"topic": "a/#/b"}), "topic: is not a valid MQTT filter"),
-        (json!({"topic": "s/us"}), "topic: is reserved"),
-        (json!({"decoder": null}), "decoder: is required"),
-        (json!({"decoder": "json"}), "decoder: "),
         (json!({"decoder": {"plugin": "nothing"}}), "nothing"),
         (json!({"decoder": {"plugin": "type-filter"}}), "decoder"),
         (json!({"decoder": {"plugin": "json", "settings": {"device": 1}}}), "decoder"),
-        (json!({"onFault": "pass"}), "onFault: "),
-        (json!({"onFull": "park"}), "onFull: "),
-        (json!({"sourceKey": "{nothing}"}), "sourceKey: "),
-        (json!({"createDevices": "yes"}), "createDevices: "),
-        (json!({"maxDevices": -1}), "maxDevices: "),
-        (json!({"quotaBytes": 1023}), "quotaBytes: "),
-        (json!({"quotaBytes": u64::MAX}), "quotaBytes: "),
-        (json!({"filter": "a"}), "filter: is not a known field"),
     ] {
         put_input(&gateway, "plugs", &with_fields(json_input("tele/+"), &fields)).await.expect_error(422, expected);
     }

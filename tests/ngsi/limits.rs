@@ -4,54 +4,17 @@ use futures_util::future::join_all;
 
 use super::*;
 
-/// The maximum, the error text for one more, and a function that builds subscription fields of a given size.
-type Limit = (usize, &'static str, fn(usize) -> Value);
-
 fn list(count: usize, element: impl Fn(usize) -> Value) -> Value {
     (0..count).map(element).collect()
-}
-
-fn bracketed(depth: usize) -> String {
-    format!("{}a{}", "(".repeat(depth), ")".repeat(depth))
 }
 
 #[tokio::test]
 async fn subscription_fields_are_bounded() {
     let (gateway, endpoint) = start_with_subscription("[limits]\nsubscriptions_per_tenant = 1", &json!({})).await;
-    let limits: [Limit; 8] = [
-        (200, "more than 200 terms", |count| json!({"q": vec!["a"; count].join(";")})),
-        (16, "nested too deeply", |depth| json!({"q": bracketed(depth)})),
-        (8, "entities[0].type", |depth| json!({"entities": [{"type": bracketed(depth)}]})),
-        (
-            1_000,
-            "1000 alternatives",
-            |count| json!({"entities": [{"type": format!("({});B", vec!["A"; count].join("|"))}]}),
-        ),
-        (
-            1,
-            "idPattern",
-            |depth| json!({"entities": [{"type": "A", "idPattern": format!("a{}", "{1000}".repeat(depth))}]}),
-        ),
-        (5, "joinLevel: must be 1 to 5", |level| json!({"notification": {"joinLevel": level}})),
-        (64, "at most 64", |count| {
-            let pairs = list(count, |index| json!({"key": format!("k{index}"), "value": ""}));
-            json!({"notification": {"endpoint": {"receiverInfo": pairs}}})
-        }),
-        (10_000, "10000 points", |count| {
-            let points = list(count, |_| json!([1, 1])).to_string();
-            json!({"geoQ": {"georel": "intersects", "geometry": "MultiPoint", "coordinates": points}})
-        }),
-    ];
     let subscription_with = |overrides: Value| deep_merge(subscription(&endpoint.url("/")), &overrides);
-    for (max, cause, fields) in limits {
-        update_subscription(&gateway, &subscription_with(fields(max))).await;
-        assert_problem(
-            patch(&gateway, SUBSCRIPTION, &subscription_with(fields(max + 1))).await,
-            400,
-            "BadRequestData",
-            cause,
-        );
-    }
+    let with_terms = |count: usize| subscription_with(json!({"q": vec!["a"; count].join(";")}));
+    update_subscription(&gateway, &with_terms(200)).await;
+    assert_problem(patch(&gateway, SUBSCRIPTION, &with_terms(201)).await, 400, "BadRequestData", "more than 200 terms");
     for form in ["mqtt://AT/LONG", "mqtt://LONG@AT/t", "mqtt://u:LONG@AT/t"] {
         let with_length_of =
             |bytes| subscription(&form.replace("AT", &endpoint.addr.to_string()).replace("LONG", &"x".repeat(bytes)));

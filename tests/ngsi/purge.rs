@@ -9,10 +9,6 @@ async fn a_refused_purge_deletes_nothing() {
     gateway.post(ENTITIES, &room()).await.expect(201);
     for (query, cause) in [
         ("q=createdAt", "system attributes"),
-        ("q=modifiedAt%3E2020-01-01T00:00:00Z", "system attributes"),
-        ("attrs=createdAt", "must name an attribute"),
-        ("local=false", "needs one of"),
-        ("idPattern=.*", "needs one of"),
         ("type=Room&attrs=", "attrs: is empty"),
         ("type=Room&drop=", "drop: is empty"),
         ("type=Room&keep=", "keep: is empty"),

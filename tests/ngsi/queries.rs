@@ -174,22 +174,12 @@ async fn list_parameters_accept_all_usual_forms() {
 async fn no_parameter_is_ignored() {
     let gateway = Gateway::start().await;
     gateway.post(ENTITIES, &room()).await.expect(201);
-    let near = |georel: &str| format!("georel=near;{georel}&geometry=Point&coordinates=%5B1,1%5D");
     for (query, kind, cause) in [
         ("q=createdAt", "BadRequestData", "system attributes"),
-        ("local=false", "BadRequestData", "needs one of"),
-        ("type=Room&local=yes", "BadRequestData", "local: must be true or false"),
-        ("type=*&local=false", "BadRequestData", "local=false"),
-        ("type=Room&attrs=id,type", "BadRequestData", "attrs: must name an attribute"),
-        ("type=Room&idPattern=a**", "BadRequestData", "idPattern"),
-        ("type=Room&csf=))", "BadRequestData", "csf"),
         ("type=Room&datasetId=gps", "BadRequestData", "datasetId"),
         ("type=Room&geometryProperty=location", "BadRequestData", GEO_JSON),
         ("type=Room&orderBy=name", "BadRequestData", "orderBy: is not supported"),
-        (&near("maxDistance==inf"), "BadRequestData", "finite"),
-        (&near("maxDistance==5;minDistance==1"), "BadRequestData", "not both"),
         ("type=Room&format=x", "InvalidRequest", "format: 'x'"),
-        ("type=Room&q=a&q=b", "InvalidRequest", "q: is given twice"),
     ] {
         assert_problem(gateway.get(&format!("{ENTITIES}?{query}")).await, 400, kind, cause);
     }

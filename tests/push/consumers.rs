@@ -60,24 +60,6 @@ async fn validation_errors_name_the_field() {
         (json!({"subscriber": "a b"}), "subscriber: must consist"),
         (json!({"push": null}), "should be included: push"),
         (json!({"push": {}}), "push.uri: is missing"),
-        (json!({"push": {"uri": "amqp://a.example"}}), "push.uri: must begin with"),
-        (json!({"push": {"uri": "mqtt://a.example"}}), "push.uri: must have a topic after the host"),
-        (json!({"push": {"uri": "mqtt://a.example/+/t"}}), "push.uri: must have a topic without the wildcards"),
-        (json!({"push": {"uri": "mqtt://a.example/t", "qos": 3}}), "push.qos: must be 0, 1 or 2"),
-        (
-            json!({"push": {"uri": "mqtt://a.example/t", "mqttVersion": "3.1"}}),
-            "push.mqttVersion: must be mqtt3.1.1 or",
-        ),
-        (json!({"push": {"uri": "https://a.example", "qos": 1}}), "push.qos: is for endpoints with mqtt://"),
-        (json!({"push": {"uri": "https://u:p@a.example"}}), "push.uri: must not contain a user"),
-        (
-            json!({"push": {"uri": "https://a.example", "headers": {"Host": "b"}}}),
-            "push.headers.Host: is a header that",
-        ),
-        (
-            json!({"push": {"uri": "https://a.example", "headers": {"a": "b\r\nc: d"}}}),
-            "push.headers.a: must be visible",
-        ),
         (json!({"nonPersistent": "yes"}), "nonPersistent"),
         (json!({"shared": true}), "shared: is not a known field"),
     ] {

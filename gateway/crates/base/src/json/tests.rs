@@ -33,6 +33,24 @@ fn splits_lines(text: &str) -> bool {
 }
 
 #[test]
+fn syntax_error_names_its_line_and_cause() {
+    for (body, line, cause) in [
+        ("// pump\n{}", "line 1", "JSON does not allow comments"),
+        ("\r\n\r\n# pump\r\n{}", "line 3", "JSON does not allow comments"),
+        ("{\n\"a\": 1, /* ä */\n\"b\": 2}", "line 2", "JSON does not allow comments"),
+        ("{\"a\": 1,\n}", "line 2", "a comma before a closing bracket"),
+        ("{}\n// end", "line 2", "JSON does not allow comments"),
+        ("{\"a\":1}\0", "line 1", "control character U+0000"),
+        ("\x1b[0m{}", "line 1", "control character U+001B"),
+        ("{\"a\":\n{\"value\":21,5}}", "line 2", "not a decimal comma"),
+    ] {
+        let error = parse(body).unwrap_err();
+        assert!(error.is_unreadable, "{body:?}");
+        assert!(error.reason.contains(line) && error.reason.contains(cause), "{body:?}: {error}");
+    }
+}
+
+#[test]
 fn fields_keep_order_and_raw_values() {
     let fields = parse(" {\"b\" : 1.50 , \"a\\u0062\":{ \"x\": [1, 2] },\"n\":null}\n").unwrap();
     let seen: Vec<_> = fields.iter().map(|m| (&*m.name, m.raw)).collect();

@@ -213,3 +213,34 @@ fn remove_nulls(value: &mut Value) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn invalid_fields_are_explained() {
+        for (changes, reason) in [
+            (json!({"uri": "mqtt://a.example/topic"}), "uri: must have only a host and a port"),
+            (json!({"out": []}), "needs 1 to 256 filters"),
+            (json!({"out": vec!["a"; 257]}), "needs 1 to 256 filters"),
+            (json!({"out": ["x".repeat(1025)]}), "out[0]: must have 1 to 1024 bytes"),
+            (json!({"out": ["#"], "remotePrefix": "site"}), "end the prefix with /"),
+            (json!({"localPrefix": "+/"}), "prefixes without the wildcards"),
+            (json!({"in": ["$SYS/#"]}), "reserved on the gateway"),
+            (json!({"topics": [{"filter": "a", "direction": "out", "qos": 1}]}), "topics[0].qos: is not a known field"),
+            (json!({"remotePrefx": "a/"}), "remotePrefix"),
+            (json!({"password": "***"}), "no stored secret"),
+            (json!({"in": ["+/b"], "mqttVersion": "mqtt3.1.1", "bridgeFlag": false}), "messages would come back"),
+        ] {
+            let mut fields = json!({"uri": "mqtt://a.example", "out": ["a/#"], "enabled": false});
+            fields.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+            let error = BridgeDefinition::parse("bad", fields, None).err().unwrap();
+            assert!(!error.is_unreadable && error.to_string().contains(reason), "{changes}: {error}");
+        }
+    }
+}

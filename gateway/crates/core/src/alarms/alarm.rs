@@ -397,7 +397,7 @@ impl DeviceObject for Alarm {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -498,5 +498,26 @@ mod tests {
         assert_eq!((&*once.severity, once.count, once.time_ms), ("MINOR", 1, alarm().time_ms));
         assert_eq!(upsert(&once, false).unwrap(), None);
         assert_eq!(upsert(&once, true).unwrap().unwrap(), Alarm { count: 2, ..once });
+    }
+
+    #[test]
+    fn all_missing_fields_are_named_at_once() {
+        let expected = InvalidInput::new("", "Following mandatory fields should be included: severity,text,time");
+        assert_eq!(new(r#"{"source":{"id":"7"},"type":"t"}"#).err(), Some(expected));
+    }
+
+    #[test]
+    fn invalid_fields_are_named() {
+        for (name, value, is_unreadable, start) in [
+            ("severity", json!("LOUD"), false, "severity: must be one of CRITICAL, MAJOR, MINOR, WARNING"),
+            ("status", json!("active"), false, "status: must be one of ACTIVE, ACKNOWLEDGED, CLEARED"),
+            ("text", json!([]), true, "text: must be a string"),
+        ] {
+            let mut body: Value = serde_json::from_str(BODY).unwrap();
+            body[name] = value;
+            let error = new(&body.to_string()).unwrap_err();
+            assert!(error.to_string().starts_with(start), "{body}: {error}");
+            assert_eq!(error.is_unreadable, is_unreadable, "{body}: {error}");
+        }
     }
 }

@@ -160,3 +160,31 @@ pub async fn remove(app: &App, tenant: &Tenant, name: String) -> Result<(), ApiE
     let values = vec![Value::Text(tenant.as_str().to_owned()), Value::Text(name)];
     Ok(app.writer.delete_rows(vec![Statement { sql, values }]).await?)
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn invalid_charts_are_explained() {
+        let time = "2026-01-01T00:00:00Z";
+        for (chart, reason) in [
+            (json!({}), "1 to 10 values"),
+            (json!({"values": vec!["a/b"; 10], "consumption": ["a/c"]}), "1 to 10 values"),
+            (json!({"consumption": ["a/b", "energy"]}), "consumption[1]: must be DEVICE/VALUE"),
+            (json!({"values": ["a/b".repeat(400)]}), "up to 1024 bytes"),
+            (json!({"values": ["a/b"], "range": "0d"}), "range: must be"),
+            (json!({"values": ["a/b"], "range": "7d", "from": time}), "cannot be combined"),
+            (json!({"values": ["a/b"], "to": time}), "needs `from`"),
+            (json!({"values": ["a/b"], "from": time, "to": time}), "must be later"),
+            (json!({"values": ["a/b", "a/b"]}), "values[1]: is given twice"),
+        ] {
+            let error = ChartSpec::parse(&chart.to_string()).err().unwrap();
+            assert!(!error.is_unreadable && error.to_string().contains(reason), "{chart}: {error}");
+        }
+    }
+}

@@ -164,7 +164,13 @@ impl Ingestible for Event {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use serde_json::json;
+
     use super::*;
+
+    fn new(body: &str) -> Result<NewObject, InvalidInput> {
+        parse(&JsonFields::parse(body.as_bytes(), &JsonLimits::default())?)
+    }
 
     fn event() -> Event {
         let body = r#"{"text":"a b","id":"9","creationTime":"x","source":{"id":7,"name":"n"},"type":"t",
@@ -210,6 +216,33 @@ mod tests {
             ("[]", "must be a JSON object"),
         ] {
             assert_eq!(put(patch).unwrap_err().to_string(), message);
+        }
+    }
+
+    #[test]
+    fn all_missing_fields_are_named_at_once() {
+        for (body, missing) in
+            [("{}", "source,type,text,time"), (r#"{"source":{"id":"7"},"type":"t","time":null}"#, "text,time")]
+        {
+            let expected = InvalidInput::new("", format!("Following mandatory fields should be included: {missing}"));
+            assert_eq!(new(body).err(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn invalid_fields_are_named() {
+        for (name, value, is_unreadable, start) in [
+            ("source", json!("7"), true, "source: must be a JSON object"),
+            ("text", json!({}), true, "text: must be a string"),
+            ("time", json!("noon"), true, "time: must be a date"),
+            ("time", json!(""), false, "time: must not be empty"),
+            ("", json!(1), false, "the name of a fragment"),
+        ] {
+            let mut body = json!({"source": {"id": "7"}, "type": "t", "text": "x", "time": "2021-09-03T12:29:01Z"});
+            body[name] = value;
+            let error = new(&body.to_string()).unwrap_err();
+            assert!(error.to_string().starts_with(start), "{body}: {error}");
+            assert_eq!(error.is_unreadable, is_unreadable, "{body}: {error}");
         }
     }
 }

@@ -237,4 +237,15 @@ mod tests {
         assert_eq!(put(&failed, r#"{"status":"FAILED"}"#).1, body);
         assert_eq!(put(&failed, r#"{"status":"PENDING"}"#).1, r#""description":"5","status":"PENDING""#);
     }
+
+    #[test]
+    fn invalid_fields_are_named() {
+        for (body, expected) in [
+            (r#"{"c8y_Restart":{}}"#, InvalidInput::new("", "Following mandatory fields should be included: deviceId")),
+            (r#"{"deviceId":"pump"}"#, InvalidInput::new("deviceId", "must be an id of decimal digits")),
+            (r#"{"deviceId":"7","description":{}}"#, InvalidInput::unreadable("description", "must be a string")),
+        ] {
+            assert_eq!(new(body).err(), Some(expected), "{body}");
+        }
+    }
 }

@@ -599,4 +599,29 @@ mod tests {
             assert_eq!(types.join(" "), expected, "{context} {apis} {is_own_source}");
         }
     }
+
+    #[test]
+    fn invalid_updates_are_explained() {
+        let parse = |body: &str| Subscription::parse(body.as_bytes()).unwrap().0;
+        let of_tenant = parse(r#"{"context":"tenant","subscription":"s","filter":{"apis":["managedobjects"]}}"#);
+        let of_device = parse(r#"{"context":"mo","subscription":"s","source":{"id":"7"}}"#);
+        for (subscription, body, reason) in [
+            (&of_tenant, r#"{"colour":1}"#, "colour: is not a known field"),
+            (&of_tenant, r#"{"subscriptionFilter":{"apis":["audits"]}}"#, "'audits' is not a known API"),
+            (&of_tenant, r#"{"tidegate":{"inventoryUpdates":1}}"#, "tidegate.inventoryUpdates: must be true or false"),
+            (
+                &of_tenant,
+                r#"{"subscriptionFilter":{"apis":["measurements"]},"tidegate":{"inventoryUpdates":true}}"#,
+                "tidegate.inventoryUpdates: needs 'managedobjects'",
+            ),
+            (
+                &of_device,
+                r#"{"tidegate":{"inventoryUpdates":true}}"#,
+                "tidegate.inventoryUpdates: is only for the context 'tenant'",
+            ),
+        ] {
+            let error = subscription.parse_update(body.as_bytes(), "edge").unwrap_err();
+            assert!(!error.is_unreadable && error.to_string().contains(reason), "{body}: {error}");
+        }
+    }
 }

@@ -100,3 +100,44 @@ fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
 fn parameter_error(status: StatusCode, error: &'static str, parameter: &str, reason: &str) -> ApiError {
     ApiError::new(status, error, InvalidInput::new(parameter, reason).to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn invalid_queries_fail_as_on_the_platform() {
+        let range = "source=7&dateFrom=2026-03-01&dateTo=2026-03-02";
+        for (text, status, identifier, reason) in [
+            ("dateFrom=2026-03-01&dateTo=2026-03-02".to_owned(), 400, "measurement/Bad Request", "source: "),
+            ("source=7&dateTo=2026-03-02".to_owned(), 400, "measurement/Bad Request", "dateFrom: "),
+            ("source=7&dateFrom=2026-03-02".to_owned(), 400, "measurement/Bad Request", "dateTo: "),
+            (format!("{range}&aggregationInterval=1H&aggregationType=x"), 422, "measurements/Invalid Data", "as 15m"),
+            (format!("{range}&aggregationInterval="), 422, "measurements/Invalid Data", "aggregationInterval: "),
+            (format!("{range}&aggregationType=WEEKLY"), 400, "measurements/Bad Request", "MINUTELY, HOURLY, DAILY"),
+            (format!("{range}&aggregationType="), 400, "measurements/Bad Request", "aggregationType: "),
+            (
+                format!("{range}&aggregationInterval=1h&aggregationFunction=min,max"),
+                400,
+                "measurements/Bad Request",
+                "stdDevPop",
+            ),
+            (format!("{range}&aggregationFunction=avg"), 422, "measurements/Invalid Data", "needs aggregationInterval"),
+            (format!("{range}&series=c8y_T.T&series=T"), 422, "measurement/Unprocessable Entity", "series: "),
+            (format!("{range}&series=T."), 422, "measurement/Unprocessable Entity", "c8y_Temperature.T"),
+            (
+                "source=7&dateFrom=noon&dateTo=2026-03-02".to_owned(),
+                422,
+                "noon is not a valid date./Invalid Data",
+                "dateFrom: ",
+            ),
+        ] {
+            let pairs: Vec<_> = form_urlencoded::parse(text.as_bytes()).collect();
+            let error = parse_filter(&pairs).and_then(|_| parse_spec(&pairs)).err().unwrap();
+            assert_eq!((error.status.as_u16(), &*error.identifier), (status, identifier), "{text}");
+            assert!(error.message.contains(reason), "{text}: {error}");
+        }
+    }
+}

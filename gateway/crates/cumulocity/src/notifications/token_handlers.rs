@@ -131,3 +131,37 @@ pub(crate) fn verify(app: &App, uri: &Uri) -> Result<ConsumerClaims, Verificatio
     let token = parameter(&query, "token").ok_or(VerificationError::Missing)?;
     app.tokens.verify(token, app.clock.now_ms()).map_err(VerificationError::Token)
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use serde_json::json;
+    use tidegate_base::json::JsonLimits;
+
+    use super::*;
+
+    #[test]
+    fn invalid_request_names_the_field() {
+        let tenant: Tenant = "edge".into();
+        for (request, field) in [
+            (json!({}), "subscription"),
+            (json!({"subscription": "Sub1"}), "subscriber"),
+            (json!({"subscriber": "subA"}), "subscription"),
+            (json!({"subscription": "Sub-1", "subscriber": "subA"}), "subscription"),
+            (json!({"subscription": "Sub1", "subscriber": "sub A"}), "subscriber"),
+            (json!({"subscription": "Sub1", "subscriber": ""}), "subscriber"),
+            (json!({"subscription": "Sub1", "subscriber": "a".repeat(256)}), "subscriber"),
+            (json!({"subscription": "Sub1", "subscriber": "subA", "expiresInMinutes": -5}), "expiresInMinutes"),
+            (json!({"subscription": "Sub1", "subscriber": "subA", "type": "mqtt"}), "type"),
+            (json!({"subscription": "Sub1", "subscriber": "subA", "shared": "true"}), "shared"),
+            (json!({"subscription": "Sub1", "subscriber": "subA", "nonPersistent": 1}), "nonPersistent"),
+            (json!({"subscription": "Sub1", "subscriber": "subA", "colour": 1}), "colour"),
+        ] {
+            let body = request.to_string();
+            let fields = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
+            let error = parse_request(&fields, &tenant).err().unwrap();
+            assert!(!error.is_unreadable && error.to_string().contains(field), "{request}: {error}");
+        }
+    }
+}

@@ -1,9 +1,10 @@
-//! Checks whole targets against the client's rules for addresses and secrets.
+//! Checks whole targets: their fields, and the client's rules for addresses and secrets.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
 use tidegate_base::config;
 use tidegate_base::json::JsonLimits;
 use tidegate_client::connector::PushConnector;
@@ -11,6 +12,143 @@ use tidegate_client::target_secrets::sent_secrets;
 
 use super::kinds;
 use super::target_options::PushTarget;
+
+const SECRET: &str = "s3cret!";
+
+/// Returns the error for a target that is readable but invalid, which the API answers with 422.
+#[track_caller]
+fn parse_error(target: &Value) -> String {
+    let error = PushTarget::parse(&target.to_string(), &JsonLimits::default()).unwrap_err();
+    assert!(!error.is_unreadable, "{target}: {error}");
+    error.to_string()
+}
+
+#[test]
+fn invalid_addresses_and_headers_are_explained() {
+    for (target, start) in [
+        (json!({}), "uri: is missing"),
+        (json!({"uri": "amqp://a.example"}), "uri: must begin with"),
+        (json!({"uri": "mqtt://a.example"}), "uri: must have a topic after the host"),
+        (json!({"uri": "mqtt://a.example/+/t"}), "uri: must have a topic without the wildcards"),
+        (json!({"uri": "mqtt://a.example/t", "qos": 3}), "qos: must be 0, 1 or 2"),
+        (json!({"uri": "mqtt://a.example/t", "mqttVersion": "3.1"}), "mqttVersion: must be mqtt3.1.1 or"),
+        (json!({"uri": "https://a.example", "qos": 1}), "qos: is for endpoints with mqtt://"),
+        (json!({"uri": "https://u:p@a.example"}), "uri: must not contain a user"),
+        (json!({"uri": "https://a.example", "headers": {"Host": "b"}}), "headers.Host: is a header that"),
+        (json!({"uri": "https://a.example", "headers": {"a": "b\r\nc: d"}}), "headers.a: must be visible"),
+    ] {
+        let error = parse_error(&target);
+        assert!(error.starts_with(start), "{target}: {error}");
+    }
+}
+
+#[test]
+fn invalid_options_are_named_without_their_secrets() {
+    // These targets are refused before their PEM text is decoded.
+    const PEM: &str = "-----BEGIN CERTIFICATE-----";
+    let (http, https) = ("http://a.example/in", "https://a.example/in");
+    let (mqtt, mqtts) = ("mqtt://a.example/t", "mqtts://a.example/t");
+    let stream = "stream:weather/t";
+    let uplink = |without: &str| {
+        let mut target = json!({"format": "cumulocity", "gatewayId": "box1", "user": "t1/box", "password": SECRET});
+        target.as_object_mut().unwrap().remove(without);
+        target
+    };
+    let proxy = |url: &str| json!({"proxy": {"url": url}});
+    for (uri, mut target, start) in [
+        (http, json!({"format": "xml"}), "format"),
+        (http, json!({"formats": "raw"}), "formats: is not a known field"),
+        (mqtt, json!({"format": "influx"}), "format"),
+        (stream, json!({"format": "influx"}), "format"),
+        (mqtt, uplink(""), "format"),
+        (http, uplink("gatewayId"), "gatewayId: is required"),
+        (http, uplink("user"), "user: is required"),
+        (http, uplink("password"), "password: is required"),
+        (http, json!({"gatewayId": "box1"}), "gatewayId"),
+        (http, json!({"contentType": "text/plain"}), "contentType"),
+        (http, json!({"format": "raw", "contentType": "a/b\r\nX-Other: 1"}), "contentType"),
+        (mqtt, json!({"batch": {}}), "batch"),
+        (mqtt, json!({"gzip": true}), "gzip"),
+        (http, json!({"batch": {"maxMessages": 0}}), "batch.maxMessages"),
+        (http, json!({"batch": {"maxMessages": 1001}}), "batch.maxMessages"),
+        (http, json!({"batch": {"maxBytes": 0}}), "batch.maxBytes"),
+        (http, json!({"batch": {"maxDelayMs": -1}}), "batch.maxDelayMs"),
+        (http, json!({"batch": {"encoding": "csv"}}), "batch.encoding"),
+        (http, json!({"batch": {"size": 1}}), "batch.size: is not a known field"),
+        (http, json!({"maxPerSecond": 0}), "maxPerSecond"),
+        (http, json!({"maxMessageBytes": 0}), "maxMessageBytes"),
+        (http, json!({"maxInFlight": 2}), "maxInFlight"),
+        (mqtt, json!({"maxInFlight": 0}), "maxInFlight"),
+        (http, json!({"deadLetters": "yes"}), "deadLetters"),
+        (http, json!({"password": SECRET}), "user: is required with a password"),
+        (http, json!({"retained": true}), "retained"),
+        (http, json!({"clientId": "box"}), "clientId"),
+        (http, json!({"webSocket": "/mqtt"}), "webSocket"),
+        (mqtt, json!({"webSocket": "mqtt"}), "webSocket"),
+        (mqtt, json!({"keepAliveSeconds": 65_536}), "keepAliveSeconds"),
+        (mqtt, json!({"will": {"topic": "a/#", "payload": "gone"}}), "will.topic"),
+        (mqtt, json!({"will": {"topic": "a", "payload": "gone", "qos": 3}}), "will.qos"),
+        (mqtts, json!({"clientId": "box", "sasKey": SECRET}), "sasKey"),
+        (http, json!({"tls": {"ca": PEM}}), "tls"),
+        (https, json!({"tls": {"ca": "not PEM"}}), "tls.ca"),
+        (https, json!({"tls": {"alpn": ["h2"]}}), "tls.alpn: is for mqtts:// only"),
+        (mqtts, json!({"tls": {"certificate": PEM}}), "tls.key: is missing"),
+        (mqtts, json!({"tls": {"certificate": PEM, "key": SECRET}}), "tls.key"),
+        (http, proxy("socks5://a.example:1"), "proxy.url"),
+        (http, proxy(&format!("http://box:{SECRET}@a.example:1")), "proxy.url"),
+        (stream, json!({"user": "box"}), "user: is for endpoints with https://, http://, mqtt:// or mqtts://"),
+        (stream, json!({"qos": 2}), "qos: must be 0 or 1 for a stream"),
+        (mqtt, json!({"gatewayId": "box1"}), "gatewayId: is for the format cumulocity only"),
+        (mqtt, json!({"password": "ä".repeat(32_768)}), "password: must have at most 65535 bytes"),
+        (mqtt, json!({"clientId": "box", "sasKey": [SECRET]}), "sasKey: must be a string"),
+        (http, json!({"format": "influx", "batch": {"encoding": "lines"}}), "batch.encoding: is determined"),
+        (stream, proxy("http://a.example:1"), "proxy"),
+        ("http://a.example/in?precision=h", json!({"format": "influx"}), "uri: has an unsupported `precision`"),
+    ] {
+        target["uri"] = uri.into();
+        let error = parse_error(&target);
+        assert!(error.starts_with(start) && !error.contains(SECRET), "{target}: {error}");
+    }
+}
+
+#[test]
+fn unknown_placeholders_in_the_uri_are_refused() {
+    for (uri, reason) in [
+        ("http://a.example/in/{serial}", "unknown placeholder {serial}"),
+        ("http://a.example/in/{api}{Device}", "unknown placeholder {Device}"),
+        ("http://a.example/in?a={serial}", "unknown placeholder {serial}"),
+        ("mqtt://a.example/t/{serial}", "unknown placeholder {serial}"),
+        ("mqtt://a.example/t/{api}{Device}", "unknown placeholder {Device}"),
+        ("stream:weather/t/{serial}", "can have the placeholders"),
+        ("stream:weather/t/{api}{Device}", "can have the placeholders"),
+    ] {
+        let error = parse_error(&json!({"uri": uri}));
+        assert!(error.starts_with("uri: ") && error.contains(reason), "{uri}: {error}");
+    }
+}
+
+#[test]
+fn invalid_templates_and_tokens_are_explained() {
+    let valid = json!({"uri": "http://a.example/{token}/{type}", "token": "s3cret", "format": "template", "body": "a"});
+    for (field, value, reason) in [
+        ("body", Value::Null, "body: is required"),
+        ("body", "{token}".into(), "body: has the unknown placeholder {token}"),
+        ("body", r#"{"text":{text}}"#.into(), "inside double quotes"),
+        ("body", r#"{"text":"\{text}"}"#.into(), "is not valid JSON"),
+        ("body", "x".repeat(8_193).into(), "8192"),
+        ("contentType", "text/csv".into(), "so that values can be escaped"),
+        ("batch", json!({}), "batch: cannot be combined"),
+        ("format", "raw".into(), "is for the format template only"),
+        ("token", Value::Null, "token: is required"),
+        ("token", "a?b".into(), "percent-encode"),
+        ("uri", "http://a.example/".into(), "needs {token} in the uri"),
+    ] {
+        let mut target = valid.clone();
+        target[field] = value;
+        let error = parse_error(&target);
+        assert!(error.contains(reason), "{reason}: {error}");
+    }
+}
 
 #[test]
 fn forbidden_endpoints_name_the_setting() {
@@ -56,7 +194,7 @@ fn forbidden_endpoints_name_the_setting() {
 
 #[test]
 fn secrets_of_all_fields_are_removed() {
-    let target = serde_json::json!({
+    let target = json!({
         "uri": "http://h/write?db=site&p=in%20query", "proxy": {"user": "u", "password": "of proxy"},
         "headers": {"authorization": format!("Basic {}", STANDARD.encode("ann:in header")), "x-key": "Key token"},
     });

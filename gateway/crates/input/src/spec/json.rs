@@ -113,3 +113,73 @@ impl InputSpec {
         fields
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    /// Asserts that `input` is invalid once it has the top-level fields of `changes`.
+    #[track_caller]
+    fn assert_refused(input: &Value, changes: &Value, start: &str) {
+        let mut input = input.clone();
+        input.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let text = input.to_string();
+        let fields = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).unwrap();
+        let error = InputSpec::parse(&fields, None, SpecOrigin::Api).err().unwrap();
+        assert!(!error.is_unreadable && error.to_string().starts_with(start), "{changes}: {error}");
+    }
+
+    #[test]
+    fn invalid_common_fields_are_named() {
+        let input = json!({"topic": "tele/+", "decoder": {"plugin": "json"}});
+        for (changes, start) in [
+            (json!({"topic": null}), "topic: "),
+            (json!({"topic": "a/#/b"}), "topic: is not a valid MQTT filter"),
+            (json!({"topic": "s/us"}), "topic: is reserved"),
+            (json!({"decoder": null}), "decoder: is required"),
+            (json!({"decoder": "json"}), "decoder: "),
+            (json!({"onFault": "pass"}), "onFault: "),
+            (json!({"onFull": "park"}), "onFull: "),
+            (json!({"sourceKey": "{nothing}"}), "sourceKey: "),
+            (json!({"createDevices": "yes"}), "createDevices: "),
+            (json!({"maxDevices": -1}), "maxDevices: "),
+            (json!({"quotaBytes": 1023}), "quotaBytes: "),
+            (json!({"quotaBytes": u64::MAX}), "quotaBytes: "),
+            (json!({"filter": "a"}), "filter: is not a known field"),
+        ] {
+            assert_refused(&input, &changes, start);
+        }
+    }
+
+    #[test]
+    fn invalid_fields_of_a_driver_are_named() {
+        let input = json!({"connect": "tcp://127.0.0.1:502", "driver": {"plugin": "modbus"}});
+        for (changes, start) in [
+            (json!({"connect": "tcp://127.0.0.1"}), "connect: needs a port"),
+            (json!({"connect": null}), "driver: needs the equipment's address"),
+            (json!({"driver": null}), "driver: is required"),
+            (json!({"decoder": {"plugin": "json"}}), "decoder: cannot be combined with 'connect'"),
+            (json!({"topic": "a/#"}), "topic: cannot be combined with a driver"),
+            (json!({"host": {}}), "host: an input can have only one of 'connect' and 'host'"),
+        ] {
+            assert_refused(&input, &changes, start);
+        }
+    }
+
+    #[test]
+    fn invalid_fields_of_a_webhook_are_named() {
+        let input = json!({"topic": "up/+", "decoder": {"plugin": "json"}, "webhook": {}});
+        for (changes, start) in [
+            (json!({"webhook": {"secret": "x".repeat(15)}}), "webhook.secret: "),
+            (json!({"webhook": {"secret": "x".repeat(257)}}), "webhook.secret: "),
+            (json!({"webhook": {"secret": "a secret with spaces"}}), "webhook.secret: "),
+            (json!({"webhook": {"token": "x".repeat(16)}}), "webhook.token: "),
+            (json!({"webhook": true}), "webhook: "),
+            (json!({"stream": "weather"}), "stream: an input can have only one of 'webhook' and 'stream'"),
+        ] {
+            assert_refused(&input, &changes, start);
+        }
+    }
+}

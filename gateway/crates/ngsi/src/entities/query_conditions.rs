@@ -217,3 +217,40 @@ fn parse_geo_parameters(
     let property = expand_name(context, parameters.get("geoproperty").unwrap_or("location"), "geoproperty")?;
     GeoQuery::parse(georel, required("geometry")?, &coordinates, &property)?.check_strict().map(Some)
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use hyper::Uri;
+
+    use super::*;
+
+    #[test]
+    fn invalid_and_too_wide_selections_are_refused() {
+        let allowed = [EntitySelection::PARAMETERS, &["attrs"]].concat();
+        let near = |georel: &str| format!("georel=near;{georel}&geometry=Point&coordinates=%5B1,1%5D");
+        for (query, kind, cause) in [
+            ("q=modifiedAt%3E2020-01-01T00:00:00Z", "BadRequestData", "system attributes"),
+            ("attrs=createdAt", "BadRequestData", "must name an attribute"),
+            ("idPattern=.*", "BadRequestData", "needs one of"),
+            ("q=createdAt", "BadRequestData", "system attributes"),
+            ("local=false", "BadRequestData", "needs one of"),
+            ("type=Room&local=yes", "BadRequestData", "local: must be true or false"),
+            ("type=*&local=false", "BadRequestData", "local=false"),
+            ("type=Room&attrs=id,type", "BadRequestData", "attrs: must name an attribute"),
+            ("type=Room&idPattern=a**", "BadRequestData", "idPattern"),
+            ("type=Room&csf=))", "BadRequestData", "csf"),
+            (&near("maxDistance==inf"), "BadRequestData", "finite"),
+            (&near("maxDistance==5;minDistance==1"), "BadRequestData", "not both"),
+            ("type=Room&q=a&q=b", "InvalidRequest", "q: is given twice"),
+        ] {
+            let uri: Uri = format!("/?{query}").parse().unwrap();
+            let error = QueryParameters::parse(&uri, &allowed)
+                .and_then(|parameters| EntitySelection::from_parameters(&parameters, &JsonLdContext::default()))
+                .unwrap_err();
+            assert_eq!(error.to_json()["type"], format!("https://uri.etsi.org/ngsi-ld/errors/{kind}"), "{query}");
+            assert!(error.detail().contains(cause), "{query}: {}", error.detail());
+        }
+    }
+}

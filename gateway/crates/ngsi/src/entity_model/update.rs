@@ -270,7 +270,7 @@ pub(crate) fn diff_attributes<'a>(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use serde_json::Value;
+    use serde_json::{Value, json};
     use tidegate_base::json::{JsonFields, JsonLimits};
 
     use super::*;
@@ -363,5 +363,29 @@ mod tests {
             assert_eq!(entity.attribute(&name).map_or(0, |attribute| attribute.instances.len()), remaining);
         }
         assert!(!old.clone().delete_attribute(&name, Some("urn:d:2"), false));
+    }
+
+    #[test]
+    fn invalid_entities_are_refused_with_the_cause() {
+        let (context, limits) = (JsonLdContext::default(), JsonLimits::default());
+        let parser = EntityParser::new(&context, &limits, NullPolicy::Reject);
+        for (body, cause) in [
+            (json!({"type": "Room"}), "id: is missing"),
+            (json!({"id": "Room1", "type": "Room"}), "id: must be a URI"),
+            (json!({"id": "urn:a:1"}), "type: is missing"),
+            (json!({"id": "urn:a:1", "type": "Room", "my attr": 1}), "my attr: must begin with a letter"),
+            (json!({"id": "urn:a:1", "type": "Room", "a": {"type": "Property"}}), "a.value: is missing"),
+            (
+                json!({"id": "urn:a:1", "type": "Room", "a": {"value": 2, "observedAt": "2026-05-14T07:00:00+05:00"}}),
+                "in UTC",
+            ),
+            (json!({"id": "urn:a:1", "type": "Room", "a": null}), "a: must not be null"),
+            (json!({"id": "urn:a:1", "type": "Room", "location": 5}), "location: must be a GeoJSON"),
+        ] {
+            let text = body.to_string();
+            let fields = JsonFields::parse(text.as_bytes(), &limits).unwrap();
+            let error = parser.parse_fragment(&fields).and_then(|fragment| create_entity(&fragment, 1)).err().unwrap();
+            assert!(!error.is_unreadable && error.to_string().contains(cause), "{body}: {error}");
+        }
     }
 }

@@ -584,4 +584,44 @@ mod tests {
         });
         assert_eq!(Value::Object(translated), expected);
     }
+
+    /// The maximum, the error text for one more, and a function that builds subscription fields of a given size.
+    type Limit = (usize, &'static str, fn(usize) -> Value);
+
+    fn bracketed(depth: usize) -> String {
+        format!("{}a{}", "(".repeat(depth), ")".repeat(depth))
+    }
+
+    #[test]
+    fn fields_are_bounded() {
+        let limits: [Limit; 8] = [
+            (200, "more than 200 terms", |count| json!({"q": vec!["a"; count].join(";")})),
+            (16, "nested too deeply", |depth| json!({"q": bracketed(depth)})),
+            (8, "entities[0].type", |depth| json!({"entities": [{"type": bracketed(depth)}]})),
+            (
+                1_000,
+                "1000 alternatives",
+                |count| json!({"entities": [{"type": format!("({});B", vec!["A"; count].join("|"))}]}),
+            ),
+            (
+                1,
+                "idPattern",
+                |depth| json!({"entities": [{"type": "A", "idPattern": format!("a{}", "{1000}".repeat(depth))}]}),
+            ),
+            (5, "joinLevel: must be 1 to 5", |level| json!({"notification.joinLevel": level})),
+            (64, "at most 64", |count| {
+                let pairs: Vec<_> = (0..count).map(|index| json!({"key": format!("k{index}"), "value": ""})).collect();
+                json!({"notification.endpoint": {"uri": "http://h/", "receiverInfo": pairs}})
+            }),
+            (10_000, "10000 points", |count| {
+                let points = json!(vec![[1, 1]; count]).to_string();
+                json!({"geoQ": {"georel": "intersects", "geometry": "MultiPoint", "coordinates": points}})
+            }),
+        ];
+        for (max, cause, changes) in limits {
+            assert_eq!(parse_with_changes(&changes(max)).err(), None, "{cause}");
+            let error = parse_with_changes(&changes(max + 1)).unwrap_err();
+            assert!(error.contains(cause), "{cause}: {error}");
+        }
+    }
 }
