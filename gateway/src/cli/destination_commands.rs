@@ -1,13 +1,13 @@
 //! `tidegate destination`: manage the private destinations that outputs, inputs and bridges may connect to.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use tidegate_admin::api::destinations::DESTINATIONS_PATH;
+use serde_json::json;
+use tidegate_admin::api::destinations::{DESTINATIONS_PATH, DestinationList};
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::ClientArgs;
-use super::terminal::{cell, print, table};
+use super::terminal::{print, print_response, table};
 
 /// `tidegate destination`
 #[derive(Args, Debug)]
@@ -53,7 +53,7 @@ pub(crate) async fn run(args: DestinationArgs) -> anyhow::Result<()> {
         }
         DestinationCommand::List { json } => {
             let list = client.get_unlimited(DESTINATIONS_PATH).await?;
-            if json { print(&[list]) } else { print_table(&list) }
+            print_response(json, &list, destination_table)
         }
         DestinationCommand::Remove { destination } => {
             client.delete(&destination_path(&destination)).await?;
@@ -62,14 +62,13 @@ pub(crate) async fn run(args: DestinationArgs) -> anyhow::Result<()> {
     }
 }
 
-fn print_table(list: &Value) -> anyhow::Result<()> {
-    let operator = if list["locked"] == true { "an operator (ignored: push.lock_destinations)" } else { "an operator" };
+fn destination_table(list: &DestinationList) -> Vec<String> {
+    let operator = if list.locked { "an operator (ignored: push.lock_destinations)" } else { "an operator" };
     let mut rows = Vec::new();
-    for (field, source) in [("destinations", operator), ("configuredNetworks", "push.allowed_networks")] {
-        let entries = list[field].as_array().into_iter().flatten();
-        rows.extend(entries.map(|entry| vec![cell(entry), source.to_owned()]));
+    for (entries, source) in [(&list.destinations, operator), (&list.configured_networks, "push.allowed_networks")] {
+        rows.extend(entries.iter().map(|entry| vec![entry.clone(), source.to_owned()]));
     }
-    print(&table(&["DESTINATION", "ALLOWED BY"], 2, rows.into_iter()))
+    table(&["DESTINATION", "ALLOWED BY"], 2, rows.into_iter())
 }
 
 fn destination_path(destination: &Destination) -> String {

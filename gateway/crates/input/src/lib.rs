@@ -44,6 +44,7 @@ mod worker;
 pub use self::command::routes::CommandRoute;
 use self::command::routes::{CommandMessage, CommandToEncode};
 pub use self::context::InputContext;
+pub use self::discovery::catalog::DiscoveryCounts;
 pub use self::discovery::entry::{CatalogEntry, EntryState};
 pub use self::discovery::format::DiscoveryFormat;
 pub use self::discovery::shared::Discovery;

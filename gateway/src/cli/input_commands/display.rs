@@ -1,39 +1,58 @@
 //! Formats inputs and their raw messages for a terminal.
 
 use anyhow::Context as _;
-use serde_json::Value;
-use tidegate_admin::api::inputs::discovery::ENTITY_STATES;
-use tidegate_admin::api::inputs::input_json::InputJson;
+use serde_json::{Value, json};
+use tidegate_admin::api::inputs::discovery::EntityJson;
+use tidegate_admin::api::inputs::input_json::InputResponse;
+use tidegate_admin::api::inputs::raw_json::InputMessage;
+use tidegate_admin::api::inputs::status_json::{CountedNotice, InputStatus};
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_input::{InputSpec, sources};
 
+use super::input_json::InputJson;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
-use crate::cli::terminal::{cell, plugin_name, table, text};
+use crate::cli::terminal::{cell, optional_cell, table};
 
-pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
-    let row = |input: &Value| {
-        let status = &input["status"];
-        let source = sources::from_response(input).map_or_else(|_| "unknown".to_owned(), |source| source.summary());
-        let topic = input["discovery"].as_str().map_or_else(|| cell(&input["topic"]), |format| format!("({format})"));
-        let plugin = plugin_name(&input[sources::plugin_world(input).name()]);
-        let mut row = vec![cell(&input["name"]), source, topic, plugin];
-        row.extend(["received", "decoded", "waitingMessages", "heldMessages"].map(|name| cell(&status[name])));
-        let dropped = status["dropped"].as_object().into_iter().flatten();
-        row.push(dropped.filter_map(|(_, count)| count.as_u64()).sum::<u64>().to_string());
-        row
-    };
+pub(super) fn input_table(inputs: &[InputResponse]) -> Vec<String> {
     let headers = ["INPUT", "SOURCE", "TOPIC", "DECODER", "RECEIVED", "DECODED", "WAITING", "HELD", "DROPPED"];
-    table(&headers, 4, inputs.iter().map(row))
+    table(&headers, 4, inputs.iter().map(input_row))
 }
 
-pub(super) fn entity_table(entities: &[Value]) -> Vec<String> {
-    let row = |entity: &Value| {
-        let state_topics: Vec<_> = entity["stateTopics"].as_array().into_iter().flatten().map(text).collect();
-        let mut row = ["state", "device", "name"].map(|name| cell(&entity[name])).to_vec();
-        row.extend([state_topics.join(" "), cell(&entity["commandTopic"])]);
-        let reason = entity["reason"].as_str().map(|reason| format!("{}: {reason}", text(&entity["announcement"])));
-        row.push(reason.unwrap_or_default());
-        row
+fn input_row(InputResponse { name, decoder, driver, status, definition, .. }: &InputResponse) -> Vec<String> {
+    let source = sources::from_response(definition).map_or_else(|_| "unknown".to_owned(), |source| source.summary());
+    let topic = match definition["discovery"].as_str() {
+        Some(format) => format!("({format})"),
+        None => cell(&definition["topic"]),
+    };
+    let dropped = status.dropped.fault + status.dropped.quota + status.dropped.discarded;
+    let plugin = driver.as_ref().or(decoder.as_ref()).map(|used| name_with_version(&used.plugin, used.version));
+    vec![
+        name.clone(),
+        source,
+        topic,
+        plugin.unwrap_or_default(),
+        status.received.to_string(),
+        status.decoded.to_string(),
+        status.waiting_messages.to_string(),
+        status.held_messages.to_string(),
+        dropped.to_string(),
+    ]
+}
+
+fn name_with_version(plugin: &str, version: Option<u32>) -> String {
+    version.map_or_else(|| plugin.to_owned(), |version| format!("{plugin} {version}"))
+}
+
+pub(super) fn entity_table(entities: &[EntityJson<'_>]) -> Vec<String> {
+    let row = |entity: &EntityJson<'_>| {
+        vec![
+            entity.state.to_string(),
+            optional_cell(entity.device.as_ref()),
+            entity.name.to_string(),
+            entity.state_topics.join(" "),
+            optional_cell(entity.command_topic.as_ref()),
+            entity.reason.as_ref().map(|reason| format!("{}: {reason}", entity.announcement)).unwrap_or_default(),
+        ]
     };
     let headers = ["STATE", "DEVICE", "VALUE", "READS", "WRITES", "REASON"];
     table(&headers, headers.len(), entities.iter().map(row))
@@ -53,8 +72,8 @@ fn definition_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
     for name in names_in_order(&serde_json::to_string(&spec)?)? {
         if name == "decoder" {
             lines.extend(source_lines(fields)?);
-            let version = decoder.version.map(|version| format!(" {version}")).unwrap_or_default();
-            lines.push(format!("{}: {}{version}", sources::plugin_world(fields).name(), decoder.plugin));
+            let plugin = name_with_version(&decoder.plugin, decoder.version);
+            lines.push(format!("{}: {plugin}", sources::plugin_world(fields).name()));
             lines.push(format!("settings: {}", decoder.settings.as_str()));
         } else {
             lines.extend(lines_of(fields, "", &[&name]));
@@ -80,42 +99,74 @@ fn names_in_order(object: &str) -> anyhow::Result<Vec<String>> {
 
 /// One `name: value` line for each field and counter, then the errors and the last fault.
 pub(super) fn input_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
-    let status = &input.fields["status"];
-    let mut lines = [
-        definition_lines(input).context("cannot interpret the gateway's response; print it with --json")?,
-        lines_of(status, "", &["received", "decoded", "objects", "faults", "refused"]),
-        lines_of(&status["dropped"], "dropped.", &["fault", "quota", "discarded"]),
-        lines_of(status, "", &["waitingMessages", "behindSeconds", "heldMessages", "setAsideMessages", "bytes"]),
-        lines_of(status, "", &["largestSender", "sourcesWithState", "createdDevices"]),
-        lines_of(&status["discovery"], "entities.", &ENTITY_STATES),
-        lines_of(&status["driver"], "driver.", &["isConnected", "connections", "restarts"]),
-        lines_of(&status["driver"], "driver.", &["sentBytes", "receivedBytes", "throttled"]),
-        lines_of(status, "", &["connectionError", "storeError"]),
-    ]
-    .concat();
-    let problems = status["problems"].as_array().into_iter().flatten();
-    lines.extend(problems.map(|problem| format!("problem: {}", text(problem))));
-    lines.extend(status["notices"].as_array().into_iter().flatten().map(notice_line));
-    if let Some(fault) = status.get("lastFault") {
-        lines.push(format!("last fault: {} {}", text(&fault["time"]), text(&fault["reason"])));
-        lines.extend(message_lines(&fault["message"]).iter().map(|line| format!("  {line}")));
+    let mut lines = definition_lines(input).context("cannot interpret the gateway's response; print it with --json")?;
+    let status = input.status()?;
+    lines.extend(counter_lines(&status));
+    lines.extend(status.connection_error.iter().map(|error| format!("connectionError: {error}")));
+    lines.extend(status.store_error.iter().map(|error| format!("storeError: {error}")));
+    lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));
+    lines.extend(status.notices.iter().map(notice_line));
+    if let Some(fault) = &status.last_fault {
+        lines.push(format!("last fault: {} {}", fault.time, fault.reason));
+        lines.extend(fault.message.iter().flat_map(message_lines).map(|line| format!("  {line}")));
     }
     Ok(escape_lines(&lines))
 }
 
-fn notice_line(notice: &Value) -> String {
-    let topic = notice["topic"].as_str().map(|topic| format!(" on {topic}")).unwrap_or_default();
-    format!("notice: {} (count {}, last at {}{topic})", text(&notice["text"]), notice["count"], text(&notice["time"]))
+fn counter_lines(status: &InputStatus) -> Vec<String> {
+    let mut lines = vec![
+        format!("received: {}", status.received),
+        format!("decoded: {}", status.decoded),
+        format!("objects: {}", status.objects),
+        format!("faults: {}", status.faults),
+        format!("refused: {}", status.refused),
+        format!("dropped.fault: {}", status.dropped.fault),
+        format!("dropped.quota: {}", status.dropped.quota),
+        format!("dropped.discarded: {}", status.dropped.discarded),
+        format!("waitingMessages: {}", status.waiting_messages),
+    ];
+    lines.extend(status.behind_seconds.map(|seconds| format!("behindSeconds: {seconds}")));
+    lines.push(format!("heldMessages: {}", status.held_messages));
+    lines.extend(status.set_aside_messages.map(|count| format!("setAsideMessages: {count}")));
+    lines.push(format!("bytes: {}", status.bytes));
+    lines.extend(status.largest_sender.iter().map(|sender| format!("largestSender: {sender}")));
+    lines.push(format!("sourcesWithState: {}", status.sources_with_state));
+    lines.push(format!("createdDevices: {}", status.created_devices));
+    if let Some(entities) = &status.discovery {
+        lines.extend([
+            format!("entities.waiting: {}", entities.waiting),
+            format!("entities.refused: {}", entities.refused),
+            format!("entities.unusable: {}", entities.unusable),
+            format!("entities.active: {}", entities.active),
+        ]);
+    }
+    if let Some(driver) = &status.driver {
+        lines.extend([
+            format!("driver.isConnected: {}", driver.is_connected),
+            format!("driver.connections: {}", driver.connections),
+            format!("driver.restarts: {}", driver.restarts),
+            format!("driver.sentBytes: {}", driver.sent_bytes),
+            format!("driver.receivedBytes: {}", driver.received_bytes),
+            format!("driver.throttled: {}", driver.throttled),
+        ]);
+    }
+    lines
+}
+
+fn notice_line(CountedNotice { text, count, time, topic, .. }: &CountedNotice) -> String {
+    let topic = topic.as_ref().map(|topic| format!(" on {topic}")).unwrap_or_default();
+    format!("notice: {text} (count {count}, last at {time}{topic})")
 }
 
 /// A heading for a raw message, its payload and properties, and for a held message why it is held.
-pub(super) fn message_lines(message: &Value) -> Vec<String> {
-    let [time, topic, client] = ["time", "topic", "clientId"].map(|name| text(&message[name]));
-    let mut lines = vec![format!("{time} {topic} from {client}"), format!("  {}", payload_line(message, "payload"))];
-    if message["properties"].as_object().is_some_and(|properties| !properties.is_empty()) {
-        lines.push(format!("  properties: {}", message["properties"]));
+pub(super) fn message_lines(message: &InputMessage) -> Vec<String> {
+    let heading = format!("{} {} from {}", message.time, message.topic, message.client_id);
+    let payload = payload_line("payload", message.payload.as_deref(), message.payload_base64.as_deref());
+    let mut lines = vec![heading, format!("  {payload}")];
+    if !message.properties.is_empty() {
+        lines.push(format!("  properties: {}", json!(message.properties)));
     }
-    match (message["error"].as_str(), message["source"].as_str()) {
+    match (&message.error, &message.source) {
         (Some(error), _) => lines.push(format!("  error: {error}")),
         (None, Some(source)) => lines.push(format!("  waits behind an earlier message of the source {source}")),
         (None, None) => {}

@@ -6,10 +6,11 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tidegate_admin::api::inputs::serial_ports::SERIAL_PORTS_PATH;
+use tidegate_admin::api::inputs::drivers::DriverFrames;
+use tidegate_admin::api::inputs::serial_ports::{SERIAL_PORTS_PATH, SerialPort, SerialPorts};
 
-use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{cell, eprint, print, print_result, table, text};
+use crate::cli::client::{GatewayClient, decode, json_body};
+use crate::cli::terminal::{cell, eprint, optional_cell, print, print_table, table};
 
 // The query of the built-in Modbus drivers. Not a doc comment, which clap would show as the description of the command.
 #[derive(Args, Debug, Serialize)]
@@ -38,7 +39,7 @@ fn parse_address(text: &str) -> Result<u16, &'static str> {
 }
 
 pub(super) async fn read(client: &GatewayClient, path: &str, request: &TestRead, json: bool) -> anyhow::Result<()> {
-    let answer: Value = client.send_unlimited(Method::POST, path, Bytes::from(serde_json::to_vec(request)?)).await?;
+    let answer: Value = client.send_unlimited(Method::POST, path, json_body(request)).await?;
     // Another driver may answer in its own form.
     let Some(values) = answer["values"].as_array().filter(|_| !json) else { return print(&[answer]) };
     let row = |value: &Value| {
@@ -59,17 +60,20 @@ pub(super) async fn print_frames(client: &GatewayClient, path: &str, json: bool)
     if json {
         return print(&[response]);
     }
-    let lines: Vec<_> = response["frames"].as_array().into_iter().flatten().map(text).collect();
-    if lines.is_empty() {
+    let DriverFrames { frames } = decode(&response)?;
+    if frames.is_empty() {
         eprint("the driver has not been connected yet; `tidegate input show` has the reason");
     }
-    print(&lines)
+    print(&frames)
 }
 
 pub(super) async fn print_ports(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     let response = client.get_unlimited(SERIAL_PORTS_PATH).await?;
-    let row = |port: &Value| ["path", "device", "input"].map(|name| cell(&port[name])).to_vec();
-    let lines = table(&["PORT", "DEVICE", "INPUT"], 3, response["ports"].as_array().into_iter().flatten().map(row));
     let notice = "the gateway sees no serial port; the Debian service and containers hide them until you allow them";
-    print_result(json, response, &lines, notice)
+    print_table(json, response, port_table, notice)
+}
+
+fn port_table(list: &SerialPorts) -> Vec<String> {
+    let row = |port: &SerialPort| vec![port.path.clone(), port.device.clone(), optional_cell(port.input.as_ref())];
+    table(&["PORT", "DEVICE", "INPUT"], 3, list.ports.iter().map(row))
 }

@@ -2,6 +2,7 @@
 
 mod display;
 mod equipment;
+mod input_json;
 mod options;
 mod plugin_options;
 
@@ -16,19 +17,24 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidegate_admin::api::inputs::INPUTS_PATH;
-use tidegate_admin::api::inputs::discovery::{DISCOVERY_PATH, ENTITY_STATES};
-use tidegate_admin::api::inputs::input_json::InputJson;
+use tidegate_admin::api::inputs::discovery::{
+    DISCOVERY_PATH, DiscoveryOffer, DiscoveryOverview, EntityState, InputApproval,
+};
+use tidegate_admin::api::inputs::handlers::{InputDiscard, InputMessages, InputRelease};
+use tidegate_admin::api::inputs::input_json::InputResponse;
+use tidegate_admin::api::inputs::status_json::InputStatus;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_input::sources;
 use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{entity_table, input_lines, input_table, message_lines};
 use self::equipment::TestRead;
+use self::input_json::InputJson;
 use self::options::InputOptions;
 use self::plugin_options::resolve_plugin;
-use super::client::{self, ClientArgs, GatewayClient};
+use super::client::{self, ClientArgs, GatewayClient, decode, decode_all};
 use super::plugin::arguments::parse_raw_json;
-use super::terminal::{eprint, print, print_result, text};
+use super::terminal::{eprint, print, print_pages, print_response, print_table, text};
 
 /// `tidegate input`
 #[derive(Args, Debug)]
@@ -79,7 +85,7 @@ enum InputCommand {
         #[command(flatten)]
         input: InputName,
         /// List only the entities in this state
-        #[arg(long, value_parser = ENTITY_STATES)]
+        #[arg(long, value_parser = EntityState::ALL.map(EntityState::name))]
         state: Option<String>,
     },
     /// Approve all announced entities that wait for an administrator
@@ -136,7 +142,7 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::List => {
             let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await?;
             let notice = "there are no inputs; add one with `tidegate input create`";
-            print_result(json, json!({"inputs": inputs}), &input_table(&inputs), notice)?;
+            print_pages(json, "inputs", inputs, input_table, notice)?;
             if !json {
                 suggest_discovery(&client).await;
             }
@@ -145,12 +151,12 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::Entities { input, state } => {
             let query = state.map(|state| format!("?state={state}")).unwrap_or_default();
             let entities = client.get_all_pages(&input.path(&format!("/entities{query}")), "entities").await?;
-            print_result(json, json!({"entities": entities}), &entity_table(&entities), "there are no such entities")
+            print_pages(json, "entities", entities, entity_table, "there are no such entities")
         }
         InputCommand::Approve(input) => {
             let response: Value = request(&client, Method::POST, &input.path("/approve"), None).await?;
-            let line = format!("entities: {} approved", response["approved"]);
-            print(&[if json { response.to_string() } else { line }])
+            let to_lines = |InputApproval { approved }: &InputApproval| vec![format!("entities: {approved} approved")];
+            print_response(json, &response, to_lines)
         }
         InputCommand::Show(input) => {
             let found: InputJson = request(&client, Method::GET, &input.path(""), None).await?;
@@ -177,29 +183,34 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::Discard { input, all } => {
             let path = input.path(&format!("/held?all={all}"));
             let response: Value = request(&client, Method::DELETE, &path, None).await?;
-            let line = format!("held messages: {} discarded", response["discarded"]);
-            print(&[if json { response.to_string() } else { line }])
+            let to_lines =
+                |InputDiscard { discarded }: &InputDiscard| vec![format!("held messages: {discarded} discarded")];
+            print_response(json, &response, to_lines)
         }
-        InputCommand::Release(input) => {
-            let response: Value = request(&client, Method::POST, &input.path("/release"), None).await?;
-            let line = format!("held messages: {} decoded, {} still held", response["decoded"], response["held"]);
-            if !json && response["held"] != 0 {
-                let name = &input.name;
-                eprint(&format!(
-                    "to delete messages that are damaged, run `tidegate input discard {name}`; to use a newer upload \
-                     of the decoder, run `tidegate input update {name} --decoder PLUGIN`"
-                ));
-            }
-            print(&[if json { response.to_string() } else { line }])
-        }
+        InputCommand::Release(input) => release(&client, &input, json).await,
     }
+}
+
+async fn release(client: &GatewayClient, input: &InputName, json: bool) -> anyhow::Result<()> {
+    let response: Value = request(client, Method::POST, &input.path("/release"), None).await?;
+    if json {
+        return print(&[response]);
+    }
+    let InputRelease { decoded, held } = decode(&response)?;
+    if held > 0 {
+        let name = &input.name;
+        eprint(&format!(
+            "to delete messages that are damaged, run `tidegate input discard {name}`; to use a newer upload of the \
+             decoder, run `tidegate input update {name} --decoder PLUGIN`"
+        ));
+    }
+    print(&[format!("held messages: {decoded} decoded, {held} still held")])
 }
 
 async fn suggest_discovery(client: &GatewayClient) {
     // An older gateway does not have this route.
-    let overview = client.get_unlimited(DISCOVERY_PATH).await.unwrap_or_default();
-    for offer in overview["offers"].as_array().into_iter().flatten() {
-        let format = text(&offer["format"]);
+    let Ok(overview) = request::<DiscoveryOverview>(client, Method::GET, DISCOVERY_PATH, None).await else { return };
+    for DiscoveryOffer { format, .. } in overview.offers {
         eprint(&format!(
             "devices announce themselves; read them with `tidegate input create {format} --discovery {format}`"
         ));
@@ -222,11 +233,13 @@ async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
 pub(super) async fn warn_of_shared_filters(client: &GatewayClient) {
     // A user who applies a site without inputs may lack the role to list them.
     let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await.unwrap_or_default();
-    let reads_own_broker = |input: &&Value| sources::from_response(input).is_ok_and(|source| source.reads_own_broker());
+    let inputs: Vec<InputResponse> = decode_all(&inputs).unwrap_or_default();
     let mut names_by_filter = BTreeMap::<_, Vec<_>>::new();
-    for input in inputs.iter().filter(reads_own_broker) {
-        let filter = input.get("discovery").unwrap_or(&input["topic"]);
-        names_by_filter.entry(text(filter)).or_default().push(text(&input["name"]));
+    for InputResponse { name, definition, .. } in &inputs {
+        if sources::from_response(definition).is_ok_and(|source| source.reads_own_broker()) {
+            let filter = definition.get("discovery").unwrap_or(&definition["topic"]);
+            names_by_filter.entry(text(filter)).or_default().push(name.as_str());
+        }
     }
     for (filter, names) in names_by_filter.iter().filter(|(_, names)| names.len() > 1) {
         let names = names.join(", ");
@@ -238,17 +251,17 @@ async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
     let DefinitionArgs { input, options } = definition;
     let InputJson { mut fields, decoder } = request(client, Method::GET, &input.path(""), None).await?;
     // The status can hold a payload that exceeds the size limit of a request.
-    let before = fields["status"].take();
+    let before: InputStatus = decode(&fields["status"].take())?;
     let mut updated = store(client, input, options, fields, Some(decoder)).await?;
     if !json {
         print(&stored_lines("updated", &updated))?;
     }
-    if before["heldMessages"] != 0 {
+    if before.held_messages > 0 {
         // The gateway retries by itself after a change. This waits until it has finished.
         request::<Value>(client, Method::POST, &input.path("/release"), None).await?;
         updated.fields["status"] = client.get_unlimited(&input.path("")).await?["status"].take();
         if !json {
-            print(&[describe_release(&input.name, &before, &updated.fields["status"])])?;
+            print(&[describe_release(&input.name, &before, &updated.status()?)])?;
         }
     }
     if json { print(&[updated.to_text()]) } else { Ok(()) }
@@ -284,19 +297,18 @@ fn stored_lines(verb: &str, InputJson { fields, .. }: &InputJson) -> Vec<String>
 }
 
 /// Compares an input's status before and after a change.
-fn describe_release(name: &str, before: &Value, after: &Value) -> String {
-    let held = |status: &Value| status["heldMessages"].as_u64().unwrap_or_default();
-    let lost =
-        |status: &Value| ["fault", "quota"].iter().filter_map(|why| status["dropped"][why].as_u64()).sum::<u64>();
-    let released = held(before).saturating_sub(held(after));
+fn describe_release(name: &str, before: &InputStatus, after: &InputStatus) -> String {
+    let lost = |status: &InputStatus| status.dropped.fault + status.dropped.quota;
+    let held = after.held_messages;
+    let released = before.held_messages.saturating_sub(held) as u64;
     let dropped = lost(after).saturating_sub(lost(before)).min(released);
-    let hint = if held(after) > 0 { format!("; see `tidegate input held {name}`") } else { String::new() };
-    format!("held messages: {} decoded, {dropped} dropped, {} still held{hint}", released - dropped, held(after))
+    let hint = if held > 0 { format!("; see `tidegate input held {name}`") } else { String::new() };
+    format!("held messages: {} decoded, {dropped} dropped, {held} still held{hint}", released - dropped)
 }
 
 fn print_messages(json: bool, response: Value, empty_notice: &str) -> anyhow::Result<()> {
-    let lines: Vec<_> = response["messages"].as_array().into_iter().flatten().flat_map(message_lines).collect();
-    print_result(json, response, &lines, empty_notice)
+    let to_lines = |list: &InputMessages| list.messages.iter().flat_map(message_lines).collect();
+    print_table(json, response, to_lines, empty_notice)
 }
 
 /// Sends a request without a time or size limit, because the gateway may have to compile a decoder or decode many

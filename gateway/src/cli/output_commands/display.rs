@@ -88,6 +88,6 @@ pub(super) fn message_lines(message: &Value) -> Vec<String> {
     let mut lines = vec![format!("message {id}: {time} {action} {notification}")];
     lines.extend(message["source"].as_str().map(|device| format!("  device: {device}")));
     lines.extend(message["error"].as_str().map(|error| format!("  error: {error}")));
-    lines.push(format!("  {}", payload_line(message, "body")));
+    lines.push(format!("  {}", payload_line("body", message["body"].as_str(), message["bodyBase64"].as_str())));
     escape_lines(&lines)
 }

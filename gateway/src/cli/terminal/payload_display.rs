@@ -2,25 +2,22 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
 use tidegate_base::telemetry::escape_controls;
-
-use super::text;
 
 /// Enough for a LoRaWAN uplink with its metadata.
 const MAX_PAYLOAD_CHARS: usize = 2_000;
 const MAX_HEX_BYTES: usize = 512;
 
-/// Formats the text in `field`, or else the bytes in the field of that name with the suffix `Base64`.
-pub(crate) fn payload_line(message: &Value, field: &str) -> String {
+/// Formats a payload, which a response has either as text or in Base64. `field` is its label.
+pub(crate) fn payload_line(field: &str, text: Option<&str>, base64: Option<&str>) -> String {
     let shortened = |bytes: usize| format!("… ({bytes} bytes; --json prints all)");
-    if let Some(payload) = message[field].as_str() {
+    if let Some(payload) = text {
         return match payload.char_indices().nth(MAX_PAYLOAD_CHARS) {
             Some((end, _)) => format!("{field}: {}{}", &payload[..end], shortened(payload.len())),
             None => format!("{field}: {payload}"),
         };
     }
-    let bytes = STANDARD.decode(text(&message[format!("{field}Base64")])).unwrap_or_default();
+    let bytes = STANDARD.decode(base64.unwrap_or_default()).unwrap_or_default();
     let hex: Vec<_> = bytes.iter().take(MAX_HEX_BYTES).map(|byte| format!("{byte:02x}")).collect();
     let rest = if bytes.len() > MAX_HEX_BYTES { shortened(bytes.len()) } else { String::new() };
     format!("{field} (hex): {}{rest}", hex.join(" "))
@@ -33,15 +30,13 @@ pub(crate) fn escape_lines(lines: &[String]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn long_payloads_are_shortened() {
-        let line = payload_line(&json!({"payload": "ä".repeat(MAX_PAYLOAD_CHARS + 1)}), "payload");
+        let line = payload_line("payload", Some(&"ä".repeat(MAX_PAYLOAD_CHARS + 1)), None);
         assert_eq!(line, format!("payload: {}… (4002 bytes; --json prints all)", "ä".repeat(MAX_PAYLOAD_CHARS)));
-        let line = payload_line(&json!({"bodyBase64": STANDARD.encode([0xff; MAX_HEX_BYTES + 1])}), "body");
+        let line = payload_line("body", None, Some(&STANDARD.encode([0xff; MAX_HEX_BYTES + 1])));
         assert!(line.matches("ff").count() == MAX_HEX_BYTES && line.contains("(513 bytes;"), "{line}");
     }
 }

@@ -3,35 +3,54 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::response::{IntoResponse as _, Response};
-use axum::routing;
+use axum::response::Response;
 use hyper::StatusCode;
-use hyper::header::CONTENT_TYPE;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::net::allowed_destinations::{AllowedDestinations, Destination};
 use tidegate_base::net::outgoing_connections::{is_private, lookup};
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::PathParams;
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{Statement, StoreError, Value};
 
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
+/// The path of the list of allowed destinations.
 pub const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";
 pub(crate) const MAX_DESTINATIONS: usize = 1_000;
+const TAG: &str = "Operation of the gateway";
 const ROLE: Role = Role::TidegateOperator;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The private addresses that the gateway may connect to.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct DestinationList {
+    /// Each as `HOST:PORT`.
+    pub destinations: Vec<String>,
+    /// Whether `push.lock_destinations` is set. The destinations then have no effect.
+    pub locked: bool,
+    /// The setting `push.allowed_networks`.
+    pub configured_networks: Vec<String>,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route(DESTINATIONS_PATH, "GET", routing::get(list)),
-        route(format!("{DESTINATIONS_PATH}/{{destination}}"), "PUT, DELETE", routing::put(put).delete(delete)),
+        HttpRoute::new(DESTINATIONS_PATH).get(list, describe_list),
+        HttpRoute::new(format!("{DESTINATIONS_PATH}/{{destination}}"))
+            .parameter(|| Parameter::path("destination", "`HOST:PORT`, with the host as URIs name it."))
+            .put(put, describe_put)
+            .delete(delete, describe_delete),
     ]
 }
 
@@ -51,14 +70,35 @@ pub async fn load(app: &SharedState) -> Result<(), StoreError> {
     Ok(())
 }
 
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the allowed destinations").description("They apply to all tenants.").role(ROLE).response(
+        200,
+        "The destinations.",
+        schema::<DestinationList>(),
+    )
+}
+
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let settings = &app.config.push;
-    let destinations: Vec<_> = allowed(&app).list().iter().map(Destination::to_string).collect();
-    let networks: Vec<_> = settings.allowed_networks.iter().flat_map(|list| list.split(',')).map(str::trim).collect();
-    let body =
-        json!({"destinations": destinations, "locked": settings.lock_destinations, "configuredNetworks": networks});
-    Ok(([(CONTENT_TYPE, "application/json")], body.to_string()).into_response())
+    let networks = settings.allowed_networks.iter().flat_map(|list| list.split(','));
+    Ok(ok(&DestinationList {
+        destinations: allowed(&app).list().iter().map(Destination::to_string).collect(),
+        locked: settings.lock_destinations,
+        configured_networks: networks.map(|network| network.trim().to_owned()).collect(),
+    }))
+}
+
+fn describe_put() -> Operation {
+    Operation::new(TAG, "Allow a private destination")
+        .description(
+            "The gateway may then connect to this host and port at a private or loopback address, with or without TLS. \
+             Public, link-local and cloud metadata addresses get 422. With `push.lock_destinations`, the request gets \
+             403.",
+        )
+        .role(ROLE)
+        .empty_response(204, "The destination is allowed.")
+        .errors(&[422, 507])
 }
 
 async fn put(
@@ -69,6 +109,14 @@ async fn put(
     caller.require(ROLE)?;
     allow(&app, &caller, &parse(&text)?).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Remove an allowed destination")
+        .description("Its open connections carry no further data.")
+        .role(ROLE)
+        .empty_response(204, "The destination was removed.")
+        .errors(&[404, 422, 507])
 }
 
 async fn delete(

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::routing;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use serde::Deserialize;
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::{RawMessage, RawProperty};
@@ -16,32 +16,68 @@ use tidegate_input::sources::webhook::verify_secret;
 use tidegate_input::{AppendError, Input};
 use tidegate_server::access::{AuthError, LoginTokens};
 use tidegate_server::http::caller::client_connection;
+use tidegate_server::http::openapi::{Operation, Parameter};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::{check_name, filters_overlap};
 
+use crate::api::inputs::TAG;
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const SECRET_PARAMETER: &str = "secret";
+const DESCRIPTION: &str = "The body is the payload, in any format. The content type and the query parameters other \
+                           than `secret` become the message's properties.";
 
 #[derive(Deserialize)]
-pub(crate) struct WebhookPath {
+struct WebhookPath {
     tenant: String,
     name: String,
     topic: Option<String>,
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
+    let tenant = || Parameter::path("tenant", "The input's tenant.");
+    let name = || Parameter::path("name", "The input's name.");
+    let topic = || {
+        Parameter::path("topic", "The message's topic, which may contain slashes. It must match the input's filter.")
+    };
     vec![
-        route("/tidegate/v1/webhooks/{tenant}/{name}", "POST", routing::post(receive)),
-        route("/tidegate/v1/webhooks/{tenant}/{name}/{*topic}", "POST", routing::post(receive)),
+        HttpRoute::new("/tidegate/v1/webhooks/{tenant}/{name}")
+            .parameter(tenant)
+            .parameter(name)
+            .post(receive, describe_receive),
+        HttpRoute::new("/tidegate/v1/webhooks/{tenant}/{name}/{*topic}")
+            .parameter(tenant)
+            .parameter(name)
+            .parameter(topic)
+            .post(receive, describe_receive_with_topic),
     ]
 }
 
-/// POST: stores the body as a message, and responds after the commit.
-pub(crate) async fn receive(
+fn describe_receive() -> Operation {
+    webhook_operation("Send a message to a webhook")
+        .description(&format!("{DESCRIPTION} The topic is the input's name."))
+}
+
+fn describe_receive_with_topic() -> Operation {
+    webhook_operation("Send a message with a topic to a webhook").description(DESCRIPTION)
+}
+
+fn webhook_operation(summary: &str) -> Operation {
+    Operation::new(TAG, summary)
+        .security_scheme("webhookSecret")
+        .security_scheme("webhookSecretParameter")
+        .body_as("*/*", json!({}))
+        .body_is_optional()
+        .empty_response(202, "The message is on disk, either decoded or raw.")
+        .errors(&[507])
+        .without_errors(&[403])
+}
+
+/// Stores the body as a message, and responds after the commit.
+async fn receive(
     State(app): AdminStateExtractor,
     PathParams(path): PathParams<WebhookPath>,
     request: Request,

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_core::devices::object_shares::is_within_share;
 use tidegate_plugin::{Announcement, Binding};
@@ -16,16 +17,20 @@ use crate::queue::rows::InputRows;
 /// Refused entries get at most this fraction of the memory, because they are only a report.
 const REFUSED_FRACTION: usize = 16;
 
-/// The number of devices, and of entities in each state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+/// The number of discovered devices, and of entities in each state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct DiscoveryCounts {
-    pub(crate) devices: usize,
-    pub(crate) active: usize,
+    /// Devices that were discovered.
+    pub devices: usize,
+    /// Entities that are in use.
+    pub active: usize,
     /// Entities that need an administrator's approval.
     pub waiting: usize,
     /// Entities whose announcement was not accepted.
     pub refused: usize,
-    pub(crate) unusable: usize,
+    /// Entities that the decoder cannot use.
+    pub unusable: usize,
 }
 
 /// The keys of the entries that have a topic or device.

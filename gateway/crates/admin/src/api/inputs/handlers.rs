@@ -2,11 +2,12 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, LOCATION};
+use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
@@ -15,54 +16,112 @@ use tidegate_input::sources::SpecOrigin;
 use tidegate_input::{HeldMessage, InputSpec};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
+use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::input_json::InputJson;
-use super::raw_json::render_raw;
+use super::input_json::InputResponse;
+use super::raw_json::{InputMessage, render_raw};
 use super::serial_ports::PortClaims;
-use super::{INPUTS_PATH, ROLE, find_input, find_readable_input, no_such_input};
+use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name, no_such_input};
 use crate::api::support::pagination::{page_response, paginate, parse_limit, raw_json};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
+/// Raw messages of an input.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct InputMessages {
+    /// Oldest first.
+    pub messages: Vec<InputMessage>,
+}
+
+/// The result of discarding held messages.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct InputDiscard {
+    /// The number of deleted messages.
+    pub discarded: u64,
+}
+
+/// The result of decoding the held messages again.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct InputRelease {
+    /// The number of messages that were decoded.
+    pub decoded: u64,
+    /// The number of messages that are still held.
+    pub held: usize,
+}
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/inputs", "GET", routing::get(list)),
-        route("/tidegate/v1/inputs/{name}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
-        route("/tidegate/v1/inputs/{name}/samples", "GET", routing::get(list_samples)),
-        route("/tidegate/v1/inputs/{name}/held", "GET, DELETE", routing::get(list_held).delete(discard_held)),
-        route("/tidegate/v1/inputs/{name}/release", "POST", routing::post(release)),
+        HttpRoute::new(INPUTS_PATH).get(list, describe_list),
+        HttpRoute::new("/tidegate/v1/inputs/{name}")
+            .parameter(input_name)
+            .get(get, describe_get)
+            .put(put, describe_put)
+            .delete(delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/samples")
+            .parameter(input_name)
+            .get(list_samples, describe_list_samples),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/held")
+            .parameter(input_name)
+            .get(list_held, describe_list_held)
+            .delete(discard_held, describe_discard_held),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/release").parameter(input_name).post(release, describe_release),
     ]
 }
 
-/// GET: lists a page of inputs, sorted by name.
-pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the inputs, sorted by name")
+        .description("The list leaves out `status.lastFault.message`.")
+        .read_role(ROLE)
+        .page("One page of results.", "InputPage", "inputs", schema::<InputResponse>())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let inputs = app.inputs.list(Some(&caller.require_read(ROLE)?.tenant));
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let url = format!("{}{INPUTS_PATH}", caller.base_url);
     let rendered = paginate(&inputs, page)
-        .map(|input| InputJson::summary(input, &caller.base_url).into_text_for(&caller.principal));
+        .map(|input| InputResponse::summary(input, &caller.base_url).into_text_for(&caller.principal));
     Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered.map(raw_json)))
 }
 
-/// GET `/{name}`.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get an input with its status")
+        .read_role(ROLE)
+        .response(200, "The input.", schema::<InputResponse>())
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let input = find_readable_input(&app, &caller, &name)?;
-    Ok((JSON, InputJson::complete(&input, &caller.base_url).into_text_for(&caller.principal)).into_response())
+    let text = InputResponse::complete(&input, &caller.base_url).into_text_for(&caller.principal);
+    Ok(ok_serialized(text.into_bytes()))
 }
 
-/// PUT `/{name}`: creates or replaces an input. Only this response shows a generated secret.
-pub(crate) async fn put(
+fn describe_put() -> Operation {
+    Operation::new(TAG, "Create or replace an input")
+        .description(
+            "Waiting messages, held messages and samples stay, and a canary ends. `connect`, `host`, and raising \
+             `quotaBytes` above `backlog.quota_bytes` also require `ROLE_TIDEGATE_OPERATOR`.",
+        )
+        .role(ROLE)
+        .body(component("NewInput"))
+        .response(200, "The input was replaced.", schema::<InputResponse>())
+        .response(201, "The input was created.", schema::<InputResponse>())
+        .location_header()
+        .errors(&[409, 507])
+}
+
+/// Only this response shows a generated secret.
+async fn put(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -82,16 +141,12 @@ pub(crate) async fn put(
         PortClaims::of(app.inputs.list(Some(&principal.tenant))).claim(&name, &spec)?;
     }
     let (input, is_new) = app.inputs.put(principal, &name, spec, previous).await?;
-    let mut rendered = InputJson::complete(&input, &caller.base_url);
+    let mut rendered = InputResponse::complete(&input, &caller.base_url);
     if let Some(secret) = secret {
-        rendered.fields[kind.name][secret.field] = secret.value.into();
+        rendered.definition[kind.name][secret.field] = secret.value.into();
     }
-    let response = (JSON, [(CACHE_CONTROL, "no-store")], rendered.to_text()).into_response();
-    if !is_new {
-        return Ok(response);
-    }
-    let location = rendered.fields["self"].as_str().unwrap_or_default().to_owned();
-    Ok((StatusCode::CREATED, [(LOCATION, location)], response).into_response())
+    let response = if is_new { created_at(&rendered.link, &rendered) } else { ok(&rendered) };
+    Ok(([(CACHE_CONTROL, "no-store")], response).into_response())
 }
 
 /// Returns the quota to store. The disk is shared by all tenants, so as for topics, only an operator can raise a quota
@@ -116,8 +171,14 @@ pub(crate) fn check_quota(
     Ok(Some(bytes).filter(|bytes| *bytes != default || granted == Some(default)))
 }
 
-/// DELETE `/{name}`: deletes an input with its messages and state. The devices that it created stay.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete an input with its messages and state")
+        .role(ROLE)
+        .empty_response(204, "The input was deleted. The devices that it created stay.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -126,18 +187,33 @@ pub(crate) async fn delete(
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(no_such_input()) }
 }
 
-/// GET `/{name}/samples`: the newest messages, oldest first.
-pub(crate) async fn list_samples(
+fn describe_list_samples() -> Operation {
+    Operation::new(TAG, "List the last messages of an input")
+        .role(ROLE)
+        .response(200, "Up to 20 messages, oldest first.", schema::<InputMessages>())
+        .errors(&[404])
+}
+
+async fn list_samples(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let samples = find_input(&app, &caller, &name)?.queue.samples().await?;
-    Ok(messages_response(samples.iter().map(render_raw).collect()))
+    Ok(ok(&InputMessages { messages: samples.iter().map(render_raw).collect() }))
 }
 
-/// GET `/{name}/held`: the oldest held messages.
-pub(crate) async fn list_held(
+fn describe_list_held() -> Operation {
+    let limit = json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 1000}, {"const": ""}], "default": 100});
+    Operation::new(TAG, "List the oldest held messages of an input")
+        .description("The list ends once it holds 4 MiB, so it can have fewer messages than `limit`.")
+        .role(ROLE)
+        .parameter(Parameter::query("limit", "The maximum number of messages.").schema(limit))
+        .response(200, "The messages, oldest first.", schema::<InputMessages>())
+        .errors(&[404, 422])
+}
+
+async fn list_held(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -149,17 +225,27 @@ pub(crate) async fn list_held(
     let held = input.held(parse_limit(parameter(&query, "limit"))?).await?;
     let render = |HeldMessage { source, error, message }: HeldMessage| {
         let mut rendered = render_raw(&message);
-        rendered["source"] = source.into();
-        if let Some(error) = error {
-            rendered["error"] = error.into();
-        }
+        rendered.source = Some(source);
+        rendered.error = error;
         rendered
     };
-    Ok(messages_response(held.into_iter().map(render).collect()))
+    Ok(ok(&InputMessages { messages: held.into_iter().map(render).collect() }))
 }
 
-/// DELETE `/{name}/held`: deletes the held messages that still fail, or with `all=true` every held message.
-pub(crate) async fn discard_held(
+fn describe_discard_held() -> Operation {
+    let all = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
+    Operation::new(TAG, "Discard held messages")
+        .description(
+            "Decodes the held messages again, and deletes those that fail. Messages stay held while the decoder is \
+             quarantined or unavailable.",
+        )
+        .role(ROLE)
+        .parameter(Parameter::query("all", "Delete all held messages without decoding them.").schema(all))
+        .response(200, "The messages were deleted.", schema::<InputDiscard>())
+        .errors(&[404, 422, 507])
+}
+
+async fn discard_held(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -173,20 +259,21 @@ pub(crate) async fn discard_held(
         Some("true") => input.discard_all().await?,
         Some(_) => return Err(InvalidInput::new("all", "must be true or false").into()),
     };
-    Ok(ok(&json!({"discarded": discarded})))
+    Ok(ok(&InputDiscard { discarded }))
 }
 
-/// POST `/{name}/release`: decodes the held messages again.
-pub(crate) async fn release(
+fn describe_release() -> Operation {
+    Operation::new(TAG, "Decode the held messages of an input again")
+        .role(ROLE)
+        .response(200, "The result.", schema::<InputRelease>())
+        .errors(&[404, 507])
+}
+
+async fn release(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let outcome = find_input(&app, &caller, &name)?.release().await?;
-    Ok(ok(&json!({"decoded": outcome.decoded, "held": outcome.held})))
-}
-
-fn messages_response(messages: Value) -> Response {
-    // `json!` would copy the payloads.
-    ok(&Value::from_iter([("messages", messages)]))
+    Ok(ok(&InputRelease { decoded: outcome.decoded, held: outcome.held }))
 }

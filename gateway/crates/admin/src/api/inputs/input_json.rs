@@ -1,41 +1,50 @@
 //! The JSON form of an input.
 
-use serde::ser::SerializeMap as _;
-use serde::{Deserialize, Serialize, Serializer};
-use serde_json::{Value, json};
-use tidegate_base::time::timestamps::format_ms;
-use tidegate_engine::subscription_extension::PluginRef;
-use tidegate_input::sources::{InputAddress, plugin_world};
-use tidegate_input::{Input, InputFault, InputNotice, InputStatistics};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidegate_input::sources::InputAddress;
+use tidegate_input::{Input, InputStatistics};
 use tidegate_server::access::Principal;
+use tidegate_server::http::openapi::component;
 
 use super::raw_json::render_raw;
+use super::status_json::InputStatus;
 use super::{INPUTS_PATH, ROLE};
+use crate::api::plugins::plugin_use::PluginUse;
 use crate::api::support::read_only::visible_json;
 
-/// An input as the API renders and accepts it.
-#[derive(Deserialize)]
-pub struct InputJson {
-    /// All fields but the decoder or driver.
+/// The fields of the definition that a request can omit, but a response always has.
+const FIELDS_WITH_DEFAULTS: [&str; 6] = ["topic", "onFault", "createDevices", "maxDevices", "quotaBytes", "onFull"];
+
+/// An input's definition and status. Secrets are left out, except for a webhook's secret in the response that generated
+/// it.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Input")]
+#[schemars(extend("allOf" = [component("NewInput"), {"required": FIELDS_WITH_DEFAULTS}]))]
+#[schemars(extend("oneOf" = [{"required": ["decoder"]}, {"required": ["connect", "driver"]}]))]
+pub struct InputResponse {
+    /// The name of the input.
+    pub name: String,
+    /// The URL of the input.
+    #[serde(rename = "self")]
+    #[schemars(extend("format" = "uri"))]
+    pub(super) link: String,
+    /// The plugin of an input without `connect`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decoder: Option<PluginUse>,
+    /// The plugin of an input with `connect`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub driver: Option<PluginUse>,
+    /// The counters and errors.
+    pub status: InputStatus,
+    /// The rest of the definition, whose fields depend on the kind of input.
     #[serde(flatten)]
-    pub fields: Value,
-    /// Kept apart, because a [`Value`] would change the digits of the numbers in its settings.
-    #[serde(alias = "driver")]
-    pub decoder: PluginRef,
+    #[schemars(skip)]
+    pub definition: Value,
 }
 
-impl Serialize for InputJson {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut object = serializer.serialize_map(None)?;
-        for (name, value) in self.fields.as_object().into_iter().flatten() {
-            object.serialize_entry(name, value)?;
-        }
-        object.serialize_entry(plugin_world(&self.fields).name(), &self.decoder)?;
-        object.end()
-    }
-}
-
-impl InputJson {
+impl InputResponse {
     /// Renders an input without the message of its last fault, which can be large.
     pub(super) fn summary(input: &Input, base_url: &str) -> Self {
         Self::new(input, base_url, &input.queue.statistics())
@@ -43,102 +52,34 @@ impl InputJson {
 
     pub(super) fn complete(input: &Input, base_url: &str) -> Self {
         let statistics = input.queue.statistics();
-        let mut rendered = Self::new(input, base_url, &statistics);
-        if let Some(fault) = &statistics.last_fault {
-            rendered.fields["status"]["lastFault"]["message"] = render_raw(&fault.message);
+        let mut response = Self::new(input, base_url, &statistics);
+        if let (Some(rendered), Some(fault)) = (&mut response.status.last_fault, &statistics.last_fault) {
+            rendered.message = Some(render_raw(&fault.message));
         }
-        rendered
+        response
     }
 
     fn new(input: &Input, base_url: &str, statistics: &InputStatistics) -> Self {
-        let active = input.active();
-        let (spec, name) = (&active.spec, &*input.queue.name);
-        let mut fields = spec.to_response(&InputAddress { base_url, tenant: &input.queue.tenant, name });
-        fields["name"] = name.into();
-        fields["self"] = format!("{base_url}{INPUTS_PATH}/{name}").into();
-        fields["quotaBytes"] = input.quota_bytes().into();
-        fields["status"] = render_status(statistics);
-        fields["status"]["notices"] = input.queue.notices.list().iter().map(render_notice).collect();
-        Self { fields, decoder: spec.decoder.clone() }
+        let spec = &input.active().spec;
+        let name = &*input.queue.name;
+        let mut definition = spec.to_response(&InputAddress { base_url, tenant: &input.queue.tenant, name });
+        definition["quotaBytes"] = input.quota_bytes().into();
+        let has_driver = spec.source.has_driver();
+        Self {
+            name: name.to_owned(),
+            link: format!("{base_url}{INPUTS_PATH}/{name}"),
+            decoder: (!has_driver).then(|| PluginUse::from(&spec.decoder)),
+            driver: has_driver.then(|| PluginUse::from(&spec.decoder)),
+            status: InputStatus::new(statistics, &input.queue.notices.list()),
+            definition,
+        }
     }
 
     /// A user who may only read sees nothing that can hold a secret or quote a payload.
     pub(super) fn into_text_for(mut self, viewer: &Principal) -> String {
-        if !viewer.allows(ROLE)
-            && let Some(status) = self.fields["status"].as_object_mut()
-        {
-            status.insert("notices".to_owned(), json!([]));
-            status.remove("problems");
-            status.remove("lastFault");
-            status.remove("largestSender");
+        if !viewer.allows(ROLE) {
+            self.status.hide_payloads();
         }
         visible_json(viewer, ROLE, &self)
     }
-
-    pub fn to_text(&self) -> String {
-        serde_json::to_string(self).expect("invariant: the fields are an object")
-    }
-}
-
-fn render_notice(InputNotice { notice, count, time_ms, topic }: &InputNotice) -> Value {
-    let mut rendered =
-        json!({"subject": notice.subject, "text": notice.text, "count": count, "time": format_ms(*time_ms)});
-    if let Some(topic) = topic {
-        rendered["topic"] = Value::from(&**topic);
-    }
-    rendered
-}
-
-fn render_status(statistics: &InputStatistics) -> Value {
-    let mut status = json!({
-        "received": statistics.received,
-        "decoded": statistics.decoded,
-        "objects": statistics.objects,
-        "faults": statistics.faults,
-        "dropped": {
-            "fault": statistics.dropped_on_fault,
-            "quota": statistics.dropped_for_quota,
-            "discarded": statistics.discarded,
-        },
-        "refused": statistics.refused,
-        "waitingMessages": statistics.waiting_messages,
-        "heldMessages": statistics.held_messages,
-        "bytes": statistics.bytes,
-        "sourcesWithState": statistics.sources_with_state,
-        "createdDevices": statistics.created_devices,
-    });
-    if statistics.set_aside_messages > 0 {
-        status["setAsideMessages"] = statistics.set_aside_messages.into();
-    }
-    if let Some(counts) = statistics.discovery {
-        status["discovery"] = json!(counts);
-    }
-    if let Some(driver) = &statistics.driver {
-        status["driver"] = json!({
-            "isConnected": driver.is_connected,
-            "connections": driver.connections,
-            "restarts": driver.restarts,
-            "sentBytes": driver.sent_bytes,
-            "receivedBytes": driver.received_bytes,
-            "throttled": driver.throttled,
-        });
-        if !driver.problems.is_empty() {
-            status["problems"] = json!(driver.problems);
-        }
-    }
-    if let Some(wait) = statistics.behind_by {
-        status["behindSeconds"] = wait.as_secs().into();
-    }
-    if let Some(offender) = &statistics.offender {
-        status["largestSender"] = offender.as_str().into();
-    }
-    if let Some(InputFault { time_ms, reason, .. }) = &statistics.last_fault {
-        status["lastFault"] = json!({"time": format_ms(*time_ms), "reason": reason});
-    }
-    for (name, error) in [("connectionError", &statistics.connection_error), ("storeError", &statistics.store_error)] {
-        if let Some(error) = error {
-            status[name] = error.as_str().into();
-        }
-    }
-    status
 }

@@ -1,12 +1,13 @@
 //! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `api::plugins` has the routes for explain and canaries.
 
 pub mod discovery;
-pub(crate) mod drivers;
-pub(crate) mod handlers;
+pub mod drivers;
+pub mod handlers;
 pub mod input_json;
 pub(crate) mod metrics;
 pub mod raw_json;
 pub mod serial_ports;
+pub mod status_json;
 
 use std::sync::Arc;
 
@@ -14,11 +15,19 @@ use tidegate_core::error::ApiError;
 use tidegate_input::Input;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::openapi::Parameter;
 
 use crate::AdminState;
 
+/// The path of the list of inputs.
 pub const INPUTS_PATH: &str = "/tidegate/v1/inputs";
+pub(crate) const TAG: &str = "Inputs";
 const ROLE: Role = Role::TidegateInputAdmin;
+
+/// Describes the placeholder `{name}` in the routes of an input.
+pub(crate) fn input_name() -> Parameter {
+    Parameter::path("name", "The name of an input: 1 to 64 letters, digits, `-` and `_`.")
+}
 
 /// Checks that the caller may manage inputs, and looks one up in the caller's tenant.
 pub(crate) fn find_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {

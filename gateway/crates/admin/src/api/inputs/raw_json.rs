@@ -2,7 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::raw_message::{RawMessage, RawProperty};
@@ -16,31 +18,67 @@ const DEFAULT_TRANSPORT: &str = "mqtt";
 /// Decoders name devices after the client by default, so a message without a client id still needs one.
 const DEFAULT_CLIENT_ID: &str = "sample";
 
-/// Renders a message in a form from which [`parse_raw`] restores it.
-pub fn render_raw(message: &RawMessage) -> Value {
-    let mut rendered = json!({
-        "topic": message.topic,
-        "clientId": message.client_id,
-        "time": timestamps::format_ms(message.time_ms),
-        "properties": render_properties(&message.properties),
-    });
-    if !message.transport.is_empty() {
-        rendered["transport"] = message.transport.as_str().into();
-    }
-    if let Some(user) = &message.user {
-        rendered["user"] = user.as_str().into();
-    }
-    add_payload(&mut rendered, &message.payload);
-    rendered
+/// A raw message as an input received it.
+// The fields are sorted by name, which is the order that `tidegate plugin try` prints.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct InputMessage {
+    /// The client that sent the message.
+    pub client_id: String,
+    /// Why a held message failed. Absent if it only waits behind another.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The payload, if it is UTF-8 without control characters other than tabs and line breaks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<String>,
+    /// Any other payload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("contentEncoding" = "base64"))]
+    pub payload_base64: Option<String>,
+    /// MQTT 5 properties, or the parameters of a webhook request. The values of a repeated name are an array.
+    #[schemars(extend("additionalProperties" = {"type": ["string", "array"], "items": {"type": "string"}}))]
+    pub properties: Map<String, Value>,
+    /// The source key of a held message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// When the message arrived.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
+    /// The message's topic.
+    pub topic: String,
+    /// How the message arrived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["mqtt", "webhook", "stream", "driver", "poll", "host"]))]
+    transport: Option<String>,
+    /// The user that published the message to the gateway's broker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
 }
 
-/// Adds the field `payload` if the payload is text, and otherwise `payloadBase64`.
-pub(crate) fn add_payload(rendered: &mut Value, payload: &[u8]) {
+/// Renders a message in a form from which [`parse_raw`] restores it.
+pub fn render_raw(message: &RawMessage) -> InputMessage {
+    let (payload, payload_base64) = render_payload(&message.payload);
+    InputMessage {
+        client_id: message.client_id.clone(),
+        error: None,
+        payload,
+        payload_base64,
+        properties: render_properties(&message.properties),
+        source: None,
+        time: timestamps::format_ms(message.time_ms),
+        topic: message.topic.clone(),
+        transport: Some(message.transport.clone()).filter(|transport| !transport.is_empty()),
+        user: message.user.clone(),
+    }
+}
+
+/// Returns the fields `payload` and `payloadBase64`. The first is set if the payload is text, and otherwise the second.
+pub(crate) fn render_payload(payload: &[u8]) -> (Option<String>, Option<String>) {
     // Binary data can be valid UTF-8, but each control character would take six bytes in JSON.
     let is_binary = |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r');
     match str::from_utf8(payload) {
-        Ok(text) if !text.contains(is_binary) => rendered["payload"] = text.into(),
-        _ => rendered["payloadBase64"] = STANDARD.encode(payload).into(),
+        Ok(text) if !text.contains(is_binary) => (Some(text.to_owned()), None),
+        _ => (None, Some(STANDARD.encode(payload))),
     }
 }
 
@@ -106,6 +144,7 @@ fn parse_properties(object: &str) -> Result<Vec<RawProperty>, InvalidInput> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use serde_json::json;
     use tidegate_base::json::JsonLimits;
 
     use super::*;
@@ -128,7 +167,7 @@ mod tests {
                 user: Some("u".to_owned()),
                 is_replay: false,
             };
-            let mut rendered = render_raw(&message);
+            let mut rendered = json!(render_raw(&message));
             assert_eq!(rendered["payload"].is_string(), is_text, "{rendered}");
             assert_eq!(rendered["properties"], json!({"a": ["1", "2", "3"], "b": ""}));
             (rendered["source"], rendered["error"]) = ("s".into(), "e".into());

@@ -10,23 +10,45 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
 use tidegate_input::{Input, InputSpec};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use tidegate_server::http::routes::route;
+use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::routes::HttpRoute;
 
-use super::ROLE;
+use super::{ROLE, TAG};
 use crate::AdminStateExtractor;
 use crate::routes::AdminRoute;
 
+/// The path of the list of serial ports.
 pub const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";
 /// The directories of udev's links, best first. Identical adapters without a serial number share one id.
 const LINK_DIRECTORIES: [&str; 2] = ["dev/serial/by-id", "dev/serial/by-path"];
+
+/// The serial ports that the gateway can see.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct SerialPorts {
+    /// Sorted by device.
+    pub ports: Vec<SerialPort>,
+}
+
+/// A serial port of the gateway's machine.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SerialPort {
+    /// The port's most stable name.
+    pub path: String,
+    /// The device that it leads to at present.
+    pub device: String,
+    /// The input that uses the port, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub input: Option<String>,
+}
 
 /// The name of the input that uses each serial port.
 pub(crate) struct PortClaims(BTreeMap<PathBuf, String>);
@@ -51,22 +73,25 @@ impl PortClaims {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route(SERIAL_PORTS_PATH, "GET", routing::get(list)).stateless()]
+    vec![HttpRoute::new(SERIAL_PORTS_PATH).get(list, describe_list).stateless()]
 }
 
-/// GET: lists the serial ports that the gateway can see. It opens none of them.
-pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the serial ports of the gateway's machine")
+        .description("No port is opened. Ports that a service sandbox or a container hides are missing.")
+        .roles(&[ROLE, Role::TidegateOperator])
+        .response(200, "The ports.", schema::<SerialPorts>())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
     let claims = PortClaims::of(app.inputs.list(Some(&caller.require(ROLE)?.tenant)));
-    let mut ports = Vec::new();
-    for (device, path) in find_ports(Path::new("/")) {
-        let mut port = json!({"path": path.to_string_lossy(), "device": device.to_string_lossy()});
-        if let Some(input) = claims.0.get(&device) {
-            port["input"] = input.as_str().into();
-        }
-        ports.push(port);
-    }
-    Ok(ok(&json!({"ports": ports})))
+    let ports = find_ports(Path::new("/")).into_iter().map(|(device, path)| SerialPort {
+        path: path.to_string_lossy().into_owned(),
+        device: device.to_string_lossy().into_owned(),
+        input: claims.0.get(&device).cloned(),
+    });
+    Ok(ok(&SerialPorts { ports: ports.collect() }))
 }
 
 /// Maps each serial device to its most stable name. `/dev` and `/sys` are in memory, so this waits for no disk.
