@@ -3,10 +3,10 @@
 use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::StatusCode;
-use serde_json::Value;
+use tidegate_admin::monitoring::status::{STATUS_PATH, Status, StatusPart};
 
-use super::client::ClientArgs;
-use super::terminal::{cell, print, table};
+use super::client::{ClientArgs, decode};
+use super::terminal::{print, table};
 
 /// `tidegate status`
 #[derive(Args, Debug)]
@@ -23,18 +23,18 @@ pub(crate) struct StatusArgs {
 /// # Errors
 /// Fails if the gateway is unreachable, or if any part of it needs attention.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
-    let response = args.gateway.client()?.get("/tidegate/v1/status").await;
+    let response = args.gateway.client()?.get(STATUS_PATH).await;
     let is_not_found = matches!(&response, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
     let wrong_server = "the server is not Tidegate, or older than this command: check TIDEGATE_URL";
     let status = if is_not_found { response.context(wrong_server)? } else { response? };
-    let parts = status["parts"].as_array().context(wrong_server)?;
+    let Status { parts, .. } = decode(&status).ok().context(wrong_server)?;
     if args.json {
         print(&[&status])?;
     } else {
-        let row = |part: &Value| ["part", "state", "about"].map(|name| cell(&part[name])).into();
+        let row = |part: &StatusPart| vec![part.part.clone(), part.state.clone(), part.about.clone()];
         print(&table(&["PART", "STATE", "ABOUT"], 3, parts.iter().map(row)))?;
     }
-    match parts.iter().filter(|part| part["state"] != "ok").count() {
+    match parts.iter().filter(|part| !part.is_ok()).count() {
         0 => Ok(()),
         1 => bail!("1 item needs attention"),
         count => bail!("{count} items need attention"),

@@ -2,14 +2,13 @@
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
+use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{cell, print, print_result, table, text};
-
-const TOPICS_PATH: &str = "/tidegate/v1/topics";
+use super::client::{ClientArgs, GatewayClient, decode_all};
+use super::terminal::{cell, optional_cell, print, print_pages, print_response, table};
 
 /// Options shared by `topics` and `consumers`.
 #[derive(Args, Debug)]
@@ -87,7 +86,7 @@ pub(crate) async fn run_topics(args: TopicsArgs) -> anyhow::Result<()> {
     let client = common.gateway.client()?;
     let Some(TopicsCommand::Set { name, quota_bytes, ttl_seconds, on_full, gap_messages }) = command else {
         let topics = common.fetch_topics(&client).await?;
-        return print_result(common.json, json!({"topics": topics}), &topic_table(&topics), "there are no topics");
+        return print_pages(common.json, "topics", topics, topic_table, "there are no topics");
     };
     let fields =
         [("quotaBytes", quota_bytes), ("ttlSeconds", ttl_seconds), ("onFull", on_full), ("gapMessages", gap_messages)];
@@ -95,7 +94,7 @@ pub(crate) async fn run_topics(args: TopicsArgs) -> anyhow::Result<()> {
         fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), parse_setting(&text?)))).collect();
     let path = common.path_with_tenant(&format!("{TOPICS_PATH}/persistent/{}", encode_path_segment(&name)));
     let topic = client.put(&path, &body).await?;
-    if common.json { print(&[topic]) } else { print(&topic_table(&[topic])) }
+    print_response(common.json, &topic, |topic: &Topic| topic_table(std::slice::from_ref(topic)))
 }
 
 /// Runs `tidegate consumers`.
@@ -108,7 +107,7 @@ pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
     if let Some(ConsumersCommand::Remove { non_persistent, name }) = command {
         let topic = topic.context("--topic is required: name the topic of the consumer")?;
         let tenant = common.tenant.as_deref().unwrap_or(common.gateway.tenant());
-        let persistence = if non_persistent { "non-persistent" } else { "persistent" };
+        let persistence = Persistence::from_flag(non_persistent);
         let path = format!(
             "/service/messaging-management/tenants/{}/namespaces/relnotif/topics/{}/types/{persistence}/subscribers/{}",
             encode_path_segment(tenant),
@@ -118,20 +117,19 @@ pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
         client.delete(&path).await?;
         return print(&[format!("unsubscribed {name} from {topic}")]);
     }
-    let mut topics = common.fetch_topics(&client).await?;
+    let mut topics: Vec<Topic> = decode_all(&common.fetch_topics(&client).await?)?;
     if let Some(topic) = &topic {
-        topics.retain(|entry| entry["name"] == **topic);
+        topics.retain(|entry| entry.name == *topic);
         if topics.is_empty() {
             bail!("there is no topic '{topic}'");
         }
     }
-    topics.retain(|entry| entry["figures"]["consumers"] != 0);
-    for topic in &mut topics {
-        let (persistence, name) = (text(&topic["persistence"]), encode_path_segment(text(&topic["name"])));
-        *topic = client.get(&common.path_with_tenant(&format!("{TOPICS_PATH}/{persistence}/{name}"))).await?;
+    let mut responses = Vec::new();
+    for topic in topics.iter().filter(|topic| topic.figures.consumers > 0) {
+        let path = format!("{TOPICS_PATH}/{}/{}", topic.persistence, encode_path_segment(&topic.name));
+        responses.push(client.get(&common.path_with_tenant(&path)).await?);
     }
-    let table = consumer_table(&topics);
-    print_result(common.json, json!({"topics": topics}), &table, "there are no consumers")
+    print_pages(common.json, "topics", responses, consumer_table, "there are no consumers")
 }
 
 impl CommonArgs {
@@ -155,7 +153,7 @@ fn parse_setting(text: &str) -> Value {
     }
 }
 
-fn topic_table(topics: &[Value]) -> Vec<String> {
+fn topic_table(topics: &[Topic]) -> Vec<String> {
     const HEADERS: &[&str] = &[
         "TOPIC",
         "PERSISTENCE",
@@ -174,24 +172,31 @@ fn topic_table(topics: &[Value]) -> Vec<String> {
         "IN/S",
         "OUT/S",
     ];
-    let row = |topic: &Value| {
-        let (policy, stats) = (&topic["policy"], &topic["figures"]);
-        let mut row = vec![
-            cell(&topic["name"]),
-            cell(&topic["persistence"]),
-            cell(&policy["onFull"]),
-            cell(&topic["subscriptions"]),
-        ];
-        row.extend(["consumers", "clients", "messages", "heldMessages", "bytes"].map(|name| cell(&stats[name])));
-        row.extend([cell(&policy["quotaBytes"]), duration_cell(&policy["ttlSeconds"]), cell(&policy["gapMessages"])]);
-        row.extend(["oldestAgeSeconds", "expiresInSeconds"].map(|name| duration_cell(&stats[name])));
-        row.extend(["rateIn", "rateOut"].map(|name| cell(&stats[name])));
-        row
+    let row = |topic: &Topic| {
+        let Topic { policy, figures, .. } = topic;
+        vec![
+            topic.name.clone(),
+            topic.persistence.to_string(),
+            policy.on_full.to_string(),
+            topic.subscriptions.to_string(),
+            figures.consumers.to_string(),
+            figures.clients.to_string(),
+            figures.messages.to_string(),
+            figures.held_messages.to_string(),
+            figures.bytes.to_string(),
+            policy.quota_bytes.to_string(),
+            format_duration(policy.ttl_seconds),
+            policy.gap_messages.to_string(),
+            duration_cell(figures.oldest_age_seconds),
+            duration_cell(figures.expires_in_seconds),
+            cell(&figures.rate_in.into()),
+            cell(&figures.rate_out.into()),
+        ]
     };
     table(HEADERS, 3, topics.iter().map(row))
 }
 
-fn consumer_table(topics: &[Value]) -> Vec<String> {
+fn consumer_table(topics: &[TopicWithConsumers]) -> Vec<String> {
     const HEADERS: &[&str] = &[
         "TOPIC",
         "PERSISTENCE",
@@ -205,32 +210,48 @@ fn consumer_table(topics: &[Value]) -> Vec<String> {
         "EXPIRES IN",
         "ACK/S",
     ];
-    let rows = topics.iter().flat_map(|topic| {
-        topic["consumers"].as_array().into_iter().flatten().map(move |consumer| {
-            let mut row = vec![cell(&topic["name"]), cell(&topic["persistence"]), cell(&consumer["name"])];
-            row.extend([state_cell(consumer), cell(&consumer["lastAcknowledged"])]);
-            row.extend(["clients", "messages", "bytes"].map(|name| cell(&consumer[name])));
-            row.extend(["oldestAgeSeconds", "expiresInSeconds"].map(|name| duration_cell(&consumer[name])));
-            row.push(cell(&consumer["ackRate"]));
-            row
+    let rows = topics.iter().flat_map(|TopicWithConsumers { topic, consumers, .. }| {
+        consumers.iter().map(move |consumer| {
+            vec![
+                topic.name.clone(),
+                topic.persistence.to_string(),
+                consumer.name.clone(),
+                state_cell(consumer),
+                optional_cell(consumer.last_acknowledged.as_ref()),
+                consumer.clients.to_string(),
+                consumer.messages.to_string(),
+                consumer.bytes.to_string(),
+                duration_cell(consumer.oldest_age_seconds),
+                duration_cell(consumer.expires_in_seconds),
+                cell(&consumer.ack_rate.into()),
+            ]
         })
     });
     table(HEADERS, 5, rows)
 }
 
-fn state_cell(consumer: &Value) -> String {
-    let mut states: Vec<_> =
-        ["push", "parked"].into_iter().filter(|name| consumer[name] == true).map(str::to_owned).collect();
-    states.extend(consumer["refusedBytes"].as_u64().map(|bytes| format!("refuses {bytes} bytes")));
+fn state_cell(consumer: &TopicConsumer) -> String {
+    let mut states = Vec::new();
+    if consumer.push {
+        states.push("push".to_owned());
+    }
+    if consumer.parked {
+        states.push("parked".to_owned());
+    }
+    if let Some(bytes) = consumer.refused_bytes {
+        states.push(format!("refuses {bytes} bytes"));
+    }
     if states.is_empty() { "-".to_owned() } else { states.join(",") }
 }
 
-fn duration_cell(seconds: &Value) -> String {
-    seconds.as_u64().map_or_else(|| "-".to_owned(), format_duration)
+fn duration_cell(seconds: Option<u64>) -> String {
+    optional_cell(seconds.map(format_duration))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

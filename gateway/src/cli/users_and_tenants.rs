@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH, TenantResponse};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::json;
@@ -22,7 +22,7 @@ use tidegate_server::access::{DEFAULT_TENANT, Roles, UserRow, generate_password,
 use tidegate_server::http::request::encode_path_segment;
 use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
 
-use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
+use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient, decode_all};
 use super::terminal::{eprint, print};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
@@ -261,21 +261,24 @@ async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCom
 }
 
 async fn run_tenant_via_rest(client: &GatewayClient, command: &TenantCommand) -> anyhow::Result<()> {
-    const PATH: &str = "/tidegate/v1/tenants";
     match command {
         TenantCommand::Add { name, admin } => {
             let password = NewPassword::from_env_or_generate();
-            let body = json!({"id": name, "adminName": admin, "adminPassword": password.text});
-            client.post(PATH, &body).await?;
+            let body = NewTenant {
+                id: name.clone(),
+                admin_name: Some(admin.clone()),
+                admin_password: Some(password.text.clone()),
+            };
+            client.post(TENANTS_PATH, &body).await?;
             password.print_if_generated(&format!("{name}/{admin}"))
         }
         TenantCommand::Remove { name, purge } => {
             let purge = if *purge { "?purge=true" } else { "" };
-            Ok(client.delete(&format!("{PATH}/{}{purge}", encode_path_segment(name))).await?)
+            Ok(client.delete(&format!("{TENANTS_PATH}/{}{purge}", encode_path_segment(name))).await?)
         }
         TenantCommand::List => {
-            let tenants = client.get_all_pages(PATH, "tenants").await?;
-            print(&tenants.iter().map(|tenant| tenant["id"].as_str().unwrap_or_default()).collect::<Vec<_>>())
+            let tenants: Vec<TenantResponse> = decode_all(&client.get_all_pages(TENANTS_PATH, "tenants").await?)?;
+            print(&tenants.iter().map(|tenant| &tenant.id).collect::<Vec<_>>())
         }
     }
 }

@@ -1,41 +1,49 @@
 //! Formats outputs and their dead letters for a terminal.
 
 use serde_json::Value;
+use tidegate_admin::api::outputs::bodies::Output;
+use tidegate_admin::api::outputs::dead_letters::StoredMessage;
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
 
+use super::FetchedOutput;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
-use crate::cli::terminal::{cell, table, text};
+use crate::cli::terminal::{cell, optional_cell, table};
 
-pub(super) fn output_table(outputs: &[Value]) -> Vec<String> {
-    let row = |output: &Value| {
-        let mut row = vec![cell(&output["subscriber"]), selection(output), cell(&output["id"])];
-        row.extend([cell(&output["push"]["uri"]), cell(&output["push"]["format"]), state(output).to_owned()]);
-        row.extend([cell(&output["waitingMessages"]), cell(&output["deadLetters"]["count"])]);
-        row
+pub(super) fn output_table(outputs: &[FetchedOutput]) -> Vec<String> {
+    let row = |fetched: &FetchedOutput| {
+        let output = &fetched.output;
+        vec![
+            output.subscriber.clone(),
+            selection(fetched),
+            output.id.clone(),
+            cell(&output.push["uri"]),
+            cell(&output.push["format"]),
+            state(output).to_owned(),
+            optional_cell(fetched.waiting_messages),
+            output.dead_letters.count.to_string(),
+        ]
     };
-    let selection_header = if outputs.iter().any(owns_queue) { "SENDS" } else { "SUBSCRIPTION" };
+    let selection_header =
+        if outputs.iter().any(|fetched| fetched.output.owns_queue) { "SENDS" } else { "SUBSCRIPTION" };
     let headers = ["OUTPUT", selection_header, "ID", "URI", "FORMAT", "STATE", "WAITING", "DEAD LETTERS"];
     table(&headers, 6, outputs.iter().map(row))
 }
 
-pub(super) fn owns_queue(output: &Value) -> bool {
-    output["ownsQueue"] == true
-}
-
 /// The kinds of data that an output selects, or else the subscription that does so.
-fn selection(output: &Value) -> String {
-    match output["apis"].as_array() {
+fn selection(fetched: &FetchedOutput) -> String {
+    // `OutputQueueSpec` refuses unknown fields, so it cannot read a response.
+    match fetched.response["apis"].as_array() {
         Some(apis) => apis.iter().map(cell).collect::<Vec<_>>().join(","),
-        None => cell(&output["subscription"]),
+        None => fetched.output.subscription.clone(),
     }
 }
 
-fn state(output: &Value) -> &'static str {
-    if output["paused"] == true {
+fn state(output: &Output) -> &'static str {
+    if output.paused {
         "paused"
-    } else if output["failingSince"].is_string() || output["operationsError"].is_string() {
+    } else if output.failing_since.is_some() || output.operations_error.is_some() {
         "failing"
-    } else if output["heldMessages"].as_u64() > Some(0) {
+    } else if output.held_messages > Some(0) {
         "held"
     } else {
         "ok"
@@ -43,25 +51,16 @@ fn state(output: &Value) -> &'static str {
 }
 
 /// One `name: value` line for each field and counter, then the errors.
-pub(super) fn output_lines(output: &Value) -> Vec<String> {
-    let mut lines = vec![format!("name: {}", text(&output["subscriber"])), format!("state: {}", state(output))];
+pub(super) fn output_lines(FetchedOutput { output, response, waiting_messages }: &FetchedOutput) -> Vec<String> {
+    let mut lines = vec![format!("name: {}", output.subscriber), format!("state: {}", state(output))];
     let selection =
-        if owns_queue(output) { OutputQueueSpec::field_names() } else { vec!["subscription", "nonPersistent"] };
-    for name in ["id"].into_iter().chain(selection).chain(["creationTime"]) {
-        push_field_lines(name, &output[name], &mut lines);
+        if output.owns_queue { OutputQueueSpec::field_names() } else { vec!["subscription", "nonPersistent"] };
+    for name in ["id"].into_iter().chain(selection).chain(["creationTime", "push"]) {
+        push_field_lines(name, &response[name], &mut lines);
     }
-    push_field_lines("push", &output["push"], &mut lines);
-    for name in [
-        "waitingMessages",
-        "heldMessages",
-        "skipped",
-        "deadLetters",
-        "attempts",
-        "failingSince",
-        "lastError",
-        "operationsError",
-    ] {
-        push_field_lines(name, &output[name], &mut lines);
+    push_field_lines("waitingMessages", &Value::from(*waiting_messages), &mut lines);
+    for name in ["heldMessages", "skipped", "deadLetters", "attempts", "failingSince", "lastError", "operationsError"] {
+        push_field_lines(name, &response[name], &mut lines);
     }
     escape_lines(&lines)
 }
@@ -82,12 +81,16 @@ fn push_field_lines(name: &str, value: &Value, lines: &mut Vec<String>) {
 }
 
 /// A heading for a dead letter or a held message, its error if it has one, and its body.
-pub(super) fn message_lines(message: &Value) -> Vec<String> {
-    let [id, time, action, notification] =
-        ["messageId", "time", "action", "notification"].map(|name| text(&message[name]));
-    let mut lines = vec![format!("message {id}: {time} {action} {notification}")];
-    lines.extend(message["source"].as_str().map(|device| format!("  device: {device}")));
-    lines.extend(message["error"].as_str().map(|error| format!("  error: {error}")));
-    lines.push(format!("  {}", payload_line("body", message["body"].as_str(), message["bodyBase64"].as_str())));
+pub(super) fn message_lines(
+    message: &StoredMessage,
+    time: &str,
+    device: Option<&str>,
+    error: Option<&str>,
+) -> Vec<String> {
+    let StoredMessage { message_id, action, notification, body, body_base64, .. } = message;
+    let mut lines = vec![format!("message {message_id}: {time} {action} {notification}")];
+    lines.extend(device.map(|device| format!("  device: {device}")));
+    lines.extend(error.map(|error| format!("  error: {error}")));
+    lines.push(format!("  {}", payload_line("body", body.as_deref(), body_base64.as_deref())));
     escape_lines(&lines)
 }

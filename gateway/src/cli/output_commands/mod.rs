@@ -15,21 +15,23 @@ use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_admin::api::devices::DEVICES_PATH;
+use tidegate_admin::api::outputs::CONSUMERS_PATH;
+use tidegate_admin::api::outputs::bodies::{NewOutput, Output, OutputUpdate, PushAttempt};
+use tidegate_admin::api::outputs::dead_letters::{DeadLetter, DeletedDeadLetters};
 use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicWithConsumers};
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
 use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_server::http::request::encode_path_segment;
 
-use self::display::{message_lines, output_lines, output_table, owns_queue};
+use self::display::{message_lines, output_lines, output_table};
 use self::held::HeldCommand;
 use self::options::OutputOptions;
 use self::queue_options::QueueOptions;
-use super::client::{self, ClientArgs, GatewayClient};
-use super::terminal::{eprint, print, print_result, text};
-
-const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
+use super::client::{self, ClientArgs, GatewayClient, decode, decode_all};
+use super::terminal::{eprint, print, print_response, print_result};
 
 /// `tidegate output`
 #[derive(Args, Debug)]
@@ -121,13 +123,23 @@ struct UpdateArgs {
     queue: QueueOptions,
 }
 
-/// The body of a POST or PUT. It is not a tree, so that the numbers in a plugin's settings keep their digits.
+/// The body of a POST or PUT: a [`NewOutput`] or an [`OutputUpdate`], and the fields of the queue. It is not a tree, so
+/// that the numbers in a plugin's settings keep their digits.
 #[derive(Serialize)]
 struct OutputRequest<'a> {
     #[serde(flatten)]
     fields: Value,
     #[serde(flatten)]
     queue: &'a QueueOptions,
+}
+
+/// An output as the gateway has returned it.
+struct FetchedOutput {
+    output: Output,
+    /// Also has the fields that this version does not know.
+    response: Value,
+    /// The size of its backlog, if that has been read.
+    waiting_messages: Option<u64>,
 }
 
 #[derive(Args, Debug)]
@@ -173,7 +185,8 @@ impl OutputCommands {
     async fn list(&self) -> anyhow::Result<()> {
         let mut outputs = self.fetch_all().await?;
         if self.json {
-            return print(&[json!({"consumers": outputs})]);
+            let responses: Vec<_> = outputs.iter().map(|fetched| &fetched.response).collect();
+            return print(&[json!({"consumers": responses})]);
         }
         self.add_waiting_messages(&mut outputs).await;
         let notice = "there are no outputs; add one with `tidegate output create`";
@@ -181,12 +194,12 @@ impl OutputCommands {
     }
 
     async fn show(&self, output: &OutputName) -> anyhow::Result<()> {
-        let mut output = self.find(output).await?;
+        let mut fetched = self.fetch(output).await?;
         if self.json {
-            return print(&[output]);
+            return print(&[fetched.response]);
         }
-        self.add_waiting_messages(std::slice::from_mut(&mut output)).await;
-        print(&output_lines(&output))
+        self.add_waiting_messages(std::slice::from_mut(&mut fetched)).await;
+        print(&output_lines(&fetched))
     }
 
     async fn create(
@@ -202,17 +215,23 @@ impl OutputCommands {
             "--apis, --format or --subscription is required: say what to send, such as --apis measurements"
         );
         check_name("the output's name", name)?;
-        let is_same = |output: &Value| output["subscriber"] == **name && output["nonPersistent"] == *non_persistent;
-        let exists = self.fetch_all().await?.iter().any(is_same);
+        let is_same = |output: &Output| output.subscriber == *name && output.non_persistent == *non_persistent;
+        let exists = self.fetch_all().await?.iter().any(|fetched| is_same(&fetched.output));
         ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
-        let fields = json!({
-            "subscription": self.subscription, "subscriber": name, "nonPersistent": non_persistent, "paused": paused,
-            "push": push,
+        let fields = json!(NewOutput {
+            subscription: self.subscription.clone(),
+            subscriber: name.clone(),
+            non_persistent: Some(*non_persistent),
+            paused: Some(*paused),
+            push,
         });
         let created = self.save(Method::POST, CONSUMERS_PATH, &OutputRequest { fields, queue }).await?;
         // The gateway accepts any topic name, so a misspelled one would go unnoticed.
         if let Some(topic) = &self.subscription
-            && self.client.get(&topic_path(&created)).await.is_ok_and(|topic| topic["subscriptions"] == 0)
+            && self
+                .fetch_topic(&topic_path(topic, *non_persistent))
+                .await
+                .is_some_and(|found| found.topic.subscriptions == 0)
         {
             eprint(&format!("no subscription feeds the topic {topic} yet; `tidegate subscriptions` lists them"));
         }
@@ -225,9 +244,9 @@ impl OutputCommands {
     ) -> anyhow::Result<()> {
         let mut output = self.find(output).await?;
         // The gateway shows secrets as `***`, and keeps the stored secret when it gets that text back.
-        let mut push = output["push"].take();
+        let mut push = output.push.take();
         options.apply(&mut push)?;
-        let mut fields = json!({"push": push});
+        let mut fields = json!(OutputUpdate { push: Some(push), ..OutputUpdate::default() });
         for name in reset {
             fields[name] = Value::Null;
         }
@@ -255,14 +274,14 @@ impl OutputCommands {
 
     async fn set_paused(&self, output: &OutputName, paused: bool) -> anyhow::Result<()> {
         let path = path(&self.find(output).await?, "");
-        let changed = self.client.put(&path, &json!({"paused": paused})).await?;
+        let changed = self.client.put(&path, &OutputUpdate { paused: Some(paused), ..OutputUpdate::default() }).await?;
         self.print_change(if paused { "paused" } else { "resumed" }, &changed)
     }
 
     async fn delete(&self, output: &OutputName) -> anyhow::Result<()> {
         let output = self.find(output).await?;
         self.client.delete(&path(&output, "")).await?;
-        if self.json { Ok(()) } else { self.print_change("deleted", &output) }
+        if self.json { Ok(()) } else { print(&[change_line("deleted", &output)]) }
     }
 
     async fn test(&self, output: &OutputName) -> anyhow::Result<()> {
@@ -270,17 +289,20 @@ impl OutputCommands {
         if self.json {
             print(&[&result])?;
         }
-        let reason = escape_controls(text(&result["error"]));
-        ensure!(result["delivered"] == true, "the test message was not delivered: {reason}");
+        let PushAttempt { delivered, error, .. } = decode(&result)?;
+        ensure!(delivered, "the test message was not delivered: {}", escape_controls(&error.unwrap_or_default()));
         if self.json { Ok(()) } else { print(&["the test message was delivered"]) }
     }
 
     async fn print_dead_letters(&self, output: &OutputName, limit: u32) -> anyhow::Result<()> {
         let output = self.find(output).await?;
         let response = self.client.get_unlimited(&path(&output, &format!("/dead-letters?pageSize={limit}"))).await?;
-        let lines: Vec<_> = response["deadLetters"].as_array().into_iter().flatten().flat_map(message_lines).collect();
+        let letters: Vec<DeadLetter> = if self.json { Vec::new() } else { decode(&response["deadLetters"])? };
+        let to_lines = |letter: &DeadLetter| message_lines(&letter.message, &letter.time, None, Some(&letter.error));
+        let lines: Vec<_> = letters.iter().flat_map(to_lines).collect();
         print_result(self.json, response, &lines, "there are no dead letters")?;
-        if let Some(count) = output["deadLetters"]["count"].as_u64().filter(|&count| count > u64::from(limit)) {
+        let count = output.dead_letters.count;
+        if count > u64::from(limit) {
             eprint(&format!("these are the oldest {limit} of {count} dead letters; --limit N prints more"));
         }
         Ok(())
@@ -291,32 +313,36 @@ impl OutputCommands {
         let letters_path = path(&self.find(output).await?, "/dead-letters");
         let ids: Vec<String> = if message_ids.is_empty() {
             let letters = self.client.get_all_pages(&letters_path, "deadLetters").await?;
-            letters.iter().map(|letter| text(&letter["messageId"]).to_owned()).collect()
+            decode_all::<DeadLetter>(&letters)?.into_iter().map(|letter| letter.message.message_id).collect()
         } else {
             message_ids.iter().map(u64::to_string).collect()
         };
         let mut results = Vec::new();
+        let mut delivered = 0;
         for (number, id) in (1..).zip(&ids) {
             let mut result = match self.deliver(&format!("{letters_path}/{id}/retry")).await {
                 // A full list may have dropped the dead letter since it was listed.
                 Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {
-                    json!({"delivered": false, "error": "there is no such dead letter"})
+                    let error = Some("there is no such dead letter".to_owned());
+                    json!(PushAttempt { delivered: false, error, temporary: false })
                 }
                 result => result?,
             };
+            let attempt: PushAttempt = decode(&result)?;
+            delivered += usize::from(attempt.delivered);
             if !self.json {
-                let outcome = if result["delivered"] == true { "delivered" } else { text(&result["error"]) };
+                let outcome =
+                    if attempt.delivered { "delivered" } else { attempt.error.as_deref().unwrap_or_default() };
                 print(&[format!("[{number}/{}] message {id}: {}", ids.len(), escape_controls(outcome))])?;
             }
             result["messageId"] = id.as_str().into();
-            let is_outage = result["temporary"] == true;
             results.push(result);
-            if is_outage {
+            if attempt.temporary {
                 break;
             }
         }
-        let failed = ids.len() - results.iter().filter(|result| result["delivered"] == true).count();
-        let summary = format!("dead letters: {} delivered, {failed} not delivered", ids.len() - failed);
+        let failed = ids.len() - delivered;
+        let summary = format!("dead letters: {delivered} delivered, {failed} not delivered");
         if self.json {
             print(&[json!({"results": results})])?;
         }
@@ -332,22 +358,17 @@ impl OutputCommands {
             for id in message_ids {
                 self.client.delete(&format!("{letters_path}/{id}")).await?;
             }
-            json!({"deleted": message_ids.len()})
+            json!(DeletedDeadLetters { deleted: message_ids.len() })
         };
-        if self.json {
-            print(&[response])
-        } else {
-            print(&[format!("dead letters: {} discarded", response["deleted"])])
-        }
+        print_response(self.json, &response, |DeletedDeadLetters { deleted }: &DeletedDeadLetters| {
+            vec![format!("dead letters: {deleted} discarded")]
+        })
     }
 
     async fn run_held(&self, command: &HeldCommand<OutputName>) -> anyhow::Result<()> {
         let output = self.find(command.owner()).await?;
-        ensure!(
-            owns_queue(&output),
-            "this output's plugins belong to a subscription; use `tidegate subscriptions held`"
-        );
-        command.run(&self.client, text(&output["id"]).parse()?, self.json).await
+        ensure!(output.owns_queue, "this output's plugins belong to a subscription; use `tidegate subscriptions held`");
+        command.run(&self.client, output.id.parse()?, self.json).await
     }
 
     /// Sends a request that waits for the endpoint, which may take longer than other requests are allowed to.
@@ -355,17 +376,27 @@ impl OutputCommands {
         self.client.send_unlimited(Method::POST, path, Bytes::new()).await
     }
 
-    async fn fetch_all(&self) -> anyhow::Result<Vec<Value>> {
-        let mut outputs = self.client.get_all_pages(CONSUMERS_PATH, "consumers").await?;
-        outputs.retain(|output| self.subscription.as_deref().is_none_or(|topic| output["subscription"] == topic));
+    async fn fetch_all(&self) -> anyhow::Result<Vec<FetchedOutput>> {
+        let mut outputs = Vec::new();
+        for response in self.client.get_all_pages(CONSUMERS_PATH, "consumers").await? {
+            let output: Output = decode(&response)?;
+            if self.subscription.as_ref().is_none_or(|topic| output.subscription == *topic) {
+                outputs.push(FetchedOutput { output, response, waiting_messages: None });
+            }
+        }
         Ok(outputs)
     }
 
-    async fn find(&self, OutputName { name }: &OutputName) -> anyhow::Result<Value> {
+    async fn find(&self, name: &OutputName) -> anyhow::Result<Output> {
+        Ok(self.fetch(name).await?.output)
+    }
+
+    async fn fetch(&self, OutputName { name }: &OutputName) -> anyhow::Result<FetchedOutput> {
         let mut outputs = self.fetch_all().await?;
-        outputs.retain(|output| output["subscriber"] == **name || output["id"] == **name);
+        outputs.retain(|FetchedOutput { output, .. }| output.subscriber == *name || output.id == *name);
         if outputs.len() > 1 {
-            let describe = |output: &Value| format!("{} reads {}", text(&output["id"]), text(&output["subscription"]));
+            let describe =
+                |fetched: &FetchedOutput| format!("{} reads {}", fetched.output.id, fetched.output.subscription);
             let choices = outputs.iter().map(describe).collect::<Vec<_>>().join(", ");
             bail!("several outputs are named {name}: add --subscription TOPIC, or use an id ({choices})");
         }
@@ -377,36 +408,37 @@ impl OutputCommands {
     }
 
     /// Adds the size of each output's backlog, if the user may read the statistics of topics.
-    async fn add_waiting_messages(&self, outputs: &mut [Value]) {
+    async fn add_waiting_messages(&self, outputs: &mut [FetchedOutput]) {
         let mut topics = BTreeMap::new();
-        for path in outputs.iter().map(topic_path) {
-            topics.insert(path, Value::Null);
-        }
-        for (path, topic) in &mut topics {
-            *topic = self.client.get(path).await.unwrap_or_default();
-        }
-        for output in outputs {
-            let mut consumers = topics[&topic_path(output)]["consumers"].as_array().into_iter().flatten();
-            if let Some(consumer) = consumers.find(|consumer| consumer["name"] == output["subscriber"]) {
-                output["waitingMessages"] = consumer["messages"].clone();
+        for FetchedOutput { output, waiting_messages, .. } in outputs {
+            let path = topic_path(&output.subscription, output.non_persistent);
+            if !topics.contains_key(&path) {
+                topics.insert(path.clone(), self.fetch_topic(&path).await);
             }
+            let Some(topic) = &topics[&path] else { continue };
+            let consumer = topic.consumers.iter().find(|consumer| consumer.name == output.subscriber);
+            *waiting_messages = consumer.map(|consumer| consumer.messages);
         }
     }
 
-    fn print_change(&self, verb: &str, output: &Value) -> anyhow::Result<()> {
-        if self.json {
-            print(&[output])
-        } else {
-            print(&[format!("{verb} the output {}", text(&output["subscriber"]))])
-        }
+    /// `None` after any error, since the user may lack the role for statistics.
+    async fn fetch_topic(&self, path: &str) -> Option<TopicWithConsumers> {
+        decode(&self.client.get(path).await.ok()?).ok()
+    }
+
+    fn print_change(&self, verb: &str, response: &Value) -> anyhow::Result<()> {
+        print_response(self.json, response, |output: &Output| vec![change_line(verb, output)])
     }
 }
 
-fn path(output: &Value, rest: &str) -> String {
-    format!("{CONSUMERS_PATH}/{}{rest}", encode_path_segment(text(&output["id"])))
+fn change_line(verb: &str, output: &Output) -> String {
+    format!("{verb} the output {}", output.subscriber)
 }
 
-fn topic_path(output: &Value) -> String {
-    let persistence = if output["nonPersistent"] == true { "non-persistent" } else { "persistent" };
-    format!("/tidegate/v1/topics/{persistence}/{}", encode_path_segment(text(&output["subscription"])))
+fn path(output: &Output, rest: &str) -> String {
+    format!("{CONSUMERS_PATH}/{}{rest}", encode_path_segment(&output.id))
+}
+
+fn topic_path(name: &str, non_persistent: bool) -> String {
+    format!("{TOPICS_PATH}/{}/{}", Persistence::from_flag(non_persistent), encode_path_segment(name))
 }

@@ -4,26 +4,67 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, State};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::post;
 use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::{AuthError, IssuedToken, PasswordLogin, Principal, Role, SessionLogin};
 use tidegate_server::http::caller::{Caller, bearer_token};
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/login", "POST, PUT, DELETE", post(log_in).put(renew).delete(log_out))]
+const TAG: &str = "Users";
+
+/// A token of a login, and its user.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct LoginToken<'a> {
+    /// The value for `Authorization: Bearer`.
+    token: &'a str,
+    /// How long the token is valid. Less than 900 only near the end of the 12 hours.
+    #[schemars(range(min = 0, max = 900))]
+    expires_in_seconds: i64,
+    tenant: &'a str,
+    user: &'a str,
+    /// The user's current roles.
+    roles: Vec<&'static str>,
 }
 
-/// POST: starts a login.
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        HttpRoute::new("/tidegate/v1/login")
+            .post(log_in, describe_log_in)
+            .put(renew, describe_renew)
+            .delete(log_out, describe_log_out),
+    ]
+}
+
+/// An operation that responds with a token.
+fn token_operation(summary: &str) -> Operation {
+    Operation::new(TAG, summary)
+        .response(200, "A token of the login.", schema::<LoginToken<'static>>())
+        .header("Cache-Control", "Always `no-store`.")
+}
+
+fn describe_log_in() -> Operation {
+    token_operation("Log in")
+        .description(
+            "Exchanges a user name and password for a token that is valid for 15 minutes. Send it as `Authorization: \
+             Bearer` with any request that takes a password. A request with a token gets 403 here. A user can have 32 \
+             logins; a further one ends the login that was renewed longest ago. A restart of the gateway ends all \
+             logins.",
+        )
+        .roles(&[])
+        .without_errors(&[500])
+}
+
 async fn log_in(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     // Otherwise a token could outlast its logout and the limit on renewals.
     if bearer_token(&headers).is_some() {
@@ -34,26 +75,42 @@ async fn log_in(State(app): AdminStateExtractor, caller: Caller, headers: Header
     Ok(token_response(&caller.principal, &app.login_tokens.log_in(&login, app.clock.now_ms())))
 }
 
-/// PUT: issues another token for the caller's login. Earlier tokens stay valid until they expire, because requests with
-/// them may be in flight.
+fn describe_renew() -> Operation {
+    token_operation("Renew a login")
+        .description(
+            "Issues another token for the same login. Earlier tokens stay valid until they expire. A login lasts at \
+             most 12 hours. A device's token gets 403.",
+        )
+        .security_scheme("loginToken")
+        .without_errors(&[500, 503])
+}
+
+/// Earlier tokens stay valid, because requests with them may be in flight.
 async fn renew(State(app): AdminStateExtractor, caller: LoggedInCaller) -> Result<Response, ApiError> {
     Ok(token_response(&caller.principal, &app.login_tokens.renew(caller.login, app.clock.now_ms())?))
 }
 
-/// DELETE: revokes all tokens of the caller's login.
+fn describe_log_out() -> Operation {
+    Operation::new(TAG, "Log out")
+        .description("Revokes all tokens of the login. A device's token gets 403.")
+        .security_scheme("loginToken")
+        .empty_response(204, "The login has ended.")
+        .without_errors(&[500, 503])
+}
+
 async fn log_out(State(app): AdminStateExtractor, caller: LoggedInCaller) -> StatusCode {
     app.login_tokens.log_out(&caller.login);
     StatusCode::NO_CONTENT
 }
 
 fn token_response(principal: &Principal, issued: &IssuedToken) -> Response {
-    let body = json!({
-        "token": issued.token,
-        "expiresInSeconds": issued.lifetime_seconds,
-        "tenant": principal.tenant.as_str(),
-        "user": &*principal.user,
-        "roles": principal.roles.iter().map(Role::as_str).collect::<Vec<_>>(),
-    });
+    let body = LoginToken {
+        token: &issued.token,
+        expires_in_seconds: issued.lifetime_seconds,
+        tenant: principal.tenant.as_str(),
+        user: &principal.user,
+        roles: principal.roles.iter().map(Role::as_str).collect(),
+    };
     ([(CACHE_CONTROL, "no-store")], ok(&body)).into_response()
 }
 

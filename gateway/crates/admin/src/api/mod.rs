@@ -16,5 +16,5 @@ pub mod rules;
 pub mod storage;
 pub(crate) mod support;
 pub mod tenants;
-pub(crate) mod topics;
+pub mod topics;
 pub(crate) mod webhooks;

@@ -4,54 +4,135 @@ use std::borrow::Cow;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::{PageRequest, render_json_page};
+use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parameter, reject_unknown_parameters};
 use tidegate_core::response::read_response;
 use tidegate_server::access::accounts::{Account, TenantRow, TenantTable, check_tenant_name};
 use tidegate_server::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
 use tidegate_server::http::caller::{Caller, require_password_login};
-use tidegate_server::http::json_response::created;
+use tidegate_server::http::json_response::{created_at, to_json};
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
+use crate::api::support::pagination::page_body;
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const ROLE: Role = Role::TenantManagementAdmin;
-const PATH: &str = "/tidegate/v1/tenants";
+const TAG: &str = "Tenants";
+
+/// The path of the list of tenants.
+pub const TENANTS_PATH: &str = "/tidegate/v1/tenants";
 
 /// The name of a tenant's first administrator if the request specifies none.
 pub const DEFAULT_ADMIN_NAME: &str = "admin";
 
+/// A tenant and its first administrator.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewTenant {
+    /// The name of the tenant.
+    #[schemars(with = "Value", extend("$ref" = "#/components/schemas/TenantName"))]
+    pub id: String,
+    /// Defaults to `admin`.
+    #[schemars(with = "Option<Value>", extend("anyOf" = [component("UserName"), {"type": "null"}]))]
+    pub admin_name: Option<String>,
+    /// Defaults to a generated password.
+    #[schemars(with = "Option<Value>", extend("anyOf" = [component("Password"), {"type": "null"}]))]
+    pub admin_password: Option<String>,
+}
+
+impl NewTenant {
+    fn parse(body: &[u8], limits: &json::JsonLimits) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::parse(body, limits)?;
+        const KNOWN_FIELDS: [&str; 3] = ["id", "adminName", "adminPassword"];
+        if let Some(unknown) = fields.iter().find(|field| !KNOWN_FIELDS.contains(&&*field.name)) {
+            return Err(InvalidInput::new(&unknown.name, "is not a known field of a tenant"));
+        }
+        let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name).map(Cow::into_owned)).transpose();
+        let missing = || InvalidInput::new("", "Following mandatory fields should be included: id");
+        let id = text("id")?.ok_or_else(missing)?;
+        check_tenant_name(&id)?;
+        Ok(Self { id, admin_name: text("adminName")?, admin_password: text("adminPassword")? })
+    }
+}
+
+/// A tenant.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "Tenant")]
+pub struct TenantResponse {
+    /// The name of the tenant.
+    pub id: String,
+    #[serde(rename = "self")]
+    url: String,
+    #[schemars(extend("format" = "date-time"))]
+    creation_time: String,
+}
+
+impl TenantResponse {
+    fn new(caller: &Caller, row: &TenantRow) -> Self {
+        Self {
+            id: row.name.to_string(),
+            url: format!("{}{TENANTS_PATH}/{}", caller.base_url, row.name),
+            creation_time: timestamps::format_ms(row.created_ms),
+        }
+    }
+}
+
+/// A new tenant, with its first administrator.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "MadeTenant")]
+struct CreatedTenant {
+    #[serde(flatten)]
+    tenant: TenantResponse,
+    admin_name: String,
+    /// The generated password. Present only if the request had no password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    admin_password: Option<String>,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/tenants", "GET, POST", routing::get(list).post(create)),
-        route("/tidegate/v1/tenants/{id}", "GET, DELETE", routing::get(get).delete(delete)),
+        HttpRoute::new(TENANTS_PATH).get(list, describe_list).post(create, describe_create),
+        HttpRoute::new(format!("{TENANTS_PATH}/{{id}}"))
+            .parameter(|| Parameter::path("id", "The tenant name.").schema(json!({"type": "string", "minLength": 1})))
+            .get(get, describe_get)
+            .delete(delete, describe_delete),
     ]
 }
 
-/// POST `{"id", "adminName", "adminPassword"}`: creates a tenant. Only `id` is required. If there is no password, one
-/// is generated and shown only in this response.
-pub(crate) async fn create(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+fn describe_create() -> Operation {
+    Operation::new(TAG, "Create a tenant and its first administrator")
+        .description("If the request has no password, the gateway generates one and returns it in this response only.")
+        .role(ROLE)
+        .body(schema::<NewTenant>())
+        .response(201, "The resource was created.", schema::<CreatedTenant>())
+        .location_header()
+        .errors(&[409, 507])
+}
+
+async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     require_password_login(&headers)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let NewTenantRequest { tenant, admin, password } = NewTenantRequest::parse(&body, &json_limits(&app.config))?;
+    let NewTenant { id, admin_name, admin_password: password } = NewTenant::parse(&body, &json_limits(&app.config))?;
+    let tenant = Tenant::from(id.as_str());
+    let admin = admin_name.unwrap_or_else(|| DEFAULT_ADMIN_NAME.to_owned());
     let generated_password = if password.is_none() { Some(generate_password()) } else { None };
     let hash = app.auth.hash_new_password(password.or_else(|| generated_password.clone()).unwrap_or_default()).await?;
     let account = Account::new(&tenant, admin, hash, Roles::all_for_tenant(&tenant))?;
@@ -63,16 +144,22 @@ pub(crate) async fn create(
     app.auth.put_user(account.row.clone()).expect("invariant: the name was checked and the hash is fresh");
     app.broker.refresh_user(&tenant, &account.row.name);
     let row = TenantRow { name: tenant, created_ms: now_ms };
-    let mut body = render(&caller, &row);
-    body["adminName"] = account.row.name.into();
-    if let Some(password) = generated_password {
-        body["adminPassword"] = password.into();
-    }
-    Ok(([(CACHE_CONTROL, "no-store")], created(&body)).into_response())
+    let body = CreatedTenant {
+        tenant: TenantResponse::new(&caller, &row),
+        admin_name: account.row.name,
+        admin_password: generated_password,
+    };
+    Ok(([(CACHE_CONTROL, "no-store")], created_at(&body.tenant.url, &body)).into_response())
 }
 
-/// GET: lists a page of tenants.
-pub(crate) async fn list(
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List tenants, sorted by name")
+        .role(ROLE)
+        .page("One page of results.", "TenantPage", "tenants", schema::<TenantResponse>())
+        .vendor_type("tenantcollection")
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
@@ -83,14 +170,22 @@ pub(crate) async fn list(
     let page = PageRequest::parse(&query)?;
     let tenants = tenant_table(&app);
     let rows = tenants.list(page.offset(), u64::from(page.size)).await?;
-    let rendered = rows.iter().map(|row| render(&caller, row)).collect();
-    let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "tenants", page, rendered, tenants.count().await?);
+    let total = tenants.count().await? as usize;
+    let items = rows.iter().map(|row| TenantResponse::new(&caller, row));
+    let url = format!("{}{TENANTS_PATH}", caller.base_url);
+    let body = page_body(&url, &query, "tenants", page, total, items);
     Ok(read_response(&headers, "tenantcollection", body))
 }
 
-/// GET: returns one tenant.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get a tenant")
+        .role(ROLE)
+        .response(200, "The tenant.", schema::<TenantResponse>())
+        .vendor_type("tenant")
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -98,13 +193,23 @@ pub(crate) async fn get(
 ) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
     let row = tenant_table(&app).get(&name.as_str().into()).await?;
-    Ok(read_response(&headers, "tenant", render(&caller, &row).to_string().into_bytes()))
+    Ok(read_response(&headers, "tenant", to_json(&TenantResponse::new(&caller, &row))))
 }
 
-/// DELETE: removes the tenant's users, inputs, rules and subscriptions, which stops logins and new messages. Consumers
-/// that have a token still receive their backlog. With `purge`, topics and objects are deleted too; see
-/// [`crate::jobs::tenant_cleanup`].
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    let purge = "Also deletes the tenant's topics, backlogs and objects shortly afterwards. Works on a tenant that was \
+                 already removed, too.";
+    let removed = "The tenant's users, inputs, rules and subscriptions were deleted. Consumers that have a token can \
+                   still receive their backlog, unless it is purged. The tenant name can never be reused.";
+    Operation::new(TAG, "Remove a tenant")
+        .role(ROLE)
+        .parameter(Parameter::flag("purge", purge))
+        .empty_response(204, removed)
+        .errors(&[404, 422, 507])
+}
+
+/// With `purge`, [`crate::jobs::tenant_cleanup`] deletes the topics and objects later.
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -143,32 +248,6 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// The body of a request to create a tenant.
-struct NewTenantRequest {
-    tenant: Tenant,
-    admin: String,
-    password: Option<String>,
-}
-
-impl NewTenantRequest {
-    fn parse(body: &[u8], limits: &json::JsonLimits) -> Result<Self, InvalidInput> {
-        let fields = JsonFields::parse(body, limits)?;
-        const KNOWN_FIELDS: [&str; 3] = ["id", "adminName", "adminPassword"];
-        if let Some(unknown) = fields.iter().find(|field| !KNOWN_FIELDS.contains(&&*field.name)) {
-            return Err(InvalidInput::new(&unknown.name, "is not a known field of a tenant"));
-        }
-        let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name)).transpose();
-        let missing = || InvalidInput::new("", "Following mandatory fields should be included: id");
-        let tenant = text("id")?.ok_or_else(missing)?;
-        check_tenant_name(&tenant)?;
-        Ok(Self {
-            tenant: Tenant::from(&*tenant),
-            admin: text("adminName")?.map_or_else(|| DEFAULT_ADMIN_NAME.to_owned(), Cow::into_owned),
-            password: text("adminPassword")?.map(Cow::into_owned),
-        })
-    }
-}
-
 /// Only users of the default tenant may manage tenants.
 fn require_tenant_manager(caller: &Caller) -> Result<(), ApiError> {
     let principal = caller.require(ROLE)?;
@@ -177,12 +256,4 @@ fn require_tenant_manager(caller: &Caller) -> Result<(), ApiError> {
 
 pub(crate) fn tenant_table(app: &AdminState) -> TenantTable<'_> {
     TenantTable { store: &app.store, limit: app.config.limits.tenants }
-}
-
-fn render(caller: &Caller, row: &TenantRow) -> Value {
-    json!({
-        "id": row.name.as_str(),
-        "self": format!("{}{PATH}/{}", caller.base_url, row.name),
-        "creationTime": timestamps::format_ms(row.created_ms),
-    })
 }

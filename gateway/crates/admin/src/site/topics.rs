@@ -14,7 +14,7 @@ use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::{ChangeAction, Planner, SiteChange};
 use super::queue_policy::{policy_of, protect_backlog, site_defaults};
 use crate::AdminState;
-use crate::api::topics::{apply_settings, render_policy, store_settings};
+use crate::api::topics::{EffectiveSettings, apply_settings, store_settings};
 
 const KIND: ItemKind = ItemKind::Topic;
 
@@ -156,5 +156,5 @@ fn exists(app: &AdminState, key: &TopicKey) -> bool {
 
 /// Topics are compared by their effective policy, whether it is inherited or their own.
 fn render(app: &AdminState, tenant: &Tenant, settings: TopicSettings) -> Fields {
-    into_fields(render_policy(policy_of(app, tenant, settings)))
+    into_fields(serde_json::json!(EffectiveSettings::from(policy_of(app, tenant, settings))))
 }

@@ -5,15 +5,20 @@ use std::collections::HashMap;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
+use tidegate_base::config::allowed_range;
 use tidegate_base::message::Tenant;
 use tidegate_store::{Statement, StoreError, Value, WriteConnection};
 
 use super::TopicKey;
 
 /// What happens when a message would exceed its topic's quota.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
 pub enum OnFull {
     /// Reject the request and append none of its messages.
     Reject,
@@ -46,17 +51,30 @@ impl FromStr for OnFull {
     }
 }
 
-/// The settings of a topic or a tenant. `None` inherits: a topic from its tenant, a tenant from the configuration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The explicitly configured settings of a topic or a tenant. A topic inherits the others from its tenant, and a tenant
+/// from the configuration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(deny_unknown_fields)]
 pub struct TopicSettings {
-    /// Limit on the stored bytes of a topic.
+    /// The maximum size of the backlog, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = max_of("backlog.quota_bytes")))]
     pub quota_bytes: Option<u64>,
-    /// Age at which a message is deleted, even if it is unacknowledged.
+    /// The time to live of a message in the backlog. It is then deleted, even if it is unacknowledged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = max_of("backlog.ttl_seconds")))]
     pub ttl_seconds: Option<u64>,
-    /// What happens when the quota is reached.
+    /// What happens when the backlog reaches its quota.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub on_full: Option<OnFull>,
-    /// Whether consumers get gap messages for the messages that they miss.
+    /// Whether consumers are notified of messages that they missed.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub gap_messages: Option<bool>,
+}
+
+fn max_of(setting: &str) -> u64 {
+    *allowed_range(setting).end()
 }
 
 /// The effective settings of a topic, after inheritance.

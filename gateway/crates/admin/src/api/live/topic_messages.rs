@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::response::{IntoResponse as _, Response};
-use axum::routing;
+use axum::response::Response;
 use bytes::Bytes;
 use hyper::Uri;
-use hyper::header::CONTENT_TYPE;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
 use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
@@ -17,8 +17,10 @@ use tidegate_core::subscriptions::subscription::check_name;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::{AuthError, Principal, Role};
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
 use crate::AdminStateExtractor;
 use crate::api::support::pagination::parse_limit;
@@ -29,11 +31,32 @@ use crate::routes::AdminRoute;
 const MAX_BODY_BYTES: usize = 64 << 10;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/topics/{persistence}/{topic}/messages", "GET", routing::get(list))]
+    vec![
+        HttpRoute::new("/tidegate/v1/topics/{persistence}/{topic}/messages")
+            .parameter(|| Parameter::shared("persistence"))
+            .parameter(|| Parameter::shared("topic"))
+            .get(list, describe_list),
+    ]
 }
 
-/// GET: returns the oldest messages that wait for `subscriber`, or else the newest ones, without consuming them.
-pub(super) async fn list(
+fn describe_list() -> Operation {
+    let subscriber = "Lists the oldest messages that this consumer has not acknowledged. Without it, the newest stored \
+                      messages are listed.";
+    let limit = json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 1000}, {"const": ""}], "default": 100});
+    Operation::new("Topics", "List messages in a topic's backlog without consuming them")
+        .description(
+            "The messages are in the order of the topic. Held messages and gap messages are omitted. The list ends \
+             once it holds 4 MiB.",
+        )
+        .role(Role::Notification2Admin)
+        .role(Role::TidegateNotificationRead)
+        .parameter(Parameter::query("subscriber", subscriber))
+        .parameter(Parameter::query("limit", "The maximum number of messages.").schema(limit))
+        .response(200, "The messages.", schema::<BacklogMessages>())
+        .errors(&[404, 422])
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((persistence, name)): PathParams<(String, String)>,
@@ -51,9 +74,8 @@ pub(super) async fn list(
     };
     let stored =
         stored.ok_or_else(|| ApiError::not_found("reliable-notification", "The topic has no such consumer."))?;
-    let messages: Vec<_> = stored.iter().map(|(id, stored)| RenderedMessage::new(Some(*id), stored)).collect();
-    let messages = serde_json::to_string(&messages).expect("invariant: strings and JSON always serialize");
-    Ok(([(CONTENT_TYPE, "application/json")], format!("{{\"messages\":{messages}}}")).into_response())
+    let messages = stored.iter().map(|(id, stored)| RenderedMessage::new(Some(*id), stored)).collect();
+    Ok(ok(&BacklogMessages { messages }))
 }
 
 pub(super) fn authorize(user: &Principal) -> Result<(), AuthError> {
@@ -68,17 +90,30 @@ pub(super) fn readable_topic(user: &Principal, persistence: &str, name: &str) ->
     Ok(key)
 }
 
-/// The JSON form of a stored message. It has no line breaks.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+struct BacklogMessages {
+    messages: Vec<RenderedMessage>,
+}
+
+/// A message of a topic. Its JSON has no line breaks.
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "BacklogMessage")]
 pub(super) struct RenderedMessage {
+    /// The description line, such as `/edge/measurements/12`.
     path: String,
+    /// Such as `CREATE`.
     action: String,
+    /// Absent for a watched message that was not stored, because the topic has no active consumer.
     #[serde(skip_serializing_if = "Option::is_none")]
     message_id: Option<String>,
-    /// JSON with its numbers as they were written. Other text becomes a string, and binary data a Base64 string.
+    /// The JSON body, with its numbers as they were written. A transform's output that is not JSON becomes a string,
+    /// which contains Base64 if the output is binary.
+    #[schemars(with = "Value")]
     body: Box<RawValue>,
+    /// Present if the body is larger than 64 KiB. Then `body` is a string with its start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
     truncated: bool,
 }
 

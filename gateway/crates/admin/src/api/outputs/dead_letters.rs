@@ -2,38 +2,108 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::{HeaderMap, StatusCode, Uri};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
-use tidegate_core::paging::{PageRequest, render_json_page};
+use tidegate_core::paging::PageRequest;
 use tidegate_core::response::read_response;
-use tidegate_engine::output::dead_letters::DeadLetter;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, query};
-use tidegate_server::http::routes::route;
 
-use super::handlers::{attempt_response, find};
+use super::bodies::PushAttempt;
+use super::handlers::{ROLE, TAG, find, output_route};
 use crate::AdminStateExtractor;
+use crate::api::support::pagination::page_body;
 use crate::routes::AdminRoute;
+
+/// The fields that dead letters and held messages share.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct StoredMessage {
+    /// The ID of the message.
+    pub message_id: String,
+    /// The tenant, API and source, such as `/edge/measurements/1001`.
+    pub notification: String,
+    /// Such as `CREATE`.
+    pub action: String,
+    content_type: String,
+    /// The body, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// Any other body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+}
+
+impl StoredMessage {
+    pub(crate) fn new(id: u64, stored: &Bytes) -> Self {
+        let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
+        let text = str::from_utf8(&body).ok();
+        Self {
+            message_id: id.to_string(),
+            notification: String::from_utf8_lossy(&description).into_owned(),
+            action: String::from_utf8_lossy(&action).into_owned(),
+            content_type: media_type.to_owned(),
+            body: text.map(str::to_owned),
+            body_base64: text.is_none().then(|| STANDARD.encode(&body)),
+        }
+    }
+}
+
+/// A message that the endpoint has refused for good.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct DeadLetter {
+    /// The message.
+    #[serde(flatten)]
+    pub message: StoredMessage,
+    /// When the message was set aside.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
+    /// The endpoint's response.
+    pub error: String,
+}
+
+/// The result of deleting dead letters.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct DeletedDeadLetters {
+    /// The number of dead letters that were deleted.
+    pub deleted: usize,
+}
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/consumers/{id}/dead-letters", "GET, DELETE", routing::get(list).delete(delete_all)),
-        route("/tidegate/v1/consumers/{id}/dead-letters/{messageId}", "DELETE", routing::delete(delete)),
-        route("/tidegate/v1/consumers/{id}/dead-letters/{messageId}/retry", "POST", routing::post(retry)),
+        output_route("/dead-letters").get(list, describe_list).delete(delete_all, describe_delete_all),
+        output_route("/dead-letters/{messageId}").parameter(message_id_parameter).delete(delete, describe_delete),
+        output_route("/dead-letters/{messageId}/retry").parameter(message_id_parameter).post(retry, describe_retry),
     ]
 }
 
-/// GET: lists a page of dead letters, oldest first.
-pub(crate) async fn list(
+fn message_id_parameter() -> Parameter {
+    Parameter::path("messageId", "The `messageId` of the dead letter.")
+        .schema(json!({"type": "string", "pattern": "^[0-9]{1,18}$"}))
+}
+
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List a push consumer's dead letters, oldest first")
+        .role(ROLE)
+        .page("One page of results.", "DeadLetterPage", "deadLetters", schema::<DeadLetter>())
+        .vendor_type("deadlettercollection")
+        .errors(&[404])
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -43,24 +113,42 @@ pub(crate) async fn list(
     let push_consumer = find(&app, &caller, &id)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let rendered = push_consumer.dead_letters.list(page.offset(), page.size).await?.iter().map(render).collect();
+    let stored = push_consumer.dead_letters.list(page.offset(), page.size).await?;
+    let items = stored.into_iter().map(|letter| DeadLetter {
+        message: StoredMessage::new(letter.message_id, &letter.frame),
+        time: timestamps::format_ms(letter.time_ms),
+        error: letter.error,
+    });
     let url = format!("{}{}", caller.base_url, uri.path());
-    let body = render_json_page(&url, &query, "deadLetters", page, rendered, push_consumer.dead_letters.totals().count);
+    let total = push_consumer.dead_letters.totals().count as usize;
+    let body = page_body(&url, &query, "deadLetters", page, total, items);
     Ok(read_response(&headers, "deadlettercollection", body))
 }
 
-/// DELETE: deletes all dead letters.
-pub(crate) async fn delete_all(
+fn describe_delete_all() -> Operation {
+    Operation::new(TAG, "Delete all dead letters of a push consumer")
+        .role(ROLE)
+        .response(200, "The dead letters were deleted.", schema::<DeletedDeadLetters>())
+        .errors(&[404, 507])
+}
+
+async fn delete_all(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let push_consumer = find(&app, &caller, &id)?;
-    Ok(ok(&json!({"deleted": push_consumer.dead_letters.clear().await?})))
+    Ok(ok(&DeletedDeadLetters { deleted: push_consumer.dead_letters.clear().await? }))
 }
 
-/// DELETE: deletes one dead letter.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a dead letter")
+        .role(ROLE)
+        .empty_response(204, "The dead letter was deleted.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((id, message_id)): PathParams<(String, String)>,
@@ -70,8 +158,15 @@ pub(crate) async fn delete(
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(not_found()) }
 }
 
-/// POST: sends a dead letter again with the consumer's current settings, and deletes it if the endpoint accepts it.
-pub(crate) async fn retry(
+fn describe_retry() -> Operation {
+    Operation::new(TAG, "Send a dead letter again")
+        .description("Uses the consumer's current settings. The dead letter is deleted if the endpoint accepts it.")
+        .role(ROLE)
+        .response(200, "The result of the attempt.", schema::<PushAttempt>())
+        .errors(&[404, 507])
+}
+
+async fn retry(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((id, message_id)): PathParams<(String, String)>,
@@ -88,33 +183,9 @@ pub(crate) async fn retry(
         // An outage must not replace the reason for the refusal.
         Err(_) => {}
     }
-    Ok(attempt_response(&result))
+    Ok(ok(&PushAttempt::new(result)))
 }
 
 fn not_found() -> ApiError {
     ApiError::not_found("reliable-notification", "There is no such dead letter.")
-}
-
-fn render(dead_letter: &DeadLetter) -> Value {
-    let time = timestamps::format_ms(dead_letter.time_ms);
-    let mut rendered = render_stored_message(dead_letter.message_id, &time, &dead_letter.frame);
-    rendered["error"] = json!(dead_letter.error);
-    rendered
-}
-
-/// The fields that dead letters and held messages share.
-pub(crate) fn render_stored_message(id: u64, time: &str, stored: &Bytes) -> Value {
-    let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
-    let mut rendered = json!({
-        "messageId": id.to_string(),
-        "time": time,
-        "notification": String::from_utf8_lossy(&description),
-        "action": String::from_utf8_lossy(&action),
-        "contentType": media_type,
-    });
-    match str::from_utf8(&body) {
-        Ok(text) => rendered["body"] = text.into(),
-        Err(_) => rendered["bodyBase64"] = STANDARD.encode(&body).into(),
-    }
-    rendered
 }

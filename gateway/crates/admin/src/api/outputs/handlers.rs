@@ -4,17 +4,13 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
-use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
-use tidegate_base::time::timestamps;
-use tidegate_client::failure::PushFailure;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
@@ -27,10 +23,13 @@ use tidegate_engine::output::target_options::PushTarget;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
+use super::CONSUMERS_PATH;
+use super::bodies::{NewOutput, Output, OutputUpdate, PushAttempt};
 use super::queues::changes;
 use super::queues::changes::{OutputDefinition, OwnQueue};
 use super::queues::limits::queue_settings;
@@ -41,10 +40,10 @@ use crate::routes::AdminRoute;
 use crate::site::queue_policy::protect_backlog;
 use crate::{AdminState, AdminStateExtractor};
 
-const ROLE: Role = Role::Notification2Admin;
+pub(super) const TAG: &str = "Notifications 2.0";
+pub(super) const ROLE: Role = Role::Notification2Admin;
 /// An uplink reads the inventory and creates operations, so the user who sets it up must be allowed to do both.
 const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
-const PATH: &str = "/tidegate/v1/consumers";
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 
 /// The fields of a response that a PUT ignores, so that a client can send back what it has read.
@@ -65,20 +64,31 @@ const REQUEST_FIELDS: [&str; 5] = ["subscription", "subscriber", "nonPersistent"
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/consumers", "GET, POST", routing::get(list).post(create)),
-        route("/tidegate/v1/consumers/{id}", "GET, PUT, DELETE", routing::get(get).put(update).delete(delete)),
-        route("/tidegate/v1/consumers/{id}/test", "POST", routing::post(test)),
+        HttpRoute::new(CONSUMERS_PATH).get(list, describe_list).post(create, describe_create),
+        output_route("").get(get, describe_get).put(update, describe_update).delete(delete, describe_delete),
+        output_route("/test").post(test, describe_test),
     ]
 }
 
-/// POST `{"subscription", "subscriber", "nonPersistent", "push", "paused"}`: creates a push consumer. See
-/// [`PushTarget::parse`] for `push`. The consumer receives all later messages, and any that are already pending for a
-/// consumer of that name. Without `subscription`, the fields of [`OutputQueueSpec`] give it its own queue.
-pub(crate) async fn create(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+/// The route of one output, or of the path `rest` below it.
+pub(super) fn output_route(rest: &str) -> AdminRoute {
+    HttpRoute::new(format!("{CONSUMERS_PATH}/{{id}}{rest}")).parameter(|| Parameter::shared("id"))
+}
+
+fn describe_create() -> Operation {
+    Operation::new(TAG, "Create a push consumer")
+        .description(
+            "The consumer exists as soon as it is created, without connecting, and receives all later messages. If a \
+             disconnected consumer has the same name, the push consumer takes it over, including its backlog.",
+        )
+        .role(ROLE)
+        .body(schema::<NewOutput>())
+        .response(201, "The resource was created.", schema::<Output>())
+        .location_header()
+        .errors(&[409, 507])
+}
+
+async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
@@ -89,8 +99,9 @@ pub(crate) async fn create(
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let own_queue = queue.map(|spec| define_queue(&app, &caller, &topic, spec, &target)).transpose()?;
     let push_consumer = changes::create(&app, topic, &consumer, OutputDefinition { target, paused, own_queue }).await?;
-    let location = [(LOCATION, url_of(&caller, &push_consumer))];
-    Ok((StatusCode::CREATED, location, JSON, render(&app, &caller, &push_consumer)).into_response())
+    let output = Output::new(&app, &caller, &push_consumer);
+    let body = visible_json(&caller.principal, ROLE, &output);
+    Ok((StatusCode::CREATED, [(LOCATION, output.url)], JSON, body).into_response())
 }
 
 fn define_queue(
@@ -134,8 +145,19 @@ pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &PushTarge
     Ok(())
 }
 
-/// PUT `{"push", "paused"}` and the fields of an own queue: replaces the given fields. The consumer keeps its position.
-pub(crate) async fn update(
+fn describe_update() -> Operation {
+    let discard_state = "Delete the state of the processors that the update removes, including open windows.";
+    let flag_or_empty = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
+    Operation::new(TAG, "Change, pause or resume a push consumer")
+        .description("The consumer keeps its position in the topic, and its dead letters.")
+        .role(ROLE)
+        .parameter(Parameter::query("discardState", discard_state).schema(flag_or_empty))
+        .body(schema::<OutputUpdate>())
+        .response(200, "The changed push consumer.", schema::<Output>())
+        .errors(&[404, 409, 507])
+}
+
+async fn update(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -150,10 +172,12 @@ pub(crate) async fn update(
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);
     fields.without(&OutputQueueSpec::field_names()).reject_unknown(&REQUEST_FIELDS)?;
-    let current = render_consumer(&caller, &push_consumer);
-    for name in ["subscription", "subscriber", "nonPersistent"] {
-        if fields.get(name).is_some_and(|raw| serde_json::from_str::<Value>(raw).ok().as_ref() != Some(&current[name]))
-        {
+    for (name, current) in [
+        ("subscription", json!(push_consumer.topic.name)),
+        ("subscriber", json!(push_consumer.consumer)),
+        ("nonPersistent", json!(push_consumer.topic.non_persistent)),
+    ] {
+        if fields.get(name).is_some_and(|raw| serde_json::from_str::<Value>(raw).ok() != Some(current)) {
             return Err(InvalidInput::new(name, "cannot be changed; create another push consumer").into());
         }
     }
@@ -180,27 +204,34 @@ pub(crate) async fn update(
     Ok((JSON, render(&app, &caller, &push_consumer)).into_response())
 }
 
-/// POST: sends a test message, and reports the endpoint's answer.
-pub(crate) async fn test(
+fn describe_test() -> Operation {
+    Operation::new(TAG, "Send a test message")
+        .description(
+            "Sends one message of the type `tidegate_Test` from the device `tidegate-test`, even if the consumer is \
+             paused. The message does not enter the topic.",
+        )
+        .role(ROLE)
+        .response(200, "The result of the attempt.", schema::<PushAttempt>())
+        .errors(&[404])
+}
+
+async fn test(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let push_consumer = find(&app, &caller, &id)?;
-    Ok(attempt_response(&push_consumer.send_test(app.clock.now_ms()).await))
+    Ok(ok(&PushAttempt::new(push_consumer.send_test(app.clock.now_ms()).await)))
 }
 
-/// The response to a request that has sent one message. A failure of the endpoint is a result, not an error.
-pub(crate) fn attempt_response(result: &Result<(), PushFailure>) -> Response {
-    ok(&match result {
-        Ok(()) => json!({"delivered": true}),
-        Err(failure) if failure.kind.is_permanent() => json!({"delivered": false, "error": failure.reason}),
-        Err(failure) => json!({"delivered": false, "error": failure.reason, "temporary": true}),
-    })
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the tenant's push consumers, oldest first")
+        .read_role(ROLE)
+        .page("One page of results.", "PushConsumerPage", "consumers", schema::<Output>())
+        .vendor_type("consumercollection")
 }
 
-/// GET: lists a page of push consumers.
-pub(crate) async fn list(
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
@@ -210,7 +241,7 @@ pub(crate) async fn list(
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let push_consumers = app.push_manager.list(tenant);
-    let url = format!("{}{PATH}", caller.base_url);
+    let url = format!("{}{CONSUMERS_PATH}", caller.base_url);
     let total = push_consumers.len() as u64;
     let has_more = page.offset() + u64::from(page.size) < total;
     let envelope = PageEnvelope { url: &url, query: &query, name: "consumers", page, has_more, total: Some(total) };
@@ -221,8 +252,15 @@ pub(crate) async fn list(
     Ok(read_response(&headers, "consumercollection", body))
 }
 
-/// GET: returns one push consumer.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get a push consumer")
+        .read_role(ROLE)
+        .response(200, "The push consumer and its delivery status. Secrets are hidden.", schema::<Output>())
+        .vendor_type("consumer")
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -232,8 +270,15 @@ pub(crate) async fn get(
     Ok(read_response(&headers, "consumer", render(&app, &caller, &push_consumer)))
 }
 
-/// DELETE: unsubscribes the consumer, deletes its backlog and abandons any request in flight.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Unsubscribe a push consumer")
+        .role(ROLE)
+        .empty_response(204, "The push consumer and its backlog were deleted.")
+        .errors(&[404, 507])
+}
+
+/// Abandons any request in flight.
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -253,7 +298,7 @@ fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<Pus
     push_consumer.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }
 
-/// The body of a request to create a push consumer.
+/// A validated [`NewOutput`].
 struct PushConsumerRequest {
     topic: Arc<TopicKey>,
     consumer: Box<str>,
@@ -311,55 +356,7 @@ fn check_own_queue_is_meant(fields: &JsonFields<'_>, limits: &JsonLimits) -> Res
     Err(InvalidInput::new("", message))
 }
 
-fn url_of(caller: &Caller, push_consumer: &PushConsumer) -> String {
-    format!("{}{PATH}/{}", caller.base_url, push_consumer.id)
-}
-
 /// Returns JSON text, because a tree would change the digits of numbers in a plugin's settings.
 fn render(app: &AdminState, caller: &Caller, push_consumer: &PushConsumer) -> Vec<u8> {
-    #[derive(Serialize)]
-    struct OutputJson {
-        #[serde(flatten)]
-        fields: Value,
-        #[serde(flatten)]
-        queue: Option<OutputQueueSpec>,
-    }
-    let mut fields = render_consumer(caller, push_consumer);
-    let queue = OutputQueueSpec::of(app, push_consumer);
-    if queue.is_some() {
-        fields["ownsQueue"] = true.into();
-        fields["heldMessages"] = app.topics.held_statistics(&push_consumer.topic, push_consumer.id).messages.into();
-    }
-    visible_json(&caller.principal, ROLE, &OutputJson { fields, queue }).into_bytes()
-}
-
-fn render_consumer(caller: &Caller, push_consumer: &PushConsumer) -> Value {
-    let (failures, settings) = (push_consumer.status.failures(), push_consumer.settings());
-    let dead_letters = push_consumer.dead_letters.totals();
-    let mut body = json!({
-        "id": push_consumer.id.to_string(),
-        "self": url_of(caller, push_consumer),
-        "subscription": push_consumer.topic.name,
-        "subscriber": push_consumer.consumer,
-        "nonPersistent": push_consumer.topic.non_persistent,
-        "creationTime": timestamps::format_ms(push_consumer.created_ms),
-        "push": settings.target.to_redacted_json(),
-        "paused": settings.paused,
-        "attempts": failures.attempts,
-        "skipped": push_consumer.skipped(),
-        "deadLetters": {"count": dead_letters.count, "bytes": dead_letters.bytes, "dropped": dead_letters.dropped},
-    });
-    if let Some(error) = push_consumer.operations_error() {
-        body["operationsError"] = error.into();
-    }
-    if let Some(since_ms) = failures.since_ms {
-        body["failingSince"] = timestamps::format_ms(since_ms).into();
-        // The endpoint's answer may quote a token in the URI.
-        body["lastError"] = if caller.principal.allows(ROLE) {
-            failures.last_error.into()
-        } else {
-            "only administrators of outputs can see the reason".into()
-        };
-    }
-    body
+    visible_json(&caller.principal, ROLE, &Output::new(app, caller, push_consumer)).into_bytes()
 }

@@ -1,5 +1,9 @@
 //! `/tidegate/v1/consumers`: outputs, their queues and their dead letters.
 
-pub(crate) mod dead_letters;
+pub mod bodies;
+pub mod dead_letters;
 pub(crate) mod handlers;
 pub mod queues;
+
+/// The path of the list of outputs.
+pub const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, Hash};
 use foldhash::quality::FixedState;
 use tidegate_base::message::Tenant;
 
-/// A sum of counters that has a history. `docs/openapi.json` defines each.
+/// A sum of counters that has a history. `responses::BySeries` defines each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Series {
     Published,
@@ -32,20 +32,6 @@ impl Series {
         Self::Refused,
         Self::Backlog,
     ];
-
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Published => "published",
-            Self::Received => "received",
-            Self::Decoded => "decoded",
-            Self::Stored => "stored",
-            Self::Appended => "appended",
-            Self::Acknowledged => "acknowledged",
-            Self::Dropped => "dropped",
-            Self::Refused => "refused",
-            Self::Backlog => "backlog",
-        }
-    }
 }
 
 /// Identifies the counter of one input, topic or consumer. It holds a hash of the name, to keep the history small.

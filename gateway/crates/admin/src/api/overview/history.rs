@@ -15,7 +15,7 @@ use super::counters::{CounterId, CounterReading, Series};
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour.
-const MAX_SAMPLES: usize = 360;
+pub(super) const MAX_SAMPLES: usize = 360;
 /// Keeps the first messages after startup from showing as a huge rate.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{MESSAGES_DROPPED, REQUESTS_REFUSED, RefusalReason, objects_evicted, refusal_summaries};
 use tidegate_broker::TenantStatistics;
@@ -21,9 +22,42 @@ const MAX_LISTED_LOSSES: usize = 20;
 /// The only count that survives a restart.
 pub(super) const DEAD_LETTERS_FULL: &str = "dead_letters_full";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+pub(super) struct LossList {
+    total: usize,
+    #[schemars(length(max = MAX_LISTED_LOSSES))]
+    items: Vec<OverviewLoss>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OverviewLoss {
+    /// `sessions` are those of the MQTT broker. `consumers`, `requests` and `store` cover the whole gateway.
+    #[schemars(extend("enum" = [
+        "input", "topic", "output", "sessions", "publications", "consumers", "requests", "store"
+    ]))]
+    origin: &'static str,
+    /// Of the input, topic or output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    /// Of the output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    kind: LossKind,
+    /// The label of the matching metric. For outputs: `dead_letter`, `dead_letters_full` or `skipped`.
+    reason: &'static str,
+    count: u64,
+    /// Missing for held messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    rate: Option<f64>,
+}
+
+/// Held messages are still stored.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 enum LossKind {
-    /// The messages are still stored.
     Held,
     Dropped,
     Refused,
@@ -135,37 +169,27 @@ pub(super) fn of_gateway() -> Vec<Loss> {
 }
 
 /// Lists held messages first, since they can still be saved, then growing counts, and then the largest.
-pub(super) fn render(losses: &[Loss], user: &Principal, rates: &Rates) -> Value {
+pub(super) fn render(losses: &[Loss], user: &Principal, rates: &Rates) -> LossList {
     let with_rate = |loss| (loss, Loss::counter(loss).map(|counter| rates.of(counter.id)));
     let mut losses: Vec<_> = losses.iter().filter(|loss| loss.is_visible_to(user)).map(with_rate).collect();
     losses.sort_by_key(|(loss, rate)| {
         (Reverse((loss.kind == LossKind::Held, rate.is_some_and(|rate| rate > 0.0), loss.count)), loss.reason)
     });
     let items = losses.iter().take(MAX_LISTED_LOSSES).map(|(loss, rate)| render_loss(loss, *rate));
-    json!({"total": losses.len(), "items": items.collect::<Value>()})
+    LossList { total: losses.len(), items: items.collect() }
 }
 
-fn render_loss(Loss { origin, kind, reason, count, .. }: &Loss, rate: Option<f64>) -> Value {
-    let mut item = match origin {
-        LossOrigin::Input(name) => json!({"origin": "input", "name": **name}),
-        LossOrigin::Topic(name) => json!({"origin": "topic", "name": name}),
-        LossOrigin::Output(id, name) => json!({"origin": "output", "name": name, "id": id.to_string()}),
-        LossOrigin::Sessions => json!({"origin": "sessions"}),
-        LossOrigin::Publications => json!({"origin": "publications"}),
-        LossOrigin::Consumers => json!({"origin": "consumers"}),
-        LossOrigin::Requests => json!({"origin": "requests"}),
-        LossOrigin::Store => json!({"origin": "store"}),
+fn render_loss(loss: &Loss, rate: Option<f64>) -> OverviewLoss {
+    let (origin, name, id) = match &loss.origin {
+        LossOrigin::Input(name) => ("input", Some(name.to_string()), None),
+        LossOrigin::Topic(name) => ("topic", Some(name.to_string()), None),
+        LossOrigin::Output(id, name) => ("output", Some(name.to_string()), Some(id.to_string())),
+        LossOrigin::Sessions => ("sessions", None, None),
+        LossOrigin::Publications => ("publications", None, None),
+        LossOrigin::Consumers => ("consumers", None, None),
+        LossOrigin::Requests => ("requests", None, None),
+        LossOrigin::Store => ("store", None, None),
     };
-    item["kind"] = match kind {
-        LossKind::Held => "held",
-        LossKind::Dropped => "dropped",
-        LossKind::Refused => "refused",
-    }
-    .into();
-    item["reason"] = (*reason).into();
-    item["count"] = (*count).into();
-    if let Some(rate) = rate {
-        item["rate"] = round_to_hundredths(rate).into();
-    }
-    item
+    let rate = rate.map(round_to_hundredths);
+    OverviewLoss { origin, name, id, kind: loss.kind, reason: loss.reason, count: loss.count, rate }
 }

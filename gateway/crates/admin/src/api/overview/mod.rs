@@ -8,6 +8,7 @@ mod history;
 mod losses;
 mod nodes;
 mod readings;
+mod responses;
 mod stored_totals;
 
 use std::net::SocketAddr;
@@ -16,15 +17,14 @@ use std::time::Instant;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
-use serde_json::{Map, Value, json};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::Problem;
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::MissedTickBehavior;
@@ -32,6 +32,11 @@ use tokio::time::MissedTickBehavior;
 use self::counters::Series;
 use self::history::{Rates, SAMPLE_INTERVAL, TrafficHistory};
 use self::readings::Readings;
+pub(crate) use self::responses::Overview;
+use self::responses::{
+    BrokerListener, BrokerOverview, BySeries, DiskOverview, HistorySeries, IntervalCounts, OpenAlarms, OverviewCounter,
+    OverviewHistory,
+};
 use self::stored_totals::StoredTotalsCache;
 use super::storage::retention;
 use super::topics::{monitored_statistics, round_to_hundredths};
@@ -40,6 +45,8 @@ use crate::monitoring::status;
 use crate::monitoring::store_forecast::StoreUsage;
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
+
+const TAG: &str = "Operation of the gateway";
 
 /// What the overview keeps between requests. It is only in memory.
 #[derive(Default)]
@@ -50,8 +57,8 @@ pub struct OverviewState {
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/overview", "GET", get(get_overview)),
-        route("/tidegate/v1/overview/history", "GET", get(get_history)),
+        HttpRoute::new("/tidegate/v1/overview").get(get_overview, describe_get_overview),
+        HttpRoute::new("/tidegate/v1/overview/history").get(get_history, describe_get_history),
     ]
 }
 
@@ -92,12 +99,24 @@ async fn with_history<T: Send + 'static>(
     })
 }
 
-/// GET: any user may ask, and gets the parts that their roles allow.
+fn describe_get_overview() -> Operation {
+    Operation::new(TAG, "Get the state of the tenant's site")
+        .description("Any user may ask. The response has only the parts that the user's roles allow.")
+        .roles(&[])
+        .response(200, "The overview.", schema::<Overview>())
+        .without_errors(&[403])
+}
+
 async fn get_overview(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     Ok(ok(&render(&app, &caller.principal).await?))
 }
 
-/// GET: returns one value per interval for each series, oldest first. The last interval is still running.
+fn describe_get_history() -> Operation {
+    status::with_statistics_roles(Operation::new(TAG, "Get the tenant's traffic of the last hour"))
+        .description("The history is kept in memory, and begins when the gateway starts.")
+        .response(200, "The history.", schema::<OverviewHistory>())
+}
+
 async fn get_history(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let user = &caller.principal;
     if !status::sees_all_tenants(user) {
@@ -109,34 +128,32 @@ async fn get_history(State(app): AdminStateExtractor, caller: Caller) -> Result<
         (traffic.samples(&reader.tenant, status::sees_all_tenants(&reader), &counters), traffic.sampled_at().elapsed())
     })
     .await?;
-    let column = |series: Series| samples.iter().map(|sample| sample[series as usize]).collect();
-    let series: Map<_, _> = visible_series(user).map(|series| (series.as_str().to_owned(), column(series))).collect();
+    let column = |series: Series| IntervalCounts(samples.iter().map(|sample| sample[series as usize]).collect());
+    let traffic = BySeries::new(status::sees_all_tenants(user), column);
     let covered = elapsed + SAMPLE_INTERVAL * (samples.len() as u32 - 1);
-    Ok(ok(&json!({
-        "start": format_ms(app.clock.now_ms() - covered.as_millis() as i64),
-        "intervalSeconds": SAMPLE_INTERVAL.as_secs(),
-        "series": series,
-    })))
-}
-
-fn visible_series(user: &Principal) -> impl Iterator<Item = Series> {
-    // The gateway does not count stored objects by tenant.
-    Series::ALL.into_iter().filter(|series| *series != Series::Stored || status::sees_all_tenants(user))
+    Ok(ok(&OverviewHistory {
+        start: format_ms(app.clock.now_ms() - covered.as_millis() as i64),
+        interval_seconds: SAMPLE_INTERVAL.as_secs(),
+        series: HistorySeries { traffic, backlog: column(Series::Backlog) },
+    }))
 }
 
 /// The overview, with the parts that `user` may see.
-pub(crate) async fn render(app: &Arc<AdminState>, user: &Principal) -> Result<Value, Problem> {
-    let mut overview = json!({"time": format_ms(app.clock.now_ms())});
+pub(crate) async fn render(app: &Arc<AdminState>, user: &Principal) -> Result<Overview, Problem> {
+    let time = format_ms(app.clock.now_ms());
     let totals = app.overview.stored_totals.get(app, user).await;
-    if let Some(devices) = totals.devices {
-        overview["devices"] = devices.into();
-    }
-    if let Some([critical, major, minor, warning]) = totals.open_alarms {
-        overview["alarms"] = json!({"critical": critical, "major": major, "minor": minor, "warning": warning});
-    }
-    if let Some(usage) = totals.usage {
-        overview["disk"] = render_disk(app, usage);
-    }
+    let mut overview = Overview {
+        time,
+        devices: totals.devices,
+        alarms: totals.open_alarms.map(|[critical, major, minor, warning]| OpenAlarms {
+            critical,
+            major,
+            minor,
+            warning,
+        }),
+        disk: totals.usage.map(|usage| render_disk(app, usage)),
+        ..Overview::default()
+    };
     let roles = [Role::TidegateInputAdmin, Role::Notification2Admin, Role::TidegateMqttAdmin];
     if !status::reads_statistics(user) && !roles.into_iter().any(|role| user.allows(role)) {
         return Ok(overview);
@@ -151,7 +168,7 @@ pub(crate) async fn render(app: &Arc<AdminState>, user: &Principal) -> Result<Va
 
 /// Adds the parts that come from memory.
 fn add_message_path(
-    overview: &mut Value,
+    overview: &mut Overview,
     app: &AdminState,
     traffic: &TrafficHistory,
     user: &Principal,
@@ -161,70 +178,67 @@ fn add_message_path(
     let rates = traffic.rates(&readings.counters(), Instant::now());
     let endpoints = EndpointHealth::collect(app, &readings.topics);
     if status::sees_all_tenants(user) {
-        overview["version"] = env!("CARGO_PKG_VERSION").into();
-        overview["uptimeSeconds"] = (app.clock.monotonic_ms() / 1000).into();
+        overview.version = Some(env!("CARGO_PKG_VERSION"));
+        overview.uptime_seconds = Some(app.clock.monotonic_ms().unsigned_abs() / 1000);
     }
     if status::reads_statistics(user) {
-        overview["health"] = if status::sees_all_tenants(user) && app.auth.has_several_tenants() {
+        let health = if status::sees_all_tenants(user) && app.auth.has_several_tenants() {
             let all_topics = monitored_statistics(app, None);
             status::report(app, user, usage, &all_topics, &EndpointHealth::collect(app, &all_topics))
         } else {
             status::report(app, user, usage, &readings.topics, &endpoints)
         };
-        overview["traffic"] = render_traffic(&rates, user);
-        overview["backlog"] = rates.total(Series::Backlog).0.into();
+        overview.health = Some(health);
+        overview.traffic = Some(render_traffic(&rates, user));
+        overview.backlog = Some(rates.total(Series::Backlog).0);
     }
     if status::reads_statistics(user) || user.allows(Role::TidegateMqttAdmin) {
-        overview["mqtt"] = render_broker(app, user, &readings, &rates);
+        overview.mqtt = Some(render_broker(app, user, &readings, &rates));
     }
     if user.allows(Role::TidegateInputAdmin) {
-        overview["inputs"] = nodes::render_inputs(&readings, &rates, app.clock.now_ms());
+        overview.inputs = Some(nodes::render_inputs(&readings, &rates, app.clock.now_ms()));
     }
     if status::reads_statistics(user) || user.allows(Role::Notification2Admin) {
-        overview["topics"] = nodes::render_topics(app, user, &readings.topics, &endpoints, &rates);
+        overview.topics = Some(nodes::render_topics(app, user, &readings.topics, &endpoints, &rates));
     }
-    overview["losses"] = losses::render(&readings.losses, user, &rates);
+    overview.losses = Some(losses::render(&readings.losses, user, &rates));
 }
 
-fn render_traffic(rates: &Rates, user: &Principal) -> Value {
-    let render = |series: Series| {
+fn render_traffic(rates: &Rates, user: &Principal) -> BySeries<OverviewCounter> {
+    BySeries::new(status::sees_all_tenants(user), |series| {
         let (count, rate) = rates.total(series);
-        (series.as_str().to_owned(), json!({"count": count, "rate": round_to_hundredths(rate)}))
-    };
-    Value::Object(visible_series(user).filter(|series| *series != Series::Backlog).map(render).collect())
+        OverviewCounter { count, rate: round_to_hundredths(rate) }
+    })
 }
 
-fn render_broker(app: &AdminState, user: &Principal, readings: &Readings, rates: &Rates) -> Value {
+fn render_broker(app: &AdminState, user: &Principal, readings: &Readings, rates: &Rates) -> BrokerOverview {
     let statistics = readings.brokers.first();
     let (published, rate) = rates.total(Series::Published);
-    let mut broker = json!({
-        "clients": statistics.map_or(0, |broker| broker.clients),
-        "sessions": statistics.map_or(0, |broker| broker.sessions),
-        "retainedMessages": statistics.map_or(0, |broker| broker.retained_messages),
-        "published": published,
-        "rate": round_to_hundredths(rate),
-    });
-    let listener = |name: &str| {
-        app.listeners.split(", ").find_map(|listener| listener.strip_prefix(name)?.parse::<SocketAddr>().ok())
-    };
-    let plain_or_tls = listener("mqtt ").map(|addr| (addr, false)).or(listener("mqtts ").map(|addr| (addr, true)));
-    if status::sees_all_tenants(user) || user.allows(Role::TidegateMqttAdmin) {
-        broker["listener"] = plain_or_tls
-            .map(|(addr, tls)| json!({"port": addr.port(), "tls": tls, "loopback": addr.ip().is_loopback()}))
-            .into();
+    let sees_listener = status::sees_all_tenants(user) || user.allows(Role::TidegateMqttAdmin);
+    BrokerOverview {
+        clients: statistics.map_or(0, |broker| broker.clients),
+        sessions: statistics.map_or(0, |broker| broker.sessions),
+        retained_messages: statistics.map_or(0, |broker| broker.retained_messages),
+        published,
+        rate: round_to_hundredths(rate),
+        listener: sees_listener.then(|| find_listener(app, "mqtt ", false).or(find_listener(app, "mqtts ", true))),
     }
-    broker
 }
 
-fn render_disk(app: &AdminState, usage: StoreUsage) -> Value {
-    let StoreUsage { size, used, capacity, full_in, has_forecast, history } = usage;
-    json!({
-        "usedBytes": used,
-        "capacityBytes": capacity,
-        "availableBytes": size.available,
-        "hasForecast": has_forecast,
-        "fullInSeconds": full_in.map(|time| time.as_secs()),
-        "whenFull": app.config.retention.when_full,
-        "retention": retention::render(app, history),
-    })
+fn find_listener(app: &AdminState, prefix: &str, tls: bool) -> Option<BrokerListener> {
+    let address: SocketAddr =
+        app.listeners.split(", ").find_map(|listener| listener.strip_prefix(prefix)?.parse().ok())?;
+    Some(BrokerListener { port: address.port(), tls, loopback: address.ip().is_loopback() })
+}
+
+fn render_disk(app: &AdminState, usage: StoreUsage) -> DiskOverview {
+    DiskOverview {
+        used_bytes: usage.used,
+        capacity_bytes: usage.capacity,
+        available_bytes: usage.size.available,
+        has_forecast: usage.has_forecast,
+        full_in_seconds: usage.full_in.map(|time| time.as_secs()),
+        when_full: app.config.retention.when_full,
+        retention: retention::render(app, usage.history),
+    }
 }

@@ -7,16 +7,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_input::sources;
 use tidegate_server::access::{Principal, Role};
+use tidegate_server::http::open_enum::OpenEnum;
 
 use super::counters::{CounterId, Series};
 use super::history::Rates;
 use super::readings::Readings;
 use crate::AdminState;
-use crate::api::topics::round_to_hundredths;
+use crate::api::topics::{Persistence, round_to_hundredths};
 use crate::monitoring::endpoint_health::{EndpointHealth, OutputHealth};
 use crate::monitoring::status;
 
@@ -25,12 +28,134 @@ const MAX_LISTED_TOPICS: usize = 20;
 const MAX_CONSUMERS_PER_TOPIC: usize = 5;
 const OK: &str = "ok";
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+pub(super) struct InputList {
+    total: usize,
+    #[schemars(length(max = MAX_LISTED_INPUTS))]
+    items: Vec<OverviewInput>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct OverviewInput {
+    name: String,
+    #[schemars(extend("enum" = source_names()))]
+    source: &'static str,
+    topic: String,
+    decoder: String,
+    /// `ok`, or the most severe problem as `tidegate status` names it.
+    state: &'static str,
+    received: u64,
+    /// Of received messages.
+    #[schemars(range(min = 0))]
+    rate: f64,
+    /// Of decoded objects.
+    #[schemars(range(min = 0))]
+    object_rate: f64,
+    waiting_messages: usize,
+    held_messages: usize,
+}
+
+/// The gateway's own broker is the default source, so no field selects it.
+fn source_names() -> Vec<&'static str> {
+    ["mqtt"].into_iter().chain(sources::field_names()).collect()
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+pub(super) struct TopicList {
+    total: usize,
+    subscriptions: usize,
+    /// Includes the outputs. Without a statistics role, it counts only those.
+    consumers: usize,
+    outputs: usize,
+    #[schemars(length(max = MAX_LISTED_TOPICS))]
+    items: Vec<OverviewTopic>,
+}
+
+/// `rate`, `messages` and `bytes` need a statistics role.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct OverviewTopic {
+    name: String,
+    persistence: OpenEnum<Persistence>,
+    /// `ok`, or the most severe problem as `tidegate status` names it.
+    state: &'static str,
+    /// How many subscriptions feed the topic.
+    subscriptions: usize,
+    /// The oldest of them. Needs `ROLE_NOTIFICATION_2_ADMIN`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_subscription: Option<OverviewSubscription>,
+    /// Of appended messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    rate: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
+    /// Those with problems first, then the busiest.
+    consumers: ConsumerList,
+    /// The name of the output whose own queue this is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct OverviewSubscription {
+    id: String,
+    /// Empty for all.
+    apis: Vec<String>,
+    /// The names of its filters and transforms.
+    plugins: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ConsumerList {
+    total: usize,
+    #[schemars(length(max = MAX_CONSUMERS_PER_TOPIC))]
+    items: Vec<OverviewConsumer>,
+}
+
+/// `clients`, `messages` and `rate` need a statistics role.
+#[derive(Serialize, JsonSchema)]
+struct OverviewConsumer {
+    name: String,
+    /// `ok`, or the most severe problem as `tidegate status` names it.
+    state: &'static str,
+    /// Whether it is an output.
+    push: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clients: Option<usize>,
+    /// Its backlog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<u64>,
+    /// Of acknowledgements.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    rate: Option<f64>,
+    /// Needs `ROLE_NOTIFICATION_2_ADMIN`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output: Option<OverviewOutput>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct OverviewOutput {
+    id: String,
+    /// Scheme, host and port.
+    endpoint: String,
+}
+
 /// The sort key of a list. Rates are never negative, so their bit patterns sort like their values.
 fn rank(has_problem: bool, rate: f64, count: u64) -> Reverse<(bool, u64, u64)> {
     Reverse((has_problem, rate.to_bits(), count))
 }
 
-pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> Value {
+pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> InputList {
     let mut inputs = Vec::new();
     for (input, statistics) in &readings.inputs {
         let rate = rates.of(CounterId::new(Series::Received, input.queue.id));
@@ -40,20 +165,20 @@ pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> 
     let items = inputs.iter().take(MAX_LISTED_INPUTS).map(|(input, statistics, state, rate)| {
         let active = input.active();
         let spec = &active.spec;
-        json!({
-            "name": *input.queue.name,
-            "source": spec.source.kind().name,
-            "topic": spec.topic,
-            "decoder": spec.decoder.plugin,
-            "state": state.unwrap_or(OK),
-            "received": statistics.received,
-            "rate": round_to_hundredths(*rate),
-            "objectRate": round_to_hundredths(rates.of(CounterId::new(Series::Decoded, input.queue.id))),
-            "waitingMessages": statistics.waiting_messages,
-            "heldMessages": statistics.held_messages,
-        })
+        OverviewInput {
+            name: input.queue.name.to_string(),
+            source: spec.source.kind().name,
+            topic: spec.topic.clone(),
+            decoder: spec.decoder.plugin.clone(),
+            state: state.unwrap_or(OK),
+            received: statistics.received,
+            rate: round_to_hundredths(*rate),
+            object_rate: round_to_hundredths(rates.of(CounterId::new(Series::Decoded, input.queue.id))),
+            waiting_messages: statistics.waiting_messages,
+            held_messages: statistics.held_messages,
+        }
     });
-    json!({"total": inputs.len(), "items": items.collect::<Value>()})
+    InputList { total: inputs.len(), items: items.collect() }
 }
 
 /// A topic that has subscriptions or consumers.
@@ -91,7 +216,7 @@ pub(super) fn render_topics(
     statistics: &[TopicStatistics],
     endpoints: &EndpointHealth,
     rates: &Rates,
-) -> Value {
+) -> TopicList {
     let routes = app.routes.list(&user.tenant);
     let mut topics: Vec<_> =
         collect_topics(&routes, statistics, endpoints, rates, status::reads_statistics(user)).into_iter().collect();
@@ -100,13 +225,13 @@ pub(super) fn render_topics(
         rank(has_problem, topic.rate(rates), topic.statistics.map_or(0, |topic| topic.appended))
     });
     let items = topics.iter().take(MAX_LISTED_TOPICS).map(|(key, topic)| render_topic(app, user, key, topic, rates));
-    json!({
-        "total": topics.len(),
-        "subscriptions": routes.iter().filter(|route| route.topic.owning_output().is_none()).count(),
-        "consumers": topics.iter().map(|(_, topic)| topic.consumers.len()).sum::<usize>(),
-        "outputs": endpoints.outputs.len(),
-        "items": items.collect::<Value>(),
-    })
+    TopicList {
+        total: topics.len(),
+        subscriptions: routes.iter().filter(|route| route.topic.owning_output().is_none()).count(),
+        consumers: topics.iter().map(|(_, topic)| topic.consumers.len()).sum(),
+        outputs: endpoints.outputs.len(),
+        items: items.collect(),
+    }
 }
 
 /// Without `reads_statistics`, the only consumers are the outputs.
@@ -153,51 +278,55 @@ fn collect_topics<'a>(
     topics
 }
 
-fn render_topic(app: &AdminState, user: &Principal, key: &TopicKey, topic: &TopicNode<'_>, rates: &Rates) -> Value {
+fn render_topic(
+    app: &AdminState,
+    user: &Principal,
+    key: &TopicKey,
+    topic: &TopicNode<'_>,
+    rates: &Rates,
+) -> OverviewTopic {
     let listed_consumers = topic.consumers.iter().take(MAX_CONSUMERS_PER_TOPIC);
-    let consumers: Value = listed_consumers.map(|consumer| render_consumer(app, user, consumer)).collect();
-    let mut item = json!({
-        "name": key.name,
-        "persistence": if key.non_persistent { "non-persistent" } else { "persistent" },
-        "state": topic.state().unwrap_or(OK),
-        "subscriptions": topic.subscription_count,
-        "consumers": {"total": topic.consumers.len(), "items": consumers},
-    });
-    if let Some(output) = key.owning_output() {
-        item["output"] = output.into();
-    }
-    if status::reads_statistics(user) {
-        item["rate"] = round_to_hundredths(topic.rate(rates)).into();
-        item["messages"] = topic.statistics.map_or(0, |topic| topic.messages).into();
-        item["bytes"] = topic.statistics.map_or(0, |topic| topic.bytes).into();
-    }
+    let items = listed_consumers.map(|consumer| render_consumer(app, user, consumer)).collect();
     let route = topic.first_subscription.filter(|_| user.allows(Role::Notification2Admin));
-    // NGSI-LD subscriptions are not in the index.
-    if let Some(route) = route
-        && let Some(subscription) = app.subscription_index.get(&key.tenant, route.id)
-    {
-        let plugins = route.extension.filters.iter().chain(&route.extension.transforms);
-        item["firstSubscription"] = json!({
-            "id": route.id.to_string(),
-            "apis": subscription.apis.as_deref().unwrap_or_default(),
-            "plugins": plugins.map(|named| named.plugin.as_str()).collect::<Value>(),
-        });
+    let reads_statistics = status::reads_statistics(user);
+    OverviewTopic {
+        name: key.name.to_string(),
+        persistence: Persistence::from_flag(key.non_persistent),
+        state: topic.state().unwrap_or(OK),
+        subscriptions: topic.subscription_count,
+        first_subscription: route.and_then(|route| render_subscription(app, route)),
+        rate: reads_statistics.then(|| round_to_hundredths(topic.rate(rates))),
+        messages: reads_statistics.then(|| topic.statistics.map_or(0, |topic| topic.messages)),
+        bytes: reads_statistics.then(|| topic.statistics.map_or(0, |topic| topic.bytes)),
+        consumers: ConsumerList { total: topic.consumers.len(), items },
+        output: key.owning_output().map(str::to_owned),
     }
-    item
 }
 
-fn render_consumer(app: &AdminState, user: &Principal, consumer: &ConsumerNode<'_>) -> Value {
-    let mut item =
-        json!({"name": consumer.name, "state": consumer.state.unwrap_or(OK), "push": consumer.output.is_some()});
-    if let Some(statistics) = consumer.statistics {
-        item["clients"] = statistics.clients.into();
-        item["messages"] = statistics.backlog_messages.into();
-        item["rate"] = round_to_hundredths(consumer.rate).into();
+/// `None` for NGSI-LD subscriptions, which are not in the index.
+fn render_subscription(app: &AdminState, route: &SubscriptionRoute) -> Option<OverviewSubscription> {
+    let subscription = app.subscription_index.get(&route.topic.tenant, route.id)?;
+    let plugins = route.extension.filters.iter().chain(&route.extension.transforms);
+    Some(OverviewSubscription {
+        id: route.id.to_string(),
+        apis: subscription.apis.clone().unwrap_or_default(),
+        plugins: plugins.map(|named| named.plugin.clone()).collect(),
+    })
+}
+
+fn render_consumer(app: &AdminState, user: &Principal, consumer: &ConsumerNode<'_>) -> OverviewConsumer {
+    let visible_output = consumer.output.filter(|_| user.allows(Role::Notification2Admin));
+    let output = visible_output.and_then(|output| app.push_manager.get(&user.tenant, output.id));
+    OverviewConsumer {
+        name: consumer.name.to_owned(),
+        state: consumer.state.unwrap_or(OK),
+        push: consumer.output.is_some(),
+        clients: consumer.statistics.map(|statistics| statistics.clients),
+        messages: consumer.statistics.map(|statistics| statistics.backlog_messages),
+        rate: consumer.statistics.map(|_| round_to_hundredths(consumer.rate)),
+        output: output.map(|output| OverviewOutput {
+            id: output.id.to_string(),
+            endpoint: output.settings().target.endpoint().to_string(),
+        }),
     }
-    let output = consumer.output.filter(|_| user.allows(Role::Notification2Admin));
-    if let Some(output) = output.and_then(|output| app.push_manager.get(&user.tenant, output.id)) {
-        let endpoint = output.settings().target.endpoint().to_string();
-        item["output"] = json!({"id": output.id.to_string(), "endpoint": endpoint});
-    }
-    item
 }

@@ -1,14 +1,10 @@
-//! The checks behind `tidegate status`, and the handler that reports their results.
+//! The checks behind `tidegate status`.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::extract::State;
-use axum::response::Response;
-use axum::routing;
-use serde_json::{Value, json};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::{Config, FullStorePolicy};
 use tidegate_base::message::Tenant;
@@ -16,18 +12,12 @@ use tidegate_base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, r
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_broker::TenantStatistics;
-use tidegate_core::error::ApiError;
 use tidegate_dsh::live::LatestUsage;
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use tidegate_ngsi::subscriptions::NgsiSubscription;
 use tidegate_plugin::{PluginId, QuarantineEntry};
 use tidegate_server::access::limits::offenders;
 use tidegate_server::access::{Principal, Role};
-use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
-use tidegate_server::http::problem::Problem;
-use tidegate_server::http::routes::route;
-use tidegate_store::refresh_damaged_chunks;
 
 use super::bridge_checks::check_bridges;
 use super::connection_checks::{RecentRefusals, check_connections};
@@ -38,12 +28,10 @@ use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{ENDPOINT_STATES, check_output, describe_queue_drops, summarize_outputs};
 use super::rule_checks::check_rules;
 use super::storage_checks::check_storage;
-use crate::api::topics::monitored_statistics;
+use crate::AdminState;
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
 use crate::monitoring::health;
 use crate::monitoring::store_forecast::StoreUsage;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 const MAX_LISTED_ITEMS: usize = 5;
@@ -63,20 +51,16 @@ const DATA_LOSS_WARNING_MS: i64 = 24 * 3_600_000;
 
 /// One line of the report.
 #[derive(Debug, PartialEq, Eq)]
-struct StatusLine {
-    section: &'static str,
-    state: &'static str,
-    description: String,
+pub(super) struct StatusLine {
+    pub(super) section: &'static str,
+    pub(super) state: &'static str,
+    pub(super) description: String,
 }
 
-const OK: &str = "ok";
+pub(super) const OK: &str = "ok";
 
 /// Pairs of state and description, most severe first.
 pub(super) type StatusProblems = Vec<(&'static str, String)>;
-
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/status", "GET", routing::get(get)).stateless()]
-}
 
 /// Whether a user may read the statistics of the whole gateway.
 pub(crate) fn sees_all_tenants(principal: &Principal) -> bool {
@@ -88,49 +72,7 @@ pub(crate) fn reads_statistics(principal: &Principal) -> bool {
     sees_all_tenants(principal) || principal.allows(Role::TenantStatisticsRead)
 }
 
-/// GET: users who may read the metrics see the whole gateway, and others see only their tenant.
-pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let sees_all_tenants = sees_all_tenants(&caller.principal);
-    if !sees_all_tenants {
-        caller.require(Role::TenantStatisticsRead)?;
-    }
-    refresh_damaged_chunks(&app.store).await;
-    let usage = if sees_all_tenants { StoreUsage::read(&app).await } else { None };
-    // With thousands of topics this takes milliseconds, so keep it off the async runtime.
-    let collect = move || {
-        let topics = monitored_statistics(&app, (!sees_all_tenants).then_some(&caller.principal.tenant));
-        report(&app, &caller.principal, usage, &topics, &EndpointHealth::collect(&app, &topics))
-    };
-    Ok(ok(&tokio::task::spawn_blocking(collect).await.map_err(|error| {
-        tracing::error!(%error, "failed to collect the status");
-        Problem::internal("failed to collect the status")
-    })?))
-}
-
-/// Renders the status. `topics` and `endpoints` are those of the tenants that `principal` may see.
-pub(crate) fn report(
-    app: &AdminState,
-    principal: &Principal,
-    usage: Option<StoreUsage>,
-    topics: &[TopicStatistics],
-    endpoints: &EndpointHealth,
-) -> Value {
-    let broker_stats = app.broker.statistics();
-    let has_mqtt_clients = |tenant: &str| {
-        broker_stats.iter().any(|statistics| statistics.tenant.as_str() == tenant && statistics.clients > 0)
-    };
-    let history = app.refused_logins.history();
-    let logins = RecentRefusals::new(history, principal, sees_all_tenants(principal), has_mqtt_clients, Instant::now());
-    let lines = collect_status(app, principal, usage, topics, endpoints, broker_stats, &logins);
-    let render = |line: &StatusLine| json!({"part": line.section, "state": line.state, "about": line.description});
-    json!({
-        "isWell": lines.iter().all(|line| line.state == OK),
-        "parts": lines.iter().map(render).collect::<Value>(),
-        "refusedLogins": logins.render(),
-    })
-}
-
-fn collect_status(
+pub(super) fn collect_status(
     app: &AdminState,
     principal: &Principal,
     usage: Option<StoreUsage>,
@@ -631,6 +573,7 @@ mod tests {
 
     use tidegate_engine::backlog::{HeldStatistics, TopicPolicy};
     use tidegate_server::access::Roles;
+    use tidegate_server::http::caller::Caller;
     use tidegate_store::DatabaseSize;
 
     use super::*;

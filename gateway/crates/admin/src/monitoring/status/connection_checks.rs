@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::time::timestamps::format_duration;
@@ -29,6 +30,40 @@ struct RecentRefusal {
     group: RefusalGroup,
     age: Duration,
     is_problem: bool,
+}
+
+/// A group of refused logins.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub(super) struct RefusedLogin {
+    #[schemars(extend("enum" = ["mqtt", "http", "websocket"]))]
+    protocol: &'static str,
+    /// Null if the client named no existing tenant.
+    tenant: Option<String>,
+    #[schemars(extend("enum" = [
+        "wrong_password", "unknown_user", "no_credentials", "wrong_key", "invalid_token", "expired_token",
+        "certificate", "protocol", "other"
+    ]))]
+    reason: &'static str,
+    /// A human-readable explanation.
+    about: String,
+    count: u64,
+    /// The time since the latest refusal.
+    age_seconds: u64,
+    /// Whether the group makes `isWell` false.
+    is_problem: bool,
+    /// Whether a client at this address has logged in since that may be the same one.
+    has_logged_in: bool,
+    /// Cut short if it may be a password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    user: Option<Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    client_id: Option<Option<String>>,
 }
 
 /// Whether `viewer` may see that something happened to a client of `tenant`. A client that names no tenant would have
@@ -112,27 +147,24 @@ impl<'a> RecentRefusals<'a> {
     }
 
     /// The field `refusedLogins` of the status.
-    pub(super) fn render(&self) -> Value {
+    pub(super) fn render(&self) -> Vec<RefusedLogin> {
         let render = |RecentRefusal { group, age, is_problem }: &RecentRefusal| {
             let RefusalKey { protocol, address, tenant, user, failure } = &group.key;
             let (reason, description) = failure_names(*failure);
-            let mut item = json!({
-                "protocol": protocol_names(*protocol).0,
-                "tenant": tenant.as_ref().map(Tenant::as_str),
-                "reason": reason,
-                "about": description,
-                "count": group.count,
-                "ageSeconds": age.as_secs(),
-                "isProblem": is_problem,
-                "hasLoggedIn": group.unresolved() == 0,
-            });
-            if sees_clients(tenant.as_ref(), self.viewer) {
-                item["user"] = user.as_deref().into();
-                item["address"] = address.to_string().into();
-                item["clientId"] = group.client_id().into();
-                item["about"] = explanation(group).unwrap_or(description).into();
+            let sees_client = sees_clients(tenant.as_ref(), self.viewer);
+            RefusedLogin {
+                protocol: protocol_names(*protocol).0,
+                tenant: tenant.as_ref().map(Tenant::to_string),
+                reason,
+                about: explanation(group).filter(|_| sees_client).unwrap_or(description).to_owned(),
+                count: group.count,
+                age_seconds: age.as_secs(),
+                is_problem: *is_problem,
+                has_logged_in: group.unresolved() == 0,
+                user: sees_client.then(|| user.clone()),
+                address: sees_client.then(|| address.to_string()),
+                client_id: sees_client.then(|| group.client_id().map(str::to_owned)),
             }
-            item
         };
         self.refusals.iter().take(MAX_LISTED_REFUSALS).map(render).collect()
     }

@@ -11,6 +11,7 @@ mod input_checks;
 mod kafka_checks;
 mod mqtt_checks;
 mod output_checks;
+mod report;
 mod rule_checks;
 mod storage_checks;
 
@@ -18,6 +19,8 @@ pub use self::checks::format_bytes;
 use self::checks::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, percent, pluralize, tenant_suffix,
 };
-pub(crate) use self::checks::{consumer_state, reads_statistics, report, routes, sees_all_tenants, topic_state};
+pub(crate) use self::checks::{consumer_state, reads_statistics, sees_all_tenants, topic_state};
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;
+pub use self::report::{STATUS_PATH, Status, StatusPart};
+pub(crate) use self::report::{report, routes, with_statistics_roles};

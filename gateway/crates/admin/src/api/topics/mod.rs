@@ -2,62 +2,91 @@
 //!
 //! A topic does not have to exist to have settings, so quotas can be set before the first consumer connects.
 
+mod responses;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
-use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, JsonField, JsonFields};
 use tidegate_base::message::Tenant;
-use tidegate_base::time::timestamps;
 use tidegate_base::{config, json};
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::{PageRequest, render_json_page};
+use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::subscription::check_name;
-use tidegate_engine::backlog::{
-    ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
-};
+use tidegate_engine::backlog::{OnFull, TopicKey, TopicSettings, TopicStatistics};
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_server::access::{AuthError, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::routes::HttpRoute;
 
-use super::support::pagination::paginate;
+use self::responses::BacklogDefaults;
+pub(crate) use self::responses::render_with_consumers;
+pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, TopicFigures, TopicWithConsumers};
+use super::support::pagination::{page_body, paginate};
 use super::tenants::tenant_table;
+use crate::monitoring::status::with_statistics_roles;
 use crate::routes::AdminRoute;
-use crate::site::queue_policy::{defaults_key, site_defaults};
+use crate::site::queue_policy::site_defaults;
 use crate::{AdminState, AdminStateExtractor};
 
-const PATH: &str = "/tidegate/v1/topics";
+/// The path of the list of topics.
+pub const TOPICS_PATH: &str = "/tidegate/v1/topics";
+const TAG: &str = "Topics";
 /// A message for a processor is held until it is processed. Beyond this age, the processor counts as failing.
 const MAX_PROCESSING_MS: u64 = 5_000;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/topics", "GET", routing::get(list)),
-        route(
-            "/tidegate/v1/topics/{persistence}/{topic}",
-            "GET, PUT, DELETE",
-            routing::get(get).put(update).delete(delete),
-        ),
-        route(
-            "/tidegate/v1/tenants/{tenant}/backlog",
-            "GET, PUT, DELETE",
-            routing::get(get_defaults).put(update_defaults).delete(delete_defaults),
-        ),
+        HttpRoute::new(TOPICS_PATH).get(list, describe_list),
+        HttpRoute::new(format!("{TOPICS_PATH}/{{persistence}}/{{topic}}"))
+            .parameter(|| Parameter::shared("persistence"))
+            .parameter(|| Parameter::shared("topic"))
+            .parameter(tenant_parameter)
+            .get(get, describe_get)
+            .put(update, describe_update)
+            .delete(delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/tenants/{tenant}/backlog")
+            .parameter(|| Parameter::shared("managedTenant"))
+            .get(get_defaults, describe_get_defaults)
+            .put(update_defaults, describe_update_defaults)
+            .delete(delete_defaults, describe_delete_defaults),
     ]
 }
 
-/// GET: lists a page of the topics that have subscriptions, consumers or settings, sorted by name.
-pub(crate) async fn list(
+fn tenant_parameter() -> Parameter {
+    let description =
+        "The target tenant. Defaults to the caller's tenant. Any other tenant requires ROLE_TIDEGATE_OPERATOR.";
+    Parameter::query("tenant", description)
+}
+
+/// An operation whose handler calls [`authorize_read`].
+fn read_operation(summary: &str) -> Operation {
+    with_statistics_roles(Operation::new(TAG, summary)).errors(&[404])
+}
+
+/// An operation whose handler calls [`authorize_write`].
+fn write_operation(summary: &str) -> Operation {
+    Operation::new(TAG, summary).role(Role::TidegateOperator).errors(&[404, 422, 507])
+}
+
+fn describe_list() -> Operation {
+    read_operation("List topics that have subscriptions, consumers or settings, sorted by name")
+        .parameter(tenant_parameter())
+        .parameter(Parameter::shared("nameHolds"))
+        .page("One page of results.", "TopicPage", "topics", schema::<Topic>())
+        .vendor_type("topiccollection")
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
@@ -70,18 +99,20 @@ pub(crate) async fn list(
     for key in app.topics.keys_with_settings(&tenant) {
         topics.entry(key).or_default();
     }
-    let rendered_topics =
-        paginate(&topics, page).map(|(key, subscriptions)| render(&app, &caller, key, *subscriptions)).collect();
-    let url = format!("{}{PATH}", caller.base_url);
-    Ok(read_response(
-        &headers,
-        "topiccollection",
-        render_json_page(&url, &query, "topics", page, rendered_topics, topics.len() as u64),
-    ))
+    let items = paginate(&topics, page).map(|(key, subscriptions)| Topic::new(&app, &caller, key, *subscriptions));
+    let url = format!("{}{TOPICS_PATH}", caller.base_url);
+    Ok(read_response(&headers, "topiccollection", page_body(&url, &query, "topics", page, topics.len(), items)))
 }
 
-/// GET: returns one topic with its consumers.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    read_operation("Get a topic and its consumers, even if the topic does not exist").response(
+        200,
+        "The topic.",
+        schema::<TopicWithConsumers>(),
+    )
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
@@ -93,8 +124,14 @@ pub(crate) async fn get(
     Ok(ok(&render_with_consumers(&app, &caller, &key)))
 }
 
-/// PUT: changes a topic's settings. Omitted fields are unchanged, and null resets a field.
-pub(crate) async fn update(
+fn describe_update() -> Operation {
+    write_operation("Update a topic's settings, even if the topic does not exist yet")
+        .description("Omitted settings are unchanged. Null resets a setting. Non-persistent topics have no settings.")
+        .body(schema::<TopicSettings>())
+        .response(200, "The topic.", schema::<TopicWithConsumers>())
+}
+
+async fn update(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
@@ -160,8 +197,12 @@ pub(crate) async fn store_settings(
     Ok(app.writer.set_topic_settings(key.clone(), settings).await?)
 }
 
-/// DELETE: resets the topic's settings. The topic itself is deleted with its last consumer.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    write_operation("Reset a topic's settings")
+        .empty_response(204, "The settings were reset. The topic itself is deleted when its last consumer is removed.")
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
@@ -177,18 +218,27 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// GET: returns a tenant's default topic settings.
-pub(crate) async fn get_defaults(
+fn describe_get_defaults() -> Operation {
+    read_operation("Get a tenant's default topic settings").response(200, "The settings.", schema::<BacklogDefaults>())
+}
+
+async fn get_defaults(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = authorize_read(&app, &caller, Some(&tenant)).await?;
-    Ok(ok(&render_defaults(&app, &caller, &tenant)))
+    Ok(ok(&BacklogDefaults::new(&app, &caller, &tenant)))
 }
 
-/// PUT: changes a tenant's default settings, with the same body as for a topic.
-pub(crate) async fn update_defaults(
+fn describe_update_defaults() -> Operation {
+    write_operation("Update a tenant's default topic settings")
+        .description("Omitted settings are unchanged. Null resets a setting.")
+        .body(schema::<TopicSettings>())
+        .response(200, "The settings.", schema::<BacklogDefaults>())
+}
+
+async fn update_defaults(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
@@ -201,11 +251,14 @@ pub(crate) async fn update_defaults(
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let settings = apply_settings(app.topics.tenant_settings(&tenant), &fields)?;
     app.writer.set_tenant_settings(tenant.clone(), settings).await?;
-    Ok(ok(&render_defaults(&app, &caller, &tenant)))
+    Ok(ok(&BacklogDefaults::new(&app, &caller, &tenant)))
 }
 
-/// DELETE: resets a tenant's default settings.
-pub(crate) async fn delete_defaults(
+fn describe_delete_defaults() -> Operation {
+    write_operation("Reset a tenant's default topic settings").empty_response(204, "The settings were reset.")
+}
+
+async fn delete_defaults(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
@@ -329,133 +382,11 @@ fn parse_on_full(name: &str, raw: &str) -> Result<OnFull, InvalidInput> {
     json::string(raw, name)?.parse().map_err(|_| InvalidInput::new(name, "must be reject, evict-oldest or park"))
 }
 
-fn render_defaults(app: &AdminState, caller: &Caller, tenant: &Tenant) -> Value {
-    let settings = app.topics.tenant_settings(tenant);
-    let policy = app.topics.policy(&defaults_key(tenant));
-    let url = format!("{}/tidegate/v1/tenants/{tenant}/backlog", caller.base_url);
-    json!({"self": url, "settings": render_settings(settings), "policy": render_policy(policy)})
-}
-
 /// The subscriptions that feed a topic.
 pub(crate) fn subscriptions_for(app: &AdminState, key: &TopicKey) -> Vec<Arc<SubscriptionRoute>> {
     let mut routes = app.routes.list(&key.tenant);
     routes.retain(|route| *route.topic == *key);
     routes
-}
-
-pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc<TopicKey>) -> Value {
-    let mut topic = render(app, caller, key, subscriptions_for(app, key).len());
-    let (consumers, held) =
-        app.topics.topic_statistics(key).map(|stats| (stats.consumers, stats.held)).unwrap_or_default();
-    let push_consumers = app.push_manager.list(&key.tenant);
-    let is_push = |name: &str| {
-        key.is_subscription_owned() || push_consumers.iter().any(|push| push.topic == *key && *push.consumer == *name)
-    };
-    topic["held"] = held.iter().map(|(subscription, held)| render_held(*subscription, held)).collect();
-    topic["consumers"] = consumers.iter().map(|consumer| render_consumer(consumer, is_push(&consumer.name))).collect();
-    topic
-}
-
-fn render(app: &AdminState, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize) -> Value {
-    let persistence = if key.non_persistent { "non-persistent" } else { "persistent" };
-    let mut url = format!("{}{PATH}/{persistence}/{}", caller.base_url, encode_path_segment(&key.name));
-    if key.tenant != caller.principal.tenant {
-        url += &format!("?tenant={}", key.tenant);
-    }
-    let mut topic = json!({
-        "self": url,
-        "name": key.name,
-        "persistence": persistence,
-        "subscriptions": subscriptions,
-        "settings": render_settings(app.topics.topic_settings(key)),
-        "policy": render_policy(app.topics.policy(key)),
-    });
-    if let Some(output) = key.owning_output() {
-        topic["output"] = output.into();
-    }
-    let stats = app.topics.topic_statistics(key);
-    topic["figures"] = stats.map_or_else(
-        || json!({"messages": 0, "bytes": 0, "heldMessages": 0, "consumers": 0, "clients": 0}),
-        |stats| render_stats(&stats),
-    );
-    topic
-}
-
-fn render_settings(settings: TopicSettings) -> Value {
-    let TopicSettings { quota_bytes, ttl_seconds, on_full, gap_messages } = settings;
-    let fields = [
-        ("quotaBytes", quota_bytes.map(Value::from)),
-        ("ttlSeconds", ttl_seconds.map(Value::from)),
-        ("onFull", on_full.map(|on_full| on_full.as_str().into())),
-        ("gapMessages", gap_messages.map(Value::from)),
-    ];
-    let present_fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    Value::Object(present_fields.collect())
-}
-
-pub(crate) fn render_policy(policy: TopicPolicy) -> Value {
-    let TopicPolicy { quota_bytes, ttl_seconds, on_full, gap_messages } = policy;
-    json!({
-        "quotaBytes": quota_bytes,
-        "ttlSeconds": ttl_seconds,
-        "onFull": on_full.as_str(),
-        "gapMessages": gap_messages,
-    })
-}
-
-fn render_stats(stats: &TopicStatistics) -> Value {
-    let mut body = json!({
-        "messages": stats.messages,
-        "bytes": stats.bytes,
-        "heldMessages": stats.held.values().map(|held| held.messages).sum::<u64>(),
-        "appended": stats.appended,
-        "delivered": stats.delivered,
-        "rateIn": round_to_hundredths(stats.rate_in),
-        "rateOut": round_to_hundredths(stats.rate_out),
-        "consumers": stats.consumers.len(),
-        "clients": stats.consumers.iter().map(|consumer| consumer.clients).sum::<usize>(),
-    });
-    add_ages(&mut body, stats.oldest_age_ms, stats.expires_in_ms);
-    body
-}
-
-/// Renders the messages that a subscription's plugins failed on, and those queued behind them.
-fn render_held(subscription: u64, held: &HeldStatistics) -> Value {
-    let mut body = json!({"subscription": subscription.to_string(), "messages": held.messages, "bytes": held.bytes});
-    add_ages(&mut body, held.oldest_age_ms, None);
-    body
-}
-
-fn render_consumer(consumer: &ConsumerStatistics, is_push: bool) -> Value {
-    let mut body = json!({
-        "name": consumer.name,
-        "clients": consumer.clients,
-        "messages": consumer.backlog_messages,
-        "bytes": consumer.backlog_bytes,
-        "delivered": consumer.delivered,
-        "redelivered": consumer.redelivered,
-        "acknowledged": consumer.acknowledged,
-        "ackRate": round_to_hundredths(consumer.ack_rate),
-        "parked": consumer.parked,
-        "push": is_push,
-    });
-    if let Some(ms) = consumer.last_ack_ms {
-        body["lastAcknowledged"] = timestamps::format_ms(ms).into();
-    }
-    if let Some(bytes) = consumer.oversized_bytes {
-        body["refusedBytes"] = bytes.into();
-    }
-    add_ages(&mut body, consumer.oldest_age_ms, consumer.expires_in_ms);
-    body
-}
-
-/// Adds the age and expiry of the oldest message, if there is one.
-fn add_ages(body: &mut Value, age_ms: Option<u64>, expires_ms: Option<u64>) {
-    for (name, ms) in [("oldestAgeSeconds", age_ms), ("expiresInSeconds", expires_ms)] {
-        if let Some(ms) = ms {
-            body[name] = (ms / 1000).into();
-        }
-    }
 }
 
 /// Rounds a rate or percentage to two decimal places.

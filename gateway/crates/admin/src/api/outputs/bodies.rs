@@ -1,0 +1,176 @@
+//! The requests and responses of the routes for outputs.
+//!
+//! The schemas include the fields of an own queue by reference. They are those of [`OutputQueueSpec`].
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidegate_base::time::timestamps;
+use tidegate_client::failure::PushFailure;
+use tidegate_engine::output::PushConsumer;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::openapi::component;
+
+use super::CONSUMERS_PATH;
+use super::handlers::ROLE;
+use super::queues::spec::OutputQueueSpec;
+use crate::AdminState;
+
+/// Without `subscription`, the output has its own queue, and needs `push.format` or one of the queue's fields, such as
+/// `apis`.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "NewPushConsumer", extend("allOf" = [component("OutputQueue")], "unevaluatedProperties" = false))]
+pub struct NewOutput {
+    /// The topic name.
+    #[schemars(with = "Option<Value>", extend("anyOf" = [component("Word"), {"type": "null"}]))]
+    pub subscription: Option<String>,
+    /// The consumer name.
+    #[schemars(with = "Value", extend("$ref" = "#/components/schemas/Word"))]
+    pub subscriber: String,
+    /// Whether `subscription` names a non-persistent topic.
+    pub non_persistent: Option<bool>,
+    /// Whether the consumer only collects messages until it is resumed.
+    pub paused: Option<bool>,
+    /// Where and how the output sends.
+    #[schemars(extend("$ref" = "#/components/schemas/PushTarget"))]
+    pub push: Value,
+}
+
+/// The other fields of a push consumer are ignored, so that the edited response of a GET can be sent back.
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "PushConsumerUpdate", extend("allOf" = [component("OutputQueue")]))]
+pub struct OutputUpdate {
+    /// Replaces the whole target. `***` keeps the stored secret, unless the host, the proxy or the CA changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("anyOf" = [component("PushTarget"), {"type": "null"}]))]
+    pub push: Option<Value>,
+    /// Whether the consumer only collects messages until it is resumed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
+    /// Must be absent or unchanged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subscription: Option<String>,
+    /// Must be absent or unchanged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subscriber: Option<String>,
+}
+
+/// A push consumer and its delivery status.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "PushConsumer", extend("allOf" = [component("OutputQueue")]))]
+pub struct Output {
+    /// The ID of the push consumer.
+    pub id: String,
+    #[serde(rename = "self")]
+    pub(super) url: String,
+    /// The topic name.
+    pub subscription: String,
+    /// The consumer name.
+    pub subscriber: String,
+    /// Whether the topic is non-persistent.
+    pub non_persistent: bool,
+    #[schemars(extend("format" = "date-time"))]
+    creation_time: String,
+    /// Header values, the other secrets and the password in an MQTT URI are shown as `***`.
+    #[schemars(extend("$ref" = "#/components/schemas/PushTarget"))]
+    pub push: Value,
+    /// Whether the consumer only collects messages until it is resumed.
+    pub paused: bool,
+    /// The number of messages since startup that the format could not express.
+    skipped: u64,
+    /// The messages that the endpoint has refused for good.
+    pub dead_letters: DeadLetterCounts,
+    /// Present while an uplink cannot exchange operations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operations_error: Option<String>,
+    /// The number of failed attempts since the last successful delivery.
+    attempts: u32,
+    /// The time of the first failed attempt since the last successful delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub failing_since: Option<String>,
+    /// The error from the most recent failed attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_error: Option<String>,
+    /// Present if the output has its own queue. `subscription` is then that queue's name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub owns_queue: bool,
+    /// The messages that the output's own plugins hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_messages: Option<u64>,
+    #[serde(flatten, skip_deserializing)]
+    #[schemars(skip)]
+    queue: Option<OutputQueueSpec>,
+}
+
+impl Output {
+    pub(super) fn new(app: &AdminState, caller: &Caller, output: &PushConsumer) -> Self {
+        let failures = output.status.failures();
+        let settings = output.settings();
+        let totals = output.dead_letters.totals();
+        let queue = OutputQueueSpec::of(app, output);
+        // The endpoint's answer may quote a token in the URI.
+        let last_error = if caller.principal.allows(ROLE) {
+            failures.last_error
+        } else {
+            failures.last_error.map(|_| "only administrators of outputs can see the reason".to_owned())
+        };
+        Self {
+            id: output.id.to_string(),
+            url: format!("{}{CONSUMERS_PATH}/{}", caller.base_url, output.id),
+            subscription: output.topic.name.to_string(),
+            subscriber: output.consumer.to_string(),
+            non_persistent: output.topic.non_persistent,
+            creation_time: timestamps::format_ms(output.created_ms),
+            push: settings.target.to_redacted_json(),
+            paused: settings.paused,
+            skipped: output.skipped(),
+            dead_letters: DeadLetterCounts { count: totals.count, bytes: totals.bytes, dropped: totals.dropped },
+            operations_error: output.operations_error(),
+            attempts: failures.attempts,
+            failing_since: failures.since_ms.map(timestamps::format_ms),
+            last_error,
+            owns_queue: queue.is_some(),
+            held_messages: queue.is_some().then(|| app.topics.held_statistics(&output.topic, output.id).messages),
+            queue,
+        }
+    }
+}
+
+/// The totals of an output's dead letters.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct DeadLetterCounts {
+    /// The number of dead letters.
+    pub count: u64,
+    /// Their total size.
+    bytes: u64,
+    /// The number that the full list has dropped since it was last cleared.
+    dropped: u64,
+}
+
+/// The result of sending one message. A failure of the endpoint is a result, not an error.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct PushAttempt {
+    /// Whether the endpoint has accepted the message.
+    pub delivered: bool,
+    /// Why the message was not delivered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// True if the endpoint is unreachable or overloaded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub temporary: bool,
+}
+
+impl PushAttempt {
+    pub(super) fn new(result: Result<(), PushFailure>) -> Self {
+        match result {
+            Ok(()) => Self { delivered: true, error: None, temporary: false },
+            Err(failure) => {
+                Self { delivered: false, temporary: !failure.kind.is_permanent(), error: Some(failure.reason) }
+            }
+        }
+    }
+}

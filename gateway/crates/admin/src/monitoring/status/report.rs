@@ -1,0 +1,122 @@
+//! The route of the status, and its response.
+
+use std::time::Instant;
+
+use axum::extract::State;
+use axum::response::Response;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_core::error::ApiError;
+use tidegate_engine::backlog::TopicStatistics;
+use tidegate_server::access::{Principal, Role};
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::problem::Problem;
+use tidegate_server::http::routes::HttpRoute;
+use tidegate_store::refresh_damaged_chunks;
+
+use super::checks::{OK, StatusLine, collect_status, sees_all_tenants};
+use super::connection_checks::{RecentRefusals, RefusedLogin};
+use crate::api::topics::monitored_statistics;
+use crate::monitoring::endpoint_health::EndpointHealth;
+use crate::monitoring::store_forecast::StoreUsage;
+use crate::routes::AdminRoute;
+use crate::{AdminState, AdminStateExtractor};
+
+/// The path of the status.
+pub const STATUS_PATH: &str = "/tidegate/v1/status";
+
+/// The gateway's health.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// Whether every component is `ok`.
+    #[serde(default)]
+    is_well: bool,
+    /// One entry for each healthy component, and one for each problem (at most six per component).
+    pub parts: Vec<StatusPart>,
+    /// Up to 20 groups of recently refused logins, problems first. `user`, `address` and `clientId` need
+    /// ROLE_TIDEGATE_OPERATOR, or ROLE_USER_MANAGEMENT_ADMIN or ROLE_TIDEGATE_MQTT_ADMIN in the group's tenant.
+    #[serde(skip_deserializing)]
+    refused_logins: Vec<RefusedLogin>,
+}
+
+/// A healthy component, or one problem.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct StatusPart {
+    /// The component.
+    #[schemars(extend("enum" = [
+        "gateway", "logins", "connections", "publications", "mqtt", "inputs", "rules", "topics", "queues", "consumers",
+        "endpoints", "plugins", "streams", "kafka", "disk", "bridges"
+    ]))]
+    pub part: String,
+    /// `ok`, or the problem as `tidegate status` shows it.
+    pub state: String,
+    /// A human-readable explanation.
+    pub about: String,
+}
+
+impl StatusPart {
+    fn new(line: StatusLine) -> Self {
+        Self { part: line.section.to_owned(), state: line.state.to_owned(), about: line.description }
+    }
+
+    /// Whether the component needs no attention.
+    pub fn is_ok(&self) -> bool {
+        self.state == OK
+    }
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(STATUS_PATH).get(get, describe_get).stateless()]
+}
+
+/// Adds the roles that may read statistics.
+pub(crate) fn with_statistics_roles(operation: Operation) -> Operation {
+    operation.role(Role::TenantStatisticsRead).role(Role::TidegateMetricsRead).role(Role::TidegateOperator)
+}
+
+fn describe_get() -> Operation {
+    with_statistics_roles(Operation::new("Operation of the gateway", "Get the gateway's health and a list of problems"))
+        .description("Users who can read the metrics see the whole gateway. Other users see only their own tenant.")
+        .response(200, "The health status.", schema::<Status>())
+}
+
+async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    let sees_all_tenants = sees_all_tenants(&caller.principal);
+    if !sees_all_tenants {
+        caller.require(Role::TenantStatisticsRead)?;
+    }
+    refresh_damaged_chunks(&app.store).await;
+    let usage = if sees_all_tenants { StoreUsage::read(&app).await } else { None };
+    // With thousands of topics this takes milliseconds, so keep it off the async runtime.
+    let collect = move || {
+        let topics = monitored_statistics(&app, (!sees_all_tenants).then_some(&caller.principal.tenant));
+        report(&app, &caller.principal, usage, &topics, &EndpointHealth::collect(&app, &topics))
+    };
+    Ok(ok(&tokio::task::spawn_blocking(collect).await.map_err(|error| {
+        tracing::error!(%error, "failed to collect the status");
+        Problem::internal("failed to collect the status")
+    })?))
+}
+
+/// Renders the status. `topics` and `endpoints` are those of the tenants that `principal` may see.
+pub(crate) fn report(
+    app: &AdminState,
+    principal: &Principal,
+    usage: Option<StoreUsage>,
+    topics: &[TopicStatistics],
+    endpoints: &EndpointHealth,
+) -> Status {
+    let broker_stats = app.broker.statistics();
+    let has_mqtt_clients = |tenant: &str| {
+        broker_stats.iter().any(|statistics| statistics.tenant.as_str() == tenant && statistics.clients > 0)
+    };
+    let history = app.refused_logins.history();
+    let logins = RecentRefusals::new(history, principal, sees_all_tenants(principal), has_mqtt_clients, Instant::now());
+    let lines = collect_status(app, principal, usage, topics, endpoints, broker_stats, &logins);
+    let parts: Vec<_> = lines.into_iter().map(StatusPart::new).collect();
+    Status { is_well: parts.iter().all(StatusPart::is_ok), parts, refused_logins: logins.render() }
+}
