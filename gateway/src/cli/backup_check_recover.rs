@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use tempfile::NamedTempFile;
+use tidegate_admin::api::storage::backup::BACKUP_PATH;
 use tidegate_base::process::data_dir;
 use tidegate_base::process::data_dir::lock;
 use tidegate_store::{FILE_NAME, Installation, RecoverError};
@@ -61,7 +62,7 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     match args.target.resolve()? {
         ResolvedTarget::Gateway(client, _) => {
             let backup_file = temp_file.as_file_mut();
-            client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), backup_file).await?;
+            client.download(Method::POST, BACKUP_PATH, Bytes::new(), backup_file).await?;
         }
         ResolvedTarget::Directory(data) => {
             let _lock = lock_database(&data, GATEWAY_RUNNING).await?;

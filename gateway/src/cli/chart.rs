@@ -2,12 +2,12 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use tidegate_admin::api::devices::CHARTS_PATH;
+use serde::Deserialize as _;
+use tidegate_admin::api::devices::{CHARTS_PATH, ChartFields, ChartList, PinnedChart};
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{cell, print_result, table};
+use super::terminal::{print_table, table};
 
 /// `tidegate chart`
 #[derive(Args, Debug)]
@@ -83,25 +83,31 @@ pub(crate) async fn run(args: ChartArgs) -> anyhow::Result<()> {
         ChartCommand::Unpin(chart) => client.delete(&chart.path()).await?,
     }
     let response = client.get(CHARTS_PATH).await?;
-    let lines = table(&["NAME", "RANGE", "VALUES"], 3, response["charts"].as_array().into_iter().flatten().map(row));
-    print_result(args.json, response, &lines, "no chart is pinned")
+    let to_table = |list: &ChartList| table(&["NAME", "RANGE", "VALUES"], 3, list.charts.iter().map(row));
+    print_table(args.json, response, to_table, "no chart is pinned")
 }
 
 async fn pin(client: &GatewayClient, args: &PinChartArgs) -> anyhow::Result<()> {
-    let chart = json!({
-        "values": args.values, "consumption": args.consumption, "per": args.per,
-        "range": args.range, "from": args.from, "to": args.to, "marks": args.no_marks.then_some(false),
-    });
+    let chart = ChartFields {
+        values: args.values.clone(),
+        consumption: args.consumption.clone(),
+        per: args.per.clone(),
+        range: args.range.clone(),
+        from: args.from.clone(),
+        to: args.to.clone(),
+        marks: args.no_marks.then_some(false),
+    };
     client.put(&args.chart.path(), &chart).await?;
     Ok(())
 }
 
-fn row(chart: &Value) -> Vec<String> {
-    let range = match chart["from"].as_str() {
-        Some(from) => format!("{from} to {}", chart["to"].as_str().unwrap_or("now")),
-        None => chart["range"].as_str().unwrap_or("24h").to_owned(),
+fn row(chart: &PinnedChart) -> Vec<String> {
+    // A damaged chart is listed too, so that it can be unpinned.
+    let fields = ChartFields::deserialize(&chart.fields).unwrap_or_default();
+    let range = match fields.from {
+        Some(from) => format!("{from} to {}", fields.to.as_deref().unwrap_or("now")),
+        None => fields.range.unwrap_or_else(|| "24h".to_owned()),
     };
-    let lists = [&chart["values"], &chart["consumption"]];
-    let values: Vec<_> = lists.into_iter().filter_map(Value::as_array).flatten().map(cell).collect();
-    vec![cell(&chart["name"]), range, values.join(", ")]
+    let values = [fields.values, fields.consumption].concat();
+    vec![chart.name.clone(), range, values.join(", ")]
 }

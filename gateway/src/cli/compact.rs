@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
 use hyper::Method;
+use tidegate_admin::api::storage::compaction::COMPACT_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_core::history::lock::History;
 use tidegate_core::history::sealing::compaction::{CompactionProgress, Compactions};
@@ -30,7 +31,7 @@ pub(crate) async fn run(CompactArgs { target }: CompactArgs) -> anyhow::Result<(
     let mut printer = ProgressPrinter::default();
     match target.resolve()? {
         ResolvedTarget::Gateway(client, _) => {
-            client.download(Method::POST, "/tidegate/v1/compact", Bytes::new(), &mut printer).await?;
+            client.download(Method::POST, COMPACT_PATH, Bytes::new(), &mut printer).await?;
         }
         ResolvedTarget::Directory(data) => compact_stopped(&data, target.config.as_deref(), &mut printer).await?,
     }

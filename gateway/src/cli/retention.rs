@@ -2,13 +2,13 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use serde::Deserialize as _;
-use serde_json::{Value, json};
-use tidegate_admin::api::storage::retention::{ExpiringHistory, RETENTION_PATH};
+use tidegate_admin::api::storage::retention::{RETENTION_PATH, Retention, RetentionSettings};
 use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_core::retention_period::RetentionOrigin;
+use tidegate_server::http::open_enum::OpenEnum;
 
-use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{print, text};
+use super::client::{ClientArgs, GatewayClient, decode};
+use super::terminal::print_response;
 
 const NO_FORECAST: &str = "known after about six hours of new readings";
 
@@ -54,14 +54,14 @@ pub(crate) async fn run(args: RetentionArgs) -> anyhow::Result<()> {
         None => {}
     }
     let retention = client.get(RETENTION_PATH).await?;
-    if args.json { print(&[retention]) } else { print(&describe(&retention)) }
+    print_response(args.json, &retention, describe)
 }
 
 async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -> anyhow::Result<()> {
-    let body = json!({"measurementsDays": days});
+    let body = RetentionSettings { measurements_days: days };
     if !is_confirmed {
         let preview = client.put(&format!("{RETENTION_PATH}?dryRun=true"), &body).await?;
-        if let Some(expiring) = Option::<ExpiringHistory>::deserialize(&preview["deletes"])? {
+        if let Some(expiring) = decode::<Retention>(&preview)?.deletes.flatten() {
             bail!("this would delete {expiring}; add --yes to confirm");
         }
     }
@@ -69,22 +69,23 @@ async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -
     Ok(())
 }
 
-fn describe(retention: &Value) -> [String; 5] {
-    let days = |field: &str| {
-        retention[field].as_u64().map(|days| if days == 1 { "1 day".to_owned() } else { format!("{days} days") })
-    };
-    let origin = match (text(&retention["setBy"]), days("configuredDays")) {
-        ("default", _) => format!("the default; at least {} days if space runs low", retention["guaranteedDays"]),
-        ("configuration", _) => "set in the configuration".to_owned(),
+fn describe(retention: &Retention) -> Vec<String> {
+    let days = |days: u64| if days == 1 { "1 day".to_owned() } else { format!("{days} days") };
+    let origin = match (&retention.set_by, retention.configured_days.flatten().map(days)) {
+        (OpenEnum::Known(RetentionOrigin::Default), _) => {
+            format!("the default; at least {} days if space runs low", retention.guaranteed_days)
+        }
+        (OpenEnum::Known(RetentionOrigin::Configuration), _) => "set in the configuration".to_owned(),
         (_, Some(configured)) => format!("set by an operator, instead of the configuration's {configured}"),
         (_, None) => "set by an operator".to_owned(),
     };
-    let database_size = retention["databaseUsedBytes"].as_u64().map(format_bytes);
-    let daily_size = retention["bytesPerDay"].as_u64().map(|bytes| format!("about {}", format_bytes(bytes)));
-    let forecast = retention["spaceForDays"].as_u64().map(describe_forecast);
-    [
-        format!("kept for:         {} ({origin})", days("measurementsDays").unwrap_or_default()),
-        format!("oldest reading:   {}", retention["oldestTime"].as_str().unwrap_or("none")),
+    let oldest_time = retention.oldest_time.clone().flatten();
+    let database_size = retention.database_used_bytes.flatten().map(format_bytes);
+    let daily_size = retention.bytes_per_day.flatten().map(|bytes| format!("about {}", format_bytes(bytes)));
+    let forecast = retention.space_for_days.flatten().map(describe_forecast);
+    vec![
+        format!("kept for:         {} ({origin})", days(retention.measurements_days)),
+        format!("oldest reading:   {}", oldest_time.as_deref().unwrap_or("none")),
         format!("database size:    {}", database_size.as_deref().unwrap_or("unknown")),
         format!("size per day:     {}", daily_size.as_deref().unwrap_or(NO_FORECAST)),
         format!("free space lasts: {}", forecast.as_deref().unwrap_or(NO_FORECAST)),

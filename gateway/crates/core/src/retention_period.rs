@@ -6,7 +6,8 @@
 use std::ops::Range;
 
 use parking_lot::Mutex;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::allowed_range;
@@ -23,12 +24,13 @@ pub const DEFAULT_DAYS: u64 = 730;
 pub const GUARANTEED_DAYS: u64 = 60;
 
 /// Where a retention time comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum RetentionOrigin {
-    /// No time is set, so [`DEFAULT_DAYS`] applies.
+    /// No time is set.
     Default,
-    /// The setting [`RETENTION_KEY`].
+    /// The setting `retention.measurements_days`.
     Configuration,
     /// A time that was set through the API, and is stored in the database.
     Operator,

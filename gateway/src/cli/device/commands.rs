@@ -3,13 +3,16 @@
 use anyhow::{Context as _, bail};
 use clap::Args;
 use serde_json::{Value, json};
+use tidegate_admin::api::devices::NewCommand;
+use tidegate_input::command::{CommandState, CommandView};
+use tidegate_plugin::DeviceValue;
+use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
-use super::required_field;
 use super::values::device_path;
-use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{cell, eprint, print, print_result, table, text};
+use crate::cli::client::{GatewayClient, decode};
+use crate::cli::terminal::{cell, eprint, optional_cell, print, print_table, table};
 
 const LISTED_COMMANDS: usize = 50;
 
@@ -45,23 +48,24 @@ pub(super) async fn set(client: &GatewayClient, args: &SetArgs) -> anyhow::Resul
     let device = &args.target.device;
     let path = format!("{}/values/{}", device_path(device), encode_path_segment(&args.name));
     // The gateway converts the text, because it knows the kind of the value.
-    let mut command = client.put(&path, &json!({"value": args.value, "timeout": args.timeout})).await?;
-    let id = required_field(&command, "id")?.to_owned();
+    let request = NewCommand { value: DeviceValue::Text(args.value.as_str().into()), timeout: args.timeout.clone() };
+    let mut response = client.put(&path, &request).await?;
+    let CommandView { id, .. } = decode(&response)?;
     if !args.no_wait {
         let finished = wait_for_result(client, device, &id).await;
-        command = finished.with_context(|| format!("command {id} is stored, and may still be sent"))?;
+        response = finished.with_context(|| format!("command {id} is stored, and may still be sent"))?;
     }
-    let state = text(&command["state"]);
+    let CommandView { state, reason, .. } = decode(&response)?;
     let summary = format!("{device}/{} = {}: {state}", args.name, args.value);
     if args.target.json {
-        print(&[&command])?;
+        print(&[response])?;
     }
-    match state {
-        "pending" | "confirmed" | "sent" if args.target.json => Ok(()),
-        "pending" => print(&[format!("{summary} as command {id}")]),
-        "confirmed" | "sent" => print(&[summary]),
-        _ => bail!("{summary}: {}", cell(&command["reason"])),
-    }
+    let line = match state {
+        OpenEnum::Known(CommandState::Pending) => format!("{summary} as command {id}"),
+        OpenEnum::Known(CommandState::Confirmed | CommandState::Sent) => summary,
+        _ => bail!("{summary}: {}", optional_cell(reason)),
+    };
+    if args.target.json { Ok(()) } else { print(&[line]) }
 }
 
 /// Says on standard error what a slow command waits for, whenever that changes.
@@ -69,36 +73,40 @@ async fn wait_for_result(client: &GatewayClient, device: &str, id: &str) -> anyh
     let path = format!("{}/commands/{id}?wait=1", device_path(device));
     let mut shown_reason = String::new();
     loop {
-        let command = client.get(&path).await?;
-        if command["state"] != "pending" {
-            return Ok(command);
+        let response = client.get(&path).await?;
+        let command: CommandView = decode(&response)?;
+        if command.state != CommandState::Pending {
+            return Ok(response);
         }
-        let reason = text(&command["reason"]);
+        let reason = command.reason.unwrap_or_default();
         if reason.is_empty() || reason == shown_reason {
             continue;
         }
-        eprint(&format!("waiting until {}: {reason}", text(&command["deadline"])));
+        eprint(&format!("waiting until {}: {reason}", command.deadline));
         if shown_reason.is_empty() {
             eprint(&format!("Ctrl-C only stops waiting; to cancel, run: tidegate device cancel {device} {id}"));
         }
-        shown_reason = reason.to_owned();
+        shown_reason = reason;
     }
 }
 
 pub(super) async fn list(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
     let mut page = client.get(&format!("{}/commands?pageSize={LISTED_COMMANDS}", device_path(&args.device))).await?;
-    let commands = page["commands"].take();
     let headers = ["ID", "CREATED", "NAME", "VALUE", "STATE", "BY", "REASON"];
-    let lines = table(&headers, headers.len(), commands.as_array().into_iter().flatten().map(row));
-    print_result(args.json, commands, &lines, "the device has no commands")
+    let to_table = |commands: &Vec<CommandView>| table(&headers, headers.len(), commands.iter().map(row));
+    print_table(args.json, page["commands"].take(), to_table, "the device has no commands")
 }
 
-fn row(command: &Value) -> Vec<String> {
-    let mut cells = ["id", "created", "name", "value", "state"].map(|name| cell(&command[name])).to_vec();
-    let author = command["by"].as_object().into_iter().flatten();
-    cells.push(author.map(|(kind, name)| [kind, " ", text(name)].concat()).collect());
-    cells.push(cell(&command["reason"]));
-    cells
+fn row(command: &CommandView) -> Vec<String> {
+    vec![
+        command.id.clone(),
+        command.created.clone(),
+        command.name.clone(),
+        cell(&json!(command.value)),
+        command.state.to_string(),
+        command.by.iter().map(|(kind, name)| [kind.as_str(), name.as_str()].join(" ")).collect(),
+        optional_cell(command.reason.as_ref()),
+    ]
 }
 
 pub(super) async fn cancel(client: &GatewayClient, args: &CancelArgs) -> anyhow::Result<()> {

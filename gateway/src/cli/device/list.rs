@@ -7,14 +7,16 @@ use form_urlencoded::Serializer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
+use tidegate_admin::api::devices::Device;
 
 use super::SERIAL_TYPE;
 use super::values::{fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::{Error, GatewayClient};
-use crate::cli::terminal::{cell, eprint, print, table, text};
+use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
 
 /// Limit for concurrent lookups of external ids.
 const MAX_CONCURRENT_REQUESTS: usize = 8;
+const NO_DEVICES: &str = "no devices found";
 
 /// `tidegate device list`
 #[derive(Args, Debug)]
@@ -40,29 +42,24 @@ pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Resu
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
-    let devices: Vec<Value> = if args.values {
-        let ids: Vec<&str> = devices.iter().map(|device| text(&device["id"])).collect();
-        fetch_with_values(client, &ids).await?
+    if args.values {
+        list_values(client, &devices, args.json).await?;
     } else {
         let lookups = stream::iter(devices).map(|device| with_external_ids(client, device));
-        lookups.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?
-    };
-    if args.json {
-        let field = if args.values { "devices" } else { "managedObjects" };
-        print(&[json!({field: devices})])?;
-    } else if devices.is_empty() {
-        eprint("no devices found");
-    } else if args.values {
-        print(&value_table(&devices))?;
-    } else {
-        print(&device_table(&devices))?;
-    }
-    if args.values {
-        warn_of_missing_values(&devices);
+        let devices: Vec<Value> = lookups.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
+        print_result(args.json, json!({"managedObjects": devices}), &device_table(&devices), NO_DEVICES)?;
     }
     if has_more {
         eprint(&format!("there are more than {limit} devices: raise --limit, or filter with search words or --query"));
     }
+    Ok(())
+}
+
+async fn list_values(client: &GatewayClient, objects: &[Value], as_json: bool) -> anyhow::Result<()> {
+    let ids: Vec<&str> = objects.iter().map(|object| text(&object["id"])).collect();
+    let (devices, responses): (Vec<_>, Vec<_>) = fetch_with_values(client, &ids).await?.into_iter().unzip();
+    print_result(as_json, json!({"devices": responses}), &value_table(&devices), NO_DEVICES)?;
+    warn_of_missing_values(&devices);
     Ok(())
 }
 
@@ -98,13 +95,13 @@ async fn with_external_ids(client: &GatewayClient, mut device: Value) -> Result<
     Ok(device)
 }
 
-fn value_table(devices: &[Value]) -> Vec<String> {
+fn value_table(devices: &[Device]) -> Vec<String> {
     const HEADERS: &[&str] = &["DEVICE", "NAME", "LAST SEEN", "VALUES"];
-    let row = |device: &Value| {
-        let values = named_values(device).into_iter().map(|(name, value)| format!("{name}={}", value_with_unit(value)));
-        let values: Vec<String> = values.collect();
+    let row = |device: &Device| {
+        let values = named_values(device.values.as_ref(), &device.ambiguous_values);
+        let values: Vec<_> = values.iter().map(|(name, value)| format!("{name}={}", value_with_unit(value))).collect();
         let values = if values.is_empty() { "-".to_owned() } else { values.join(", ") };
-        vec![cell(&device["id"]), cell(&device["name"]), cell(&device["lastSeen"]), values]
+        vec![device.id.clone(), optional_cell(device.name.as_ref()), optional_cell(device.last_seen.as_ref()), values]
     };
     table(HEADERS, HEADERS.len(), devices.iter().map(row))
 }

@@ -1,12 +1,14 @@
 //! `tidegate device show`, `rename` and `delete`
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
+use tidegate_admin::api::devices::{Device, DeviceName, LatestValue, SettableValue, SettableValueKind};
 use tidegate_base::text::join_with_or;
+use tidegate_server::http::open_enum::OpenEnum;
 
 use super::values::{device_path, fetch_device, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{cell, print, table, text};
+use crate::cli::terminal::{optional_cell, print, print_response, table};
 
 /// The arguments of a command for one device.
 #[derive(Args, Debug)]
@@ -29,9 +31,9 @@ pub(super) struct RenameArgs {
 }
 
 pub(super) async fn show(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
-    let device = fetch_device(client, &args.device).await?;
+    let (device, response) = fetch_device(client, &args.device).await?;
     if args.json {
-        print(&[&device])?;
+        print(&[response])?;
     } else {
         print(&describe(&device))?;
     }
@@ -40,11 +42,10 @@ pub(super) async fn show(client: &GatewayClient, args: &TargetArgs) -> anyhow::R
 }
 
 pub(super) async fn rename(client: &GatewayClient, args: &RenameArgs) -> anyhow::Result<()> {
-    let device = client.put(&device_path(&args.target.device), &json!({"name": args.name})).await?;
-    if args.target.json {
-        return print(&[device]);
-    }
-    print(&[format!("renamed {} to {}", text(&device["id"]), text(&device["name"]))])
+    let response = client.put(&device_path(&args.target.device), &DeviceName { name: args.name.clone() }).await?;
+    print_response(args.target.json, &response, |device: &Device| {
+        vec![format!("renamed {} to {}", device.id, device.name.as_deref().unwrap_or_default())]
+    })
 }
 
 pub(super) async fn delete(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
@@ -55,24 +56,25 @@ pub(super) async fn delete(client: &GatewayClient, args: &TargetArgs) -> anyhow:
     print(&[format!("deleted {}", args.device)])
 }
 
-fn describe(device: &Value) -> Vec<String> {
-    let online = match device["online"].as_bool() {
+fn describe(device: &Device) -> Vec<String> {
+    let online = match device.online {
         Some(true) => "yes",
         Some(false) => "no",
         None => "unknown",
     };
     let mut lines = vec![
-        format!("id:         {}", cell(&device["id"])),
-        format!("name:       {}", cell(&device["name"])),
+        format!("id:         {}", device.id),
+        format!("name:       {}", optional_cell(device.name.as_ref())),
         format!("online:     {online}"),
-        format!("last seen:  {}", cell(&device["lastSeen"])),
+        format!("last seen:  {}", optional_cell(device.last_seen.as_ref())),
     ];
-    let hardware: Vec<_> = ["manufacturer", "model"].into_iter().filter_map(|key| device.get(key)).map(cell).collect();
+    let hardware: Vec<_> = [&device.manufacturer, &device.model].into_iter().filter_map(Option::as_deref).collect();
     if !hardware.is_empty() {
         lines.push(format!("model:      {}", hardware.join(" ")));
     }
-    let (diagnostic, main): (Vec<_>, Vec<_>) =
-        named_values(device).into_iter().partition(|(name, _)| device["descriptions"][name]["diagnostic"] == true);
+    let is_diagnostic = |name: &str| device.descriptions.get(name).is_some_and(|description| description.is_diagnostic);
+    let values = named_values(device.values.as_ref(), &device.ambiguous_values);
+    let (diagnostic, main): (Vec<_>, Vec<_>) = values.into_iter().partition(|(name, _)| is_diagnostic(name));
     for (heading, values) in [("NAME", main), ("DIAGNOSTIC", diagnostic)] {
         if !values.is_empty() {
             let rows = values.into_iter().map(|(name, value)| vec![name, value_with_unit(value), time_of(value)]);
@@ -80,28 +82,28 @@ fn describe(device: &Value) -> Vec<String> {
             lines.extend(table(&[heading, "VALUE", "TIME"], 3, rows));
         }
     }
-    if let Some(settable) = device["settable"].as_object() {
-        let rows = settable.iter().map(|(name, settable)| vec![name.clone(), accepted_values(settable)]);
+    if !device.settable.is_empty() {
+        let rows = device.settable.iter().map(|(name, settable)| vec![name.clone(), accepted_values(settable)]);
         lines.push(String::new());
         lines.extend(table(&["CAN SET", "TO"], 2, rows));
     }
     lines
 }
 
-fn time_of(value: &Value) -> String {
-    if value["retained"] == true { "unknown (retained)".to_owned() } else { cell(&value["time"]) }
+fn time_of(value: &LatestValue) -> String {
+    if value.retained { "unknown (retained)".to_owned() } else { value.time.clone() }
 }
 
-fn accepted_values(settable: &Value) -> String {
-    match text(&settable["kind"]) {
-        "boolean" => "on or off".to_owned(),
-        "button" => "on (a button)".to_owned(),
-        "choice" => join_with_or(settable["choices"].as_array().into_iter().flatten().map(text)),
+fn accepted_values(settable: &SettableValue) -> String {
+    match &settable.kind {
+        OpenEnum::Known(SettableValueKind::Boolean) => "on or off".to_owned(),
+        OpenEnum::Known(SettableValueKind::Button) => "on (a button)".to_owned(),
+        OpenEnum::Known(SettableValueKind::Choice) => join_with_or(settable.choices.iter().map(String::as_str)),
         kind => {
             let mut parts = vec![format!("a {kind}")];
-            for limit in ["min", "max", "step"] {
-                if let Some(number) = settable[limit].as_f64() {
-                    parts.push(format!("{limit} {number}"));
+            for (name, limit) in [("min", settable.min), ("max", settable.max), ("step", settable.step)] {
+                if let Some(number) = limit {
+                    parts.push(format!("{name} {number}"));
                 }
             }
             parts.join(", ")

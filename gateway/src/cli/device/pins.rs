@@ -5,12 +5,12 @@ use std::num::NonZeroUsize;
 use anyhow::ensure;
 use clap::Args;
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::PINS_PATH;
+use tidegate_admin::api::devices::{Device, PINS_PATH, Pin, Pins};
 
 use super::manage::TargetArgs;
 use super::values::fetch_device;
-use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{cell, print_result, table};
+use crate::cli::client::{GatewayClient, decode};
+use crate::cli::terminal::{print_table, table};
 
 /// `tidegate device pins`
 #[derive(Args, Debug)]
@@ -45,33 +45,39 @@ pub(super) async fn list(client: &GatewayClient, args: &PinsArgs) -> anyhow::Res
 
 pub(super) async fn pin(client: &GatewayClient, args: &PinArgs) -> anyhow::Result<()> {
     let PinnedValueArgs { target, value } = &args.pinned;
-    let device = fetch_device(client, &target.device).await?;
-    let is_known = ["values", "settable", "descriptions"].iter().any(|part| device[part].get(value).is_some());
-    let hides_values = device.get("values").is_none();
+    let (device, _) = fetch_device(client, &target.device).await?;
+    let is_known = device.values.as_ref().is_some_and(|values| values.contains_key(value))
+        || device.settable.contains_key(value)
+        || device.descriptions.contains_key(value);
+    let hides_values = device.values.is_none();
     ensure!(is_known || hides_values, "the device has no value {value:?}; `tidegate device show` lists its values");
     let (_, mut pins) = split_pins(client, &device, value).await?;
     let index = args.position.map_or(pins.len(), |position| pins.len().min(position.get() - 1));
-    pins.insert(index, json!({"device": device["id"], "value": value}));
+    pins.insert(index, json!(Pin { device: device.id, value: value.clone(), object_id: String::new() }));
     print_pins(client.put(PINS_PATH, &json!({"pins": pins})).await?, target.json)
 }
 
 pub(super) async fn unpin(client: &GatewayClient, args: &PinnedValueArgs) -> anyhow::Result<()> {
-    let device = fetch_device(client, &args.target.device).await?;
+    let (device, _) = fetch_device(client, &args.target.device).await?;
     let (removed, pins) = split_pins(client, &device, &args.value).await?;
     ensure!(!removed.is_empty(), "this value is not pinned; `tidegate device pins` lists those that are");
     print_pins(client.put(PINS_PATH, &json!({"pins": pins})).await?, args.target.json)
 }
 
-/// Fetches the pins, and separates that of one value from the others.
-async fn split_pins(client: &GatewayClient, device: &Value, name: &str) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
+/// Fetches the pins, and separates that of one value from the others. They stay plain JSON, so that they keep the
+/// fields that only a newer gateway knows.
+async fn split_pins(client: &GatewayClient, device: &Device, name: &str) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
     let response = client.get(PINS_PATH).await?;
     let pins = response["pins"].as_array().into_iter().flatten().cloned();
-    Ok(pins.partition(|pin| pin["objectId"] == device["objectId"] && pin["value"] == name))
+    let is_match = |pin: Pin| pin.object_id == device.object_id && pin.value == name;
+    Ok(pins.partition(|pin| decode(pin).is_ok_and(is_match)))
 }
 
 fn print_pins(response: Value, as_json: bool) -> anyhow::Result<()> {
-    let pins = response["pins"].as_array().into_iter().flatten().enumerate();
-    let rows = pins.map(|(index, pin)| vec![(index + 1).to_string(), cell(&pin["device"]), cell(&pin["value"])]);
-    let lines = table(&["POSITION", "DEVICE", "VALUE"], 3, rows);
-    print_result(as_json, response, &lines, "no value is pinned")
+    print_table(as_json, response, pin_table, "no value is pinned")
+}
+
+fn pin_table(list: &Pins) -> Vec<String> {
+    let row = |(index, pin): (usize, &Pin)| vec![(index + 1).to_string(), pin.device.clone(), pin.value.clone()];
+    table(&["POSITION", "DEVICE", "VALUE"], 3, list.pins.iter().enumerate().map(row))
 }

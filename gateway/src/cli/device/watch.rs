@@ -9,10 +9,12 @@ use clap::Args;
 use form_urlencoded::Serializer;
 use hyper::Method;
 use serde_json::Value;
+use tidegate_admin::api::devices::{LatestValue, ValueReport};
+use tidegate_admin::api::live::stream::{LIVE_PATH, ValueStreamLine};
 
 use super::values::{named_values, value_with_unit};
-use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{eprint, print, text};
+use crate::cli::client::{GatewayClient, decode};
+use crate::cli::terminal::{eprint, print};
 
 /// `tidegate device watch`
 #[derive(Args, Debug)]
@@ -34,7 +36,7 @@ pub(super) async fn run(client: &GatewayClient, args: &WatchArgs) -> anyhow::Res
     if let Some(device) = &args.device {
         query.append_pair("device", device);
     }
-    let path = format!("/tidegate/v1/live?{}", query.finish());
+    let path = format!("{LIVE_PATH}?{}", query.finish());
     let mut printer = ValuePrinter { args, partial_line: Vec::new(), is_ready: false, printed: 0, outcome: None };
     let downloaded = client.download(Method::GET, &path, Bytes::new(), &mut printer).await;
     if let Some(outcome) = printer.outcome {
@@ -62,14 +64,16 @@ struct ValuePrinter<'a> {
 impl ValuePrinter<'_> {
     fn handle_line(&mut self, line: &[u8]) -> anyhow::Result<ControlFlow<()>> {
         let line: Value = serde_json::from_slice(line).context("the response is not JSON: check TIDEGATE_URL")?;
-        match text(&line["type"]) {
-            "ready" => {
+        match decode(&line)? {
+            ValueStreamLine::Ready => {
                 self.is_ready = true;
                 eprint("waiting for values; press Ctrl-C to stop");
             }
-            "skipped" => eprint(&format!("skipped {} messages that arrived too fast to show", line["count"])),
-            "values" => {
-                let rows = if self.args.json { vec![line.to_string()] } else { describe(&line) };
+            ValueStreamLine::Skipped { count } => {
+                eprint(&format!("skipped {count} messages that arrived too fast to show"))
+            }
+            ValueStreamLine::Values(report) => {
+                let rows = if self.args.json { vec![line.to_string()] } else { describe(&report) };
                 for row in rows {
                     print(&[row])?;
                     self.printed += 1;
@@ -78,7 +82,7 @@ impl ValuePrinter<'_> {
                     }
                 }
             }
-            _ => {}
+            ValueStreamLine::Other => {}
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -106,10 +110,9 @@ impl io::Write for ValuePrinter<'_> {
     }
 }
 
-fn describe(report: &Value) -> Vec<String> {
-    let device = text(&report["id"]);
-    let row = |(name, value): (String, &Value)| {
-        format!("{}  {device}/{name}  {}", text(&value["time"]), value_with_unit(value))
+fn describe(report: &ValueReport) -> Vec<String> {
+    let row = |(name, value): (String, &LatestValue)| {
+        format!("{}  {}/{name}  {}", value.time, report.id, value_with_unit(value))
     };
-    named_values(report).into_iter().map(row).collect()
+    named_values(Some(&report.values), &report.ambiguous_values).into_iter().map(row).collect()
 }

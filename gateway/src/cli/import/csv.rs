@@ -11,8 +11,10 @@ use clap::Args;
 use hyper::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tidegate_admin::api::history_query::HISTORY_PATH;
-use tidegate_admin::api::storage::retention::RETENTION_PATH;
+use tidegate_admin::api::devices::{DEVICES_PATH, Device};
+use tidegate_admin::api::history_query::{HISTORY_PATH, HistoryResponse, ValueKind};
+use tidegate_admin::api::rules::{SITE_SETTINGS_PATH, SiteTimeZone};
+use tidegate_admin::api::storage::retention::{RETENTION_PATH, Retention};
 use tidegate_base::text::shorten;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
@@ -24,8 +26,8 @@ use tidegate_plugin::DeviceValue;
 use tidegate_rules::spec::ValueRef;
 use tidegate_server::http::request::encode_path_segment;
 
-use crate::cli::client::{self, GatewayClient};
-use crate::cli::terminal::{eprint, print, show_progress, text};
+use crate::cli::client::{self, GatewayClient, decode};
+use crate::cli::terminal::{eprint, print, show_progress};
 
 /// The file is sorted in memory, possibly on the gateway's own small machine.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -50,20 +52,20 @@ impl Destination {
     /// Returns `None` for an on/off or text value.
     async fn find(client: &GatewayClient, name: &ValueRef) -> anyhow::Result<Option<Self>> {
         let history = client.get(&format!("{}&limit=1", history_path(&name.device, "", &name.value))).await?;
-        let description = &history["values"][0];
-        if description["kind"] != "number" {
+        let HistoryResponse { header, .. } = decode(&history)?;
+        let Some(description) = header.values.into_iter().find(|value| value.kind == ValueKind::Number) else {
             return Ok(None);
-        }
+        };
         let (fragment, series) = name.value.split_once('.').unwrap_or((&name.value, &name.value));
         let history_path = history_path(&name.device, fragment, series);
         // Fails if the dot is part of the fragment's name, so that the import does not create a second value.
         client.get(&format!("{history_path}&limit=1")).await?;
-        let device = client.get(&format!("/tidegate/v1/devices/{}", encode_path_segment(&name.device))).await?;
+        let device = client.get(&format!("{DEVICES_PATH}/{}", encode_path_segment(&name.device))).await?;
         Ok(Some(Self {
-            object_id: text(&device["objectId"]).to_owned(),
+            object_id: decode::<Device>(&device)?.object_id,
             fragment: fragment.to_owned(),
             series: series.to_owned(),
-            unit: description["unit"].as_str().unwrap_or_default().to_owned(),
+            unit: description.unit,
             history_path,
         }))
     }
@@ -75,12 +77,12 @@ impl Destination {
         let mut checked_ms = -1;
         while let Some((&from_ms, _)) = readings.range(checked_ms + 1..).next() {
             let path = format!("{}&from={}&to={to}&limit={BATCH_READINGS}", self.history_path, format_ms(from_ms));
-            let page = client.get_unlimited(&path).await?;
-            for row in page["rows"].as_array().context("the history has no rows")? {
-                checked_ms = timestamps::parse(text(&row["time"])).ok().context("the history has an invalid time")?;
+            let page: HistoryResponse = decode(&client.get_unlimited(&path).await?)?;
+            for row in &page.rows {
+                checked_ms = timestamps::parse(&row.time).ok().context("the history has an invalid time")?;
                 readings.remove(&checked_ms);
             }
-            if page["truncated"] != true {
+            if !page.truncated {
                 break;
             }
         }
@@ -159,8 +161,8 @@ async fn import(client: &GatewayClient, path: &Path, options: CsvImportOptions) 
 async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTable<ValueRef>> {
     let content =
         read_spreadsheet_text(path, MAX_FILE_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
-    let site = client.get("/tidegate/v1/site/settings").await?;
-    let zone_name = site["timeZone"].as_str();
+    let site: SiteTimeZone = decode(&client.get(SITE_SETTINGS_PATH).await?)?;
+    let zone_name = site.time_zone.as_deref();
     let zone = time_zones::find(zone_name.unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
     let selection = ColumnSelection {
         series_named: &|name| split_value_address(name).map(|(device, value)| ValueRef::new(device, &value)),
@@ -212,14 +214,13 @@ async fn check_period(client: &GatewayClient, first_ms: i64, last_ms: i64) -> an
         Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => return Ok(()),
         result => result.context("nothing was imported, because the retention time cannot be read")?,
     };
-    if let Some(days) = retention["measurementsDays"].as_i64() {
-        ensure!(
-            first_ms >= now_ms - (days + 1) * DAY_MS,
-            "nothing was imported, because the file starts at {}, and history is kept for {days} days; remove the older \
-             rows, or run `tidegate retention set DAYS`",
-            format_ms(first_ms)
-        );
-    }
+    let days = decode::<Retention>(&retention)?.measurements_days.cast_signed();
+    ensure!(
+        first_ms >= now_ms - (days + 1) * DAY_MS,
+        "nothing was imported, because the file starts at {}, and history is kept for {days} days; remove the older \
+         rows, or run `tidegate retention set DAYS`",
+        format_ms(first_ms)
+    );
     Ok(())
 }
 

@@ -1,75 +1,76 @@
 //! Formats rules and their firings for a terminal.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use serde::Serialize;
 use serde_json::{Value, json};
-use tidegate_admin::api::rules::spec_fields;
+use tidegate_admin::api::rules::{RuleResponse, RuleWarnings, spec_fields};
 use tidegate_admin::site::toml_writer::format_site;
 use tidegate_base::time::time_zones;
+use tidegate_rules::runtime::{ActionRecord, FiringRecord, InstanceStatus, RuleSummary, TimerStatus};
 
-use crate::cli::site::apply::{items, warnings};
-use crate::cli::terminal::{cell, eprint, table, text};
+use crate::cli::client::decode;
+use crate::cli::terminal::{cell, eprint, optional_cell, table};
 
 /// Shows times in the site's time zone, in which schedules are written.
 pub(super) struct LocalTimes(TimeZone);
 
 impl LocalTimes {
-    pub(super) fn new(zone_name: &Value) -> Self {
-        Self(zone_name.as_str().and_then(|name| time_zones::find(name).ok()).unwrap_or(TimeZone::UTC))
+    pub(super) fn new(zone_name: Option<&str>) -> Self {
+        Self(zone_name.and_then(|name| time_zones::find(name).ok()).unwrap_or(TimeZone::UTC))
     }
 
-    pub(super) fn format(&self, time: &Value) -> String {
-        match text(time).parse::<Timestamp>() {
+    pub(super) fn format(&self, time: &str) -> String {
+        match time.parse::<Timestamp>() {
             Ok(time) => time.to_zoned_datetime(self.0.clone()).strftime("%F %T %Z").to_string(),
-            Err(_) => cell(time),
+            Err(_) => time.to_owned(),
         }
     }
 
-    fn format_timer(&self, timer: &Value) -> String {
-        if timer.is_null() {
-            cell(timer)
-        } else {
-            format!("{} ({})", self.format(&timer["time"]), text(&timer["reason"]))
-        }
+    fn format_optional(&self, time: Option<&str>) -> String {
+        optional_cell(time.map(|time| self.format(time)))
+    }
+
+    fn format_timer(&self, timer: Option<&TimerStatus>) -> String {
+        optional_cell(timer.map(|timer| format!("{} ({})", self.format(&timer.time), timer.reason)))
     }
 }
 
 pub(super) fn print_warnings(response: &Value) {
-    for warning in warnings(response) {
+    let Ok(RuleWarnings { warnings }) = decode(response) else { return };
+    for warning in warnings {
         eprint(&format!("warning: {warning}"));
     }
 }
 
-pub(super) fn rule_table(rules: &[Value], times: &LocalTimes) -> Vec<String> {
-    let row = |rule: &Value| {
-        let status = &rule["status"];
+pub(super) fn rule_table(rules: &[RuleResponse], times: &LocalTimes) -> Vec<String> {
+    let row = |RuleResponse { name, status, .. }: &RuleResponse| {
         vec![
-            cell(&rule["name"]),
-            describe_state(status),
-            times.format(&status["lastFired"]),
-            times.format_timer(&status["nextTimer"]),
-            cell(&status["problem"]),
+            name.clone(),
+            describe_state(&status.summary),
+            times.format_optional(status.last_fired.as_deref()),
+            times.format_timer(status.summary.next_timer.as_ref()),
+            optional_cell(status.summary.problem.as_ref()),
         ]
     };
     table(&["RULE", "STATE", "LAST FIRED", "NEXT TIMER", "PROBLEM"], 5, rules.iter().map(row))
 }
 
-fn describe_state(status: &Value) -> String {
-    let state = text(&status["state"]);
-    match status["instanceCount"].as_u64() {
-        Some(count) if count > 1 => format!("{state} ({} of {count} active)", status["activeCount"]),
-        _ => state.to_owned(),
-    }
+fn describe_state(RuleSummary { state, instance_count, active_count, .. }: &RuleSummary) -> String {
+    if *instance_count > 1 { format!("{state} ({active_count} of {instance_count} active)") } else { state.to_string() }
 }
 
 /// The rule as a table of the site file, followed by its state and its firings.
-pub(super) fn rule_lines(rule: &Value, times: &LocalTimes) -> anyhow::Result<Vec<String>> {
-    let definition = format_site(&json!({"rules": {text(&rule["name"]): spec_fields(rule.clone())}}))?;
+pub(super) fn rule_lines(response: Value, times: &LocalTimes) -> anyhow::Result<Vec<String>> {
+    let RuleResponse { name, status, .. } = decode(&response)?;
+    let definition = format_site(&json!({"rules": {name: spec_fields(response)}}))?;
     let mut lines: Vec<_> = definition.split('\n').map(str::to_owned).collect();
-    let status = &rule["status"];
-    lines.push(format!("state: {}", describe_state(status)));
-    lines.extend(status["problem"].as_str().map(|problem| format!("problem: {problem}")));
-    for table in [instance_table(&status["instances"], times), firing_table(&status["firings"], times)] {
+    lines.push(format!("state: {}", describe_state(&status.summary)));
+    lines.extend(status.summary.problem.map(|problem| format!("problem: {problem}")));
+    let firings = status.firings.unwrap_or_default();
+    for table in [instance_table(&status.summary.instances, times), firing_table(&firings, times)] {
         if table.len() > 1 {
             lines.push(String::new());
             lines.extend(table);
@@ -78,49 +79,46 @@ pub(super) fn rule_lines(rule: &Value, times: &LocalTimes) -> anyhow::Result<Vec
     Ok(lines)
 }
 
-fn instance_table(instances: &Value, times: &LocalTimes) -> Vec<String> {
-    let row = |instance: &Value| {
-        let describe_missing = |name: &Value| {
-            let is_too_old = items(&instance["tooOld"]).any(|other| other == name);
-            format!("{}{}", text(name), if is_too_old { " (too old)" } else { "" })
-        };
-        let waiting = if instance["waitsForReading"] == true { " (waiting for a new reading)" } else { "" };
+fn instance_table(instances: &[InstanceStatus], times: &LocalTimes) -> Vec<String> {
+    let row = |instance: &InstanceStatus| {
+        let describe_missing =
+            |name: &String| if instance.too_old.contains(name) { format!("{name} (too old)") } else { name.clone() };
+        let waiting = if instance.waits_for_reading { " (waiting for a new reading)" } else { "" };
         vec![
-            cell(&instance["device"]),
-            cell(&instance["state"]) + waiting,
-            times.format(&instance["since"]),
-            describe_values(&instance["values"]),
-            times.format_timer(&instance["nextTimer"]),
-            join(items(&instance["missing"]).map(describe_missing), ", "),
+            optional_cell(instance.device.as_ref()),
+            format!("{}{waiting}", instance.state),
+            times.format_optional(instance.since.as_deref()),
+            describe_values(&instance.values),
+            times.format_timer(instance.next_timer.as_ref()),
+            join(instance.missing.iter().map(describe_missing), ", "),
         ]
     };
-    table(&["DEVICE", "STATE", "SINCE", "VALUES", "NEXT TIMER", "MISSING"], 6, items(instances).map(row))
+    table(&["DEVICE", "STATE", "SINCE", "VALUES", "NEXT TIMER", "MISSING"], 6, instances.iter().map(row))
 }
 
-pub(super) fn firing_table(firings: &Value, times: &LocalTimes) -> Vec<String> {
-    let row = |firing: &Value| {
-        let device = firing["device"].as_str().map(|device| format!("{device}: ")).unwrap_or_default();
+pub(super) fn firing_table(firings: &[FiringRecord], times: &LocalTimes) -> Vec<String> {
+    let row = |firing: &FiringRecord| {
+        let device = if firing.device.is_empty() { String::new() } else { format!("{}: ", firing.device) };
         vec![
-            times.format(&firing["time"]),
-            cell(&firing["cause"]),
-            device + &describe_values(&firing["values"]),
-            join(items(&firing["actions"]).map(describe_action), "; "),
+            times.format(&firing.time),
+            firing.cause.clone(),
+            device + &describe_values(&firing.values),
+            join(firing.actions.iter().map(describe_action), "; "),
         ]
     };
-    table(&["FIRED", "CAUSE", "VALUES", "ACTIONS"], 4, items(firings).map(row))
+    table(&["FIRED", "CAUSE", "VALUES", "ACTIONS"], 4, firings.iter().map(row))
 }
 
-fn describe_values(values: &Value) -> String {
-    join(values.as_object().into_iter().flatten().map(|(alias, value)| format!("{alias}={}", cell(value))), " ")
+fn describe_values(values: &BTreeMap<String, impl Serialize>) -> String {
+    join(values.iter().map(|(alias, value)| format!("{alias}={}", cell(&json!(value)))), " ")
 }
 
 /// For example, `set fan/POWER true (failed: no client subscribes)`.
-fn describe_action(action: &Value) -> String {
-    let mut words = vec![cell(&action["kind"])];
-    words.extend(action.get("target").map(cell));
-    words.extend(action.get("value").map(Value::to_string));
-    if let Some(result) = action["result"].as_str() {
-        let reason = action["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+fn describe_action(action: &ActionRecord) -> String {
+    let mut words = vec![action.kind.clone(), action.target.clone()];
+    words.extend(action.value.as_ref().map(|value| json!(value).to_string()));
+    if let Some(result) = &action.outcome.result {
+        let reason = action.outcome.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         words.push(format!("({result}{reason})"));
     }
     words.join(" ")

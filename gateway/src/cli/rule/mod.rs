@@ -8,14 +8,14 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use tidegate_admin::api::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
+use tidegate_admin::api::rules::{RULES_PATH, RuleResponse, SITE_SETTINGS_PATH, SiteTimeZone, spec_fields};
 use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{LocalTimes, print_warnings, rule_lines, rule_table};
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
-use super::client::{self, ClientArgs, GatewayClient};
-use super::terminal::{print, print_result};
+use super::client::{self, ClientArgs, GatewayClient, decode, json_body};
+use super::terminal::{print, print_pages};
 
 /// `tidegate rule`
 #[derive(Args, Debug)]
@@ -73,7 +73,7 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
         RuleCommand::List { problems } => list(&client, problems, json).await,
         RuleCommand::Show(RuleName { name }) => {
             let rule = client.get_unlimited(&rule_path(&name)).await?;
-            if json { print(&[rule]) } else { print(&rule_lines(&rule, &local_times(&client).await?)?) }
+            if json { print(&[rule]) } else { print(&rule_lines(rule, &local_times(&client).await?)?) }
         }
         RuleCommand::Set { rule: RuleName { name }, options } => {
             let (verb, mut fields) = match stored_fields(&client, &name).await {
@@ -102,15 +102,16 @@ fn is_not_found(error: &anyhow::Error) -> bool {
 }
 
 async fn local_times(client: &GatewayClient) -> anyhow::Result<LocalTimes> {
-    Ok(LocalTimes::new(&client.get(SITE_SETTINGS_PATH).await?["timeZone"]))
+    let site: SiteTimeZone = decode(&client.get(SITE_SETTINGS_PATH).await?)?;
+    Ok(LocalTimes::new(site.time_zone.as_deref()))
 }
 
 async fn list(client: &GatewayClient, problems: bool, json: bool) -> anyhow::Result<()> {
     let rules = client.get_all_pages(&format!("{RULES_PATH}?problems={problems}"), "rules").await?;
-    let table = rule_table(&rules, &local_times(client).await?);
+    let times = local_times(client).await?;
     let notice =
         if problems { "no rule has a problem" } else { "there are no rules; add one with `tidegate rule set`" };
-    print_result(json, json!({"rules": rules}), &table, notice)
+    print_pages(json, "rules", rules, |rules: &[RuleResponse]| rule_table(rules, &times), notice)
 }
 
 async fn stored_fields(client: &GatewayClient, name: &str) -> anyhow::Result<Value> {
@@ -124,7 +125,7 @@ async fn set_enabled(client: &GatewayClient, name: &str, enabled: bool, json: bo
 }
 
 async fn store(client: &GatewayClient, name: &str, fields: &Value, verb: &str, json: bool) -> anyhow::Result<()> {
-    let stored: Value = client.send_unlimited(Method::PUT, &rule_path(name), fields.to_string().into()).await?;
+    let stored: Value = client.send_unlimited(Method::PUT, &rule_path(name), json_body(fields)).await?;
     print_warnings(&stored);
     if json { print(&[stored]) } else { print(&[format!("{verb} the rule {name}")]) }
 }

@@ -6,16 +6,16 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::Method;
-use serde_json::{Value, json};
-use tidegate_admin::api::rules::TRIALS_PATH;
+use serde_json::Value;
+use tidegate_admin::api::rules::{NewRuleTrial, RuleTrial, TRIALS_PATH, TrialProgress};
 use tidegate_base::text::suggestion;
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 
 use super::display::{LocalTimes, firing_table, print_warnings};
-use crate::cli::client::GatewayClient;
-use crate::cli::site::apply::{field_errors, items};
+use crate::cli::client::{GatewayClient, decode, json_body};
+use crate::cli::site::apply::field_errors;
 use crate::cli::site::reader::SiteFile;
-use crate::cli::terminal::{eprint, print, show_progress, text};
+use crate::cli::terminal::{eprint, print_response, show_progress, text};
 
 /// Keeps a wrong path from filling the memory. The gateway has its own limit.
 const MAX_CSV_BYTES: u64 = 256 << 20;
@@ -41,23 +41,28 @@ pub(super) struct TrialArgs {
 }
 
 pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) -> anyhow::Result<()> {
-    let mut request = json!({"name": args.name, "from": args.from, "to": args.to});
+    let mut request = NewRuleTrial {
+        name: Some(args.name.clone()),
+        from: args.from.clone(),
+        to: args.to.clone(),
+        ..NewRuleTrial::default()
+    };
     let site_file = args.site.as_deref().map(SiteFile::read).transpose()?;
     if let Some(file) = &site_file {
         // The secrets of inputs and outputs need not be available.
         file.require_readable(&["site"])?;
         file.require_readable(&["rules", &args.name])?;
-        request["rule"] = find_rule(&file.site, &args.name)?;
-        request["site"] = file.site["site"].clone();
+        request.rule = Some(find_rule(&file.site, &args.name)?);
+        request.site = file.site.get("site").cloned();
     }
     if let Some(path) = &args.csv {
         let csv =
             read_spreadsheet_text(path, MAX_CSV_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
-        request["csv"] = csv.into();
+        request.csv = Some(csv);
     }
     let report = send(client, &request).await.map_err(|error| locate_errors(error, site_file.as_ref(), &args.name))?;
     print_warnings(&report);
-    if json { print(&[report]) } else { print(&timeline(&report)) }
+    print_response(json, &report, timeline)
 }
 
 fn find_rule(site: &Value, name: &str) -> anyhow::Result<Value> {
@@ -93,15 +98,16 @@ fn locate_errors(error: anyhow::Error, file: Option<&SiteFile>, name: &str) -> a
     file.report_errors(errors)
 }
 
-async fn send(client: &GatewayClient, request: &Value) -> anyhow::Result<Value> {
+async fn send(client: &GatewayClient, request: &NewRuleTrial) -> anyhow::Result<Value> {
     let mut response = ProgressReader::default();
     let path = format!("{TRIALS_PATH}?progress=true");
-    let downloaded = client.download(Method::POST, &path, request.to_string().into(), &mut response).await;
+    let downloaded = client.download(Method::POST, &path, json_body(request), &mut response).await;
     show_progress("");
     downloaded?;
     let report = response.last_line;
     if report.get("firings").is_none() {
-        bail!("the trial did not finish: {}", report["message"].as_str().unwrap_or("the response ended early"));
+        let message = decode::<TrialProgress>(&report).ok().and_then(|progress| progress.message);
+        bail!("the trial did not finish: {}", message.as_deref().unwrap_or("the response ended early"));
     }
     Ok(report)
 }
@@ -121,7 +127,7 @@ impl io::Write for ProgressReader {
                 self.last_line = serde_json::from_slice(&std::mem::take(&mut self.partial_line))?;
             }
         }
-        if let Some(percent) = self.last_line["percent"].as_u64() {
+        if let Ok(TrialProgress { percent: Some(percent), .. }) = decode(&self.last_line) {
             show_progress(&format!("trying: {percent} %"));
         }
         Ok(bytes.len())
@@ -132,21 +138,20 @@ impl io::Write for ProgressReader {
     }
 }
 
-fn timeline(report: &Value) -> Vec<String> {
-    let times = LocalTimes::new(&report["timeZone"]);
-    let shown = items(&report["firings"]).count();
-    let mut lines = if shown == 0 { Vec::new() } else { firing_table(&report["firings"], &times) };
-    if report["firingCount"] != shown {
+fn timeline(RuleTrial { findings, .. }: &RuleTrial) -> Vec<String> {
+    let times = LocalTimes::new(Some(&findings.time_zone));
+    let shown = findings.firings.len() as u64;
+    let mut lines = if shown == 0 { Vec::new() } else { firing_table(&findings.firings, &times) };
+    if findings.firing_count != shown {
         lines.push(format!("only the first {shown} firings are shown; choose a later start with --from"));
     }
-    let count =
-        |field: &str, noun: &str| format!("{} {noun}{}", report[field], if report[field] == 1 { "" } else { "s" });
+    let count = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     lines.push(format!(
         "{} on {} from {} to {}; nothing was sent",
-        count("firingCount", "firing"),
-        count("valueCount", "value"),
-        times.format(&report["from"]),
-        times.format(&report["to"]),
+        count(findings.firing_count, "firing"),
+        count(findings.value_count, "value"),
+        times.format(&findings.from),
+        times.format(&findings.to),
     ));
     lines
 }

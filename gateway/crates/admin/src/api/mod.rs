@@ -6,7 +6,7 @@ pub(crate) mod held_messages;
 pub mod history_query;
 pub mod import;
 pub mod inputs;
-pub(crate) mod live;
+pub mod live;
 pub(crate) mod login;
 pub mod mqtt;
 pub mod outputs;

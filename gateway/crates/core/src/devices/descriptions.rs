@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt as _;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_store::{Statement, Value};
@@ -18,7 +19,8 @@ use crate::paging::check_value_bytes;
 pub const MAX_DESCRIBED_VALUES: usize = 1000;
 
 /// How a value is shown. This is also its JSON, in the store and in the API.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline, description = "How a value is shown.")]
 pub struct ValueDescription {
     /// A title for people to read, in place of the value's name.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,5 +1,6 @@
 //! Commands, their results, and their rows in the outbox.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
@@ -64,8 +65,9 @@ pub enum CommandIssuer {
 }
 
 /// Whether a command has ended, and how.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum CommandState {
     /// It waits to be sent, or for its confirmation.
     Pending,

@@ -1,7 +1,9 @@
 //! The operation that records a command, and the command as users see it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json;
 use tidegate_base::message::{Action, Message};
@@ -14,6 +16,7 @@ use tidegate_core::operations::operation::{FAILED, Operation, PENDING, SUCCESSFU
 use tidegate_core::operations::storage;
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::open_enum::OpenEnum;
 
 use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState};
 
@@ -30,8 +33,16 @@ struct CommandFragment {
     by: Author,
 }
 
-#[derive(Serialize, Deserialize)]
+impl CommandFragment {
+    /// Returns `None` for an ordinary operation.
+    fn from_operation(operation: &Operation) -> Option<Self> {
+        serde_json::from_str(&operation.fragment(COMMAND_FRAGMENT)?).ok()
+    }
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(inline)]
 enum Author {
     User(String),
     Uplink(String),
@@ -94,29 +105,61 @@ pub(super) fn notification(app: &App, caller: &Caller, operation: &Operation, ac
     is_needed.then(|| storage::build_message(app, caller, operation, action))
 }
 
-/// A command in the API.
-#[derive(Serialize)]
+/// A request to set a value of a device, and its result.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Command")]
 pub struct CommandView {
-    id: String,
-    #[serde(flatten)]
-    fragment: CommandFragment,
-    created: String,
+    /// The ID of the command.
+    pub id: String,
+    /// The name of the value.
+    pub name: String,
+    /// What the value is set to.
+    pub value: DeviceValue,
+    /// Whether the command has ended, and how.
+    pub state: OpenEnum<CommandState>,
+    /// Why it did not succeed, or what it waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) reason: Option<String>,
+    pub reason: Option<String>,
+    /// When the command was created.
+    #[schemars(extend("format" = "date-time"))]
+    pub created: String,
+    /// When the gateway stops trying.
+    #[schemars(extend("format" = "date-time"))]
+    pub deadline: String,
+    /// Has one field, which names the author.
+    // A map, so that the command line can show any kind of author.
+    #[schemars(with = "Author")]
+    pub by: BTreeMap<String, String>,
 }
 
 impl CommandView {
     /// Returns `None` for an ordinary operation.
     pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
+        let CommandFragment { name, value, state, deadline, by } = CommandFragment::from_operation(operation)?;
+        let (author_kind, author_name) = match by {
+            Author::User(name) => ("user", name),
+            Author::Uplink(name) => ("uplink", name),
+            Author::Rule(name) => ("rule", name),
+        };
         Some(Self {
             id: operation.id.to_string(),
-            fragment: serde_json::from_str(&operation.fragment(COMMAND_FRAGMENT)?).ok()?,
+            name,
+            value,
+            state: state.into(),
+            reason: failure_reason(operation),
             created: format_ms(operation.created_ms),
-            reason: stored_text(&operation.body, FAILURE_REASON).map(String::from),
+            deadline,
+            by: BTreeMap::from([(author_kind.to_owned(), author_name)]),
         })
     }
+}
 
-    pub(super) fn state(&self) -> CommandState {
-        self.fragment.state
-    }
+/// The outcome that an operation has recorded, or `None` for an ordinary operation.
+pub(super) fn recorded_outcome(operation: &Operation) -> Option<CommandOutcome> {
+    let fragment = CommandFragment::from_operation(operation)?;
+    Some(CommandOutcome { state: fragment.state, reason: failure_reason(operation) })
+}
+
+fn failure_reason(operation: &Operation) -> Option<String> {
+    stored_text(&operation.body, FAILURE_REASON).map(String::from)
 }

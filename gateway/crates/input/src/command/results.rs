@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::Commands;
 use super::model::{CommandState, RuleResult, delete_statements};
 use super::outbox::FinishedCommand;
-use super::record::{CommandView, notification, to_operation};
+use super::record::{CommandView, notification, recorded_outcome, to_operation};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -142,10 +142,15 @@ impl Commands {
     /// Returns the command that an operation records. The reason of a pending one says what it waits for.
     pub fn view(&self, operation: &Operation) -> Option<CommandView> {
         let mut view = CommandView::from_operation(operation)?;
-        if let Some(pending) = self.outbox.state.lock().get_mut(operation.id) {
-            view.reason = Some(pending.progress().waiting_reason().to_owned());
-        }
+        view.reason = self.waiting_reason(operation.id).or(view.reason);
         Some(view)
+    }
+
+    /// What a command waits for, if it is pending.
+    fn waiting_reason(&self, id: u64) -> Option<String> {
+        let mut state = self.outbox.state.lock();
+        let pending = state.get_mut(id)?;
+        Some(pending.progress().waiting_reason().to_owned())
     }
 
     /// The state and the reason of those commands that have an operation.
@@ -158,8 +163,9 @@ impl Commands {
         let operations: Vec<Operation> =
             list::load_matching(&mut store, tenant.as_str(), &ObjectFilter::default(), ids, usize::MAX).await?;
         let states = operations.iter().filter_map(|operation| {
-            let view = self.view(operation)?;
-            Some((operation.id, (view.state(), view.reason)))
+            let outcome = recorded_outcome(operation)?;
+            let reason = self.waiting_reason(operation.id).or(outcome.reason);
+            Some((operation.id, (outcome.state, reason)))
         });
         Ok(states.collect())
     }

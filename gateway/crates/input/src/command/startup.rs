@@ -18,7 +18,7 @@ use super::lifecycle::outcome_at_restart;
 use super::limits::CommandLimits;
 use super::model::{Command, CommandOutcome, CommandState, delete_statements};
 use super::outbox::PendingCommand;
-use super::record::CommandView;
+use super::record::recorded_outcome;
 use crate::Inputs;
 
 const FROM_COPY: &str = "the database was restored or recovered, and the command may have finished before that";
@@ -109,8 +109,8 @@ async fn load_outcomes(app: &App) -> Result<HashMap<u64, CommandOutcome>, StoreE
     let mut outcomes = HashMap::new();
     for row in sqlx::query(sql).fetch_all(&app.store).await? {
         let operation = Operation::from_row(&row)?;
-        if let Some(view) = CommandView::from_operation(&operation) {
-            outcomes.insert(operation.id, CommandOutcome { state: view.state(), reason: view.reason });
+        if let Some(outcome) = recorded_outcome(&operation) {
+            outcomes.insert(operation.id, outcome);
         }
     }
     Ok(outcomes)

@@ -35,4 +35,5 @@ pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, Effect, Firing, alarm_owner};
 pub(crate) use self::input::{CommandResult, Event, Freshness, Report, TimedEvent};
 pub(crate) use self::status::RuleState;
+pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::Limits;

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_plugin::DeviceValue;
+use tidegate_server::http::open_enum::OpenEnum;
 
 use super::engine::{RuleEngine, RunningRule};
 use super::instance::Instance;
@@ -13,76 +15,125 @@ use crate::spec::{Name, Rule, Trigger};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
-/// A rule has the first of these states that one of its instances has.
-const STATES: [&str; 7] = ["failed", "active", "overridden", "pending", "unknown", "inactive", "ready"];
 
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct RuleState {
-    pub(crate) state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) problem: Option<String>,
-    pub(crate) instance_count: usize,
-    pub(crate) active_count: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) next_timer: Option<TimerStatus>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) instances: Vec<InstanceStatus>,
+/// The state of a rule, or of one of its instances.
+// A rule has the first of these states that one of its instances has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RuleState {
+    /// The rule is invalid, or its evaluation has failed.
+    Failed,
+    /// The rule has activated, and has not cleared yet.
+    Active,
+    /// A manual override has suspended the rule.
+    Overridden,
+    /// The condition holds, but the rule has not activated yet.
+    Pending,
+    /// A value is unknown, or the rule has no instance yet.
+    Unknown,
+    /// The rule is cleared.
+    Inactive,
+    /// The rule has no active state, and waits for its trigger.
+    Ready,
+    /// The rule does not run.
+    Disabled,
 }
 
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct TimerStatus {
-    pub(crate) time: String,
-    pub(crate) reason: &'static str,
+/// The state of a rule and of its instances.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RuleSummary {
+    /// The state of the instance that needs attention most.
+    pub state: OpenEnum<RuleState>,
+    /// What keeps the rule from working as intended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The number of instances.
+    pub instance_count: usize,
+    /// The number of active instances.
+    pub active_count: usize,
+    /// The earliest timer of all instances.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_timer: Option<TimerStatus>,
+    /// The first 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<InstanceStatus>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+/// A timer that has not expired yet.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RuleTimer")]
+pub struct TimerStatus {
+    /// When it expires.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
+    /// What it is for.
+    pub reason: String,
+}
+
+/// A rule has one instance, or with `*`, one for each device.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct InstanceStatus {
+#[schemars(rename = "RuleInstance")]
+pub struct InstanceStatus {
+    /// Only for a rule with `*`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) device: Option<String>,
-    pub(crate) state: &'static str,
+    pub device: Option<String>,
+    /// The state of this instance.
+    pub state: OpenEnum<RuleState>,
+    /// When the state began.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) since: Option<String>,
-    pub(crate) values: BTreeMap<String, Option<DeviceValue>>,
+    #[schemars(extend("format" = "date-time"))]
+    pub since: Option<String>,
+    /// By alias.
+    pub values: BTreeMap<String, Option<DeviceValue>>,
     /// The unknown values, as `DEVICE/VALUE`.
-    pub(crate) missing: Vec<String>,
-    /// Those of `missing` that were known once.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) too_old: Vec<String>,
-    /// The values are stored, retained or late, so the condition waits for a new reading.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) waits_for_reading: bool,
+    #[serde(default)]
+    pub missing: Vec<String>,
+    /// Those that are unknown because of `maxAge`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub too_old: Vec<String>,
+    /// Whether only a new reading can trigger it, because the values are stored, retained or late.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_reading: bool,
+    /// The earliest timer of this instance.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) next_timer: Option<TimerStatus>,
+    pub next_timer: Option<TimerStatus>,
 }
 
-impl RuleState {
+impl RuleSummary {
     /// The status of a rule that does not run.
-    pub(crate) fn without_instances(state: &'static str, problem: Option<String>) -> Self {
-        Self { state, problem, ..Self::default() }
+    pub(crate) fn without_instances(state: RuleState, problem: Option<String>) -> Self {
+        Self {
+            state: state.into(),
+            problem,
+            instance_count: 0,
+            active_count: 0,
+            next_timer: None,
+            instances: Vec::new(),
+        }
     }
 }
 
 impl TimerStatus {
     fn new((time_ms, reason): (i64, &'static str)) -> Self {
-        Self { time: format_ms(time_ms), reason }
+        Self { time: format_ms(time_ms), reason: reason.to_owned() }
     }
 }
 
 impl RuleEngine {
     /// Lists up to `max_instances` instances, those that need attention first.
-    pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleState> {
+    pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleSummary> {
         let running = self.rules.get(rule)?;
         let rule = &*running.rule;
         let calendar = self.environment.calendar_if_set();
         let row = |instance: &Instance| instance.values.row(rule, &instance.state.totals, calendar, now_ms);
         let instances = || running.instances.values();
         let mut ranked: Vec<_> = instances().map(|it| (state_of(rule, it, &row(it)), it)).collect();
-        ranked.sort_by_key(|&(state, instance)| (STATES.iter().position(|other| *other == state), &instance.name));
+        ranked.sort_by_key(|&(state, instance)| (state, &instance.name));
         let listed = ranked.iter().take(max_instances);
-        Some(RuleState {
-            state: ranked.first().map_or("unknown", |(state, _)| state),
+        Some(RuleSummary {
+            state: ranked.first().map_or(RuleState::Unknown, |(state, _)| *state).into(),
             problem: self.problem_of(running, now_ms),
             instance_count: ranked.len(),
             active_count: instances().filter(|instance| instance.state.is_active).count(),
@@ -120,22 +171,22 @@ impl RuleEngine {
     }
 }
 
-fn state_of(rule: &Rule, instance: &Instance, row: &Row) -> &'static str {
+fn state_of(rule: &Rule, instance: &Instance, row: &Row) -> RuleState {
     let state = &instance.state;
     if state.overridden_ms.is_some() {
-        "overridden"
+        RuleState::Overridden
     } else if !rule.expressions().is_empty() && row.contains(&None) {
-        "unknown"
+        RuleState::Unknown
     } else if instance.fault.is_some() {
-        "failed"
+        RuleState::Failed
     } else if !rule.trigger.has_state() {
-        "ready"
+        RuleState::Ready
     } else if state.is_active {
-        "active"
+        RuleState::Active
     } else if state.is_postponed || state.true_since_ms.is_some() || state.true_count > 0 {
-        "pending"
+        RuleState::Pending
     } else {
-        "inactive"
+        RuleState::Inactive
     }
 }
 
@@ -143,7 +194,7 @@ fn describe(rule: &Rule, instance: &Instance, row: Row, now_ms: i64) -> Instance
     let state = &instance.state;
     let mut status = InstanceStatus {
         device: rule.has_wildcard().then(|| instance.name.to_string()),
-        state: state_of(rule, instance, &row),
+        state: state_of(rule, instance, &row).into(),
         since: state.overridden_ms.or(state.true_since_ms).or(state.since_ms).map(format_ms),
         values: BTreeMap::new(),
         missing: Vec::new(),

@@ -2,56 +2,74 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps;
 use tidegate_input::command::CommandState;
 use tidegate_plugin::DeviceValue;
+use tidegate_server::http::open_enum::OpenEnum;
 
-use crate::logic::{Cause, Effect, Firing};
+use crate::logic::{Effect, Firing};
 use crate::spec::Branch;
 
 /// Longer texts and payloads are cut off in the record.
 const MAX_TEXT_CHARS: usize = 300;
 
 /// When and why a rule has acted, and what it has done.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct FiringRecord {
-    pub(super) time: String,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RuleFiring")]
+pub struct FiringRecord {
+    /// When the rule fired.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
     /// The instance of a rule with `*`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    device: String,
+    pub device: String,
     branch: Branch,
-    cause: Cause,
-    values: BTreeMap<String, DeviceValue>,
-    pub(super) actions: Vec<ActionRecord>,
+    /// Why the rule fired, such as `activated` or `schedule`.
+    pub cause: String,
+    /// The known values, by alias.
+    pub values: BTreeMap<String, DeviceValue>,
+    /// What the rule did.
+    pub actions: Vec<ActionRecord>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct ActionRecord {
-    kind: String,
-    target: String,
+/// One action of a firing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct ActionRecord {
+    /// What the action does.
+    #[schemars(extend("enum" = ["set", "publish", "alarm", "clearAlarm", "event", "store"]))]
+    pub kind: String,
+    /// A value, topic or device.
+    pub target: String,
+    /// The value, payload or text.
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<DeviceValue>,
+    pub value: Option<DeviceValue>,
+    /// What has become of the action.
     #[serde(flatten)]
-    pub(super) outcome: ActionOutcome,
+    pub outcome: ActionOutcome,
 }
 
 /// What has become of an action. It is empty for one that is complete with its commit.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct ActionOutcome {
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ActionOutcome {
     /// The id of the command. It is stored, but not shown.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     pub(super) command: Option<u64>,
+    /// The state of the command.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) result: Option<CommandState>,
+    pub result: Option<OpenEnum<CommandState>>,
+    /// Why the command did not succeed, or what it waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) reason: Option<String>,
+    pub reason: Option<String>,
 }
 
 impl ActionOutcome {
     pub(super) fn failed(reason: String) -> Self {
-        Self { command: None, result: Some(CommandState::Failed), reason: Some(reason) }
+        Self { command: None, result: Some(CommandState::Failed.into()), reason: Some(reason) }
     }
 }
 
@@ -61,7 +79,7 @@ impl FiringRecord {
             time: timestamps::format_ms(firing.time_ms),
             device: firing.instance.to_string(),
             branch: firing.branch,
-            cause: firing.cause,
+            cause: OpenEnum::from(firing.cause).to_string(),
             values: firing.values.iter().map(|(alias, value)| (alias.to_string(), value.clone())).collect(),
             actions: firing.effects.iter().map(ActionRecord::new).collect(),
         }

@@ -193,7 +193,7 @@ impl LiveRules {
             self.note_failed_action(result.rule.as_str().into(), result.reason.as_deref().unwrap_or_default());
         }
         // A publication has no operation in which to look up its result later.
-        let outcome = ActionOutcome { command: None, result: Some(result.state), reason: result.reason.clone() };
+        let outcome = ActionOutcome { command: None, result: Some(result.state.into()), reason: result.reason.clone() };
         self.states.set_outcome(&result.rule, result.id, &outcome);
     }
 

@@ -25,7 +25,7 @@ mod current_values;
 mod devices;
 mod edits;
 mod firing_times;
-pub(crate) mod firings;
+mod firings;
 mod live;
 mod observer;
 mod registry;
@@ -36,5 +36,7 @@ mod store_outage;
 mod tenant;
 mod watched;
 
+pub use self::firings::{ActionRecord, FiringRecord};
 pub use self::registry::Rules;
 pub use self::status::RuleStatus;
+pub use crate::logic::{InstanceStatus, RuleSummary, TimerStatus};

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
@@ -16,7 +17,7 @@ use super::live::LiveRules;
 use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
-use crate::logic::RuleState;
+use crate::logic::{RuleState, RuleSummary};
 use crate::spec::{ActionKind, Name, Rule, Trigger};
 
 const MAX_LISTED_INSTANCES: usize = 100;
@@ -25,16 +26,19 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const NOT_LOADED: &str = "it is still starting, or waiting for the store";
 
 /// The status of one rule.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleStatus {
+    /// The state of the rule and of its instances.
     #[serde(flatten)]
-    state: RuleState,
+    pub summary: RuleSummary,
+    /// The time of the newest firing.
     #[serde(skip_serializing_if = "Option::is_none")]
-    last_fired: Option<String>,
-    /// Newest first. A summary has none.
+    #[schemars(extend("format" = "date-time"))]
+    pub last_fired: Option<String>,
+    /// Newest first.
     #[serde(skip_serializing_if = "Option::is_none")]
-    firings: Option<Vec<FiringRecord>>,
+    pub firings: Option<Vec<FiringRecord>>,
 }
 
 /// A tenant's rules between two steps.
@@ -57,21 +61,21 @@ impl<'a> Snapshot<'a> {
         self.live().into_iter().flat_map(move |live| live.states.firings(name)).map(|(_, record)| record)
     }
 
-    fn state(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleState {
+    fn state(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleSummary {
         let running = self.live().and_then(|live| live.engine.status(name, self.now_ms, max_instances));
         let mut state = running.unwrap_or_else(|| match &definition.rule {
-            _ if !definition.spec.enabled => RuleState::without_instances("disabled", None),
-            Err(error) => RuleState::without_instances("failed", Some(error.to_string())),
-            Ok(_) => RuleState::without_instances("unknown", Some(NOT_LOADED.to_owned())),
+            _ if !definition.spec.enabled => RuleSummary::without_instances(RuleState::Disabled, None),
+            Err(error) => RuleSummary::without_instances(RuleState::Failed, Some(error.to_string())),
+            Ok(_) => RuleSummary::without_instances(RuleState::Unknown, Some(NOT_LOADED.to_owned())),
         });
         state.problem = state.problem.or_else(|| self.live()?.failed_actions.get(name).cloned());
         state
     }
 
     fn status(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleStatus {
-        let state = self.state(name, definition, max_instances);
+        let summary = self.state(name, definition, max_instances);
         let last_fired = self.firings(name).next().map(|firing| firing.time);
-        RuleStatus { state, last_fired, firings: None }
+        RuleStatus { summary, last_fired, firings: None }
     }
 }
 
@@ -110,7 +114,7 @@ impl Rules {
         let mut results = self.context.commands.states(tenant, &ids).await?;
         for outcome in outcomes {
             if let Some((state, reason)) = outcome.command.take().and_then(|id| results.remove(&id)) {
-                outcome.result = Some(state);
+                outcome.result = Some(state.into());
                 outcome.reason = reason;
             }
         }

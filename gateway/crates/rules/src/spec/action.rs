@@ -1,5 +1,6 @@
 //! Validates the actions of a rule.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::duration::format_ms;
@@ -15,8 +16,9 @@ pub(crate) const FALLBACK_DEVICE: &str = "tidegate-rules";
 const MAX_TEXT_CHARS: usize = 255;
 
 /// One of a rule's two lists of actions. A plugin's actions count as `then`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum Branch {
     /// Runs when the rule fires, unless `when` is false.
     Then,

@@ -3,7 +3,8 @@
 //! Each bucket of time keeps at most two points: for numbers the lowest and the highest, so that the peak that fired a
 //! rule is visible, and for other values the first change and the last value.
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
 use super::sample::Period;
@@ -12,18 +13,22 @@ const BUCKETS: i64 = 1_000;
 
 type Point = (i64, DeviceValue);
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub(super) struct ChartSeries {
     name: String,
-    kind: &'static str,
-    /// Whether the rule writes the value, instead of reading it.
+    #[schemars(extend("enum" = ["number", "boolean", "text"]))]
+    kind: String,
+    /// Whether the rule sets or stores the value, instead of reading it.
     computed: bool,
+    /// Up to 2,000 pairs of Unix milliseconds and value.
+    #[schemars(with = "Vec<Vec<DeviceValue>>")]
     points: Vec<Point>,
 }
 
 impl ChartSeries {
     pub(super) fn new(name: String, first_value: &DeviceValue, computed: bool) -> Self {
-        Self { name, kind: kind_of(first_value), computed, points: Vec::new() }
+        Self { name, kind: kind_of(first_value).to_owned(), computed, points: Vec::new() }
     }
 
     /// Points must come in the order of their times. Values of another kind than the first are not drawn.

@@ -33,6 +33,7 @@ use tidegate_server::http::problem::Problem;
 use tokio::sync::watch;
 
 use self::report::RuleTrialReport;
+pub use self::report::TrialFindings;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
 use super::calendar::Calendar;

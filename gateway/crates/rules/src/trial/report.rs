@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::csv_readings::Sample;
+use tidegate_server::http::json_response::to_json;
 
 use super::chart::ChartSeries;
 use super::sample::{Period, SampleSource};
 use crate::logic::{Effect, Firing};
-use crate::runtime::firings::FiringRecord;
+use crate::runtime::FiringRecord;
 use crate::spec::{Branch, Rule, ValueRef};
 
 const MAX_FIRINGS: usize = 1_000;
@@ -19,13 +21,39 @@ const MAX_READ_SERIES: usize = 12;
 const MAX_WRITTEN_SERIES: usize = 4;
 const ACTIVITY_BUCKETS: i64 = 500;
 
+/// When a rule would have fired, and on which values.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TrialFindings {
+    /// The start of the period.
+    #[schemars(extend("format" = "date-time"))]
+    pub from: String,
+    /// The end of the period.
+    #[schemars(extend("format" = "date-time"))]
+    pub to: String,
+    /// The zone of the rule's local times.
+    pub time_zone: String,
+    /// The number of values in the period.
+    pub value_count: u64,
+    /// The number of firings, including those that are not listed.
+    pub firing_count: u64,
+    /// Up to 1,000, oldest first.
+    pub firings: Vec<FiringRecord>,
+    #[serde(default)]
+    series: Vec<ChartSeries>,
+    /// All firings in up to 500 buckets: Unix milliseconds, and the counts of `then` and `else`.
+    #[serde(default)]
+    #[schemars(with = "Vec<Vec<i64>>")]
+    activity: Vec<(i64, u64, u64)>,
+}
+
 /// Collects the firings, charts and faults of a trial.
 pub struct RuleTrialReport {
     period: Period,
     zone_name: String,
     value_count: u64,
     firing_count: u64,
-    firings: Vec<Value>,
+    firings: Vec<FiringRecord>,
     firing_bytes: usize,
     /// For each bucket with firings: the time of the first, and the counts of `then` and `else`.
     activity: BTreeMap<i64, (i64, u64, u64)>,
@@ -72,8 +100,8 @@ impl RuleTrialReport {
     pub(super) fn add_firing(&mut self, firing: &Firing) {
         self.firing_count += 1;
         if self.firings.len() < MAX_FIRINGS && self.firing_bytes < MAX_FIRING_BYTES {
-            let record = json!(FiringRecord::new(firing));
-            self.firing_bytes += record.to_string().len();
+            let record = FiringRecord::new(firing);
+            self.firing_bytes += to_json(&record).len();
             self.firings.push(record);
         }
         let bucket = self.period.bucket(firing.time_ms, ACTIVITY_BUCKETS);
@@ -122,16 +150,16 @@ impl RuleTrialReport {
     }
 
     /// Without the warnings, which the caller joins with its own.
-    pub fn to_json(&self) -> Value {
-        json!({
-            "from": format_ms(self.period.from_ms),
-            "to": format_ms(self.period.to_ms),
-            "timeZone": self.zone_name,
-            "valueCount": self.value_count,
-            "firingCount": self.firing_count,
-            "firings": self.firings,
-            "series": self.read_series.values().chain(self.written_series.values()).collect::<Vec<_>>(),
-            "activity": self.activity.values().collect::<Vec<_>>(),
-        })
+    pub fn into_findings(self) -> TrialFindings {
+        TrialFindings {
+            from: format_ms(self.period.from_ms),
+            to: format_ms(self.period.to_ms),
+            time_zone: self.zone_name,
+            value_count: self.value_count,
+            firing_count: self.firing_count,
+            firings: self.firings,
+            series: self.read_series.into_values().chain(self.written_series.into_values()).collect(),
+            activity: self.activity.into_values().collect(),
+        }
     }
 }

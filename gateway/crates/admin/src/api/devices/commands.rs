@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
-use hyper::header::{CONTENT_TYPE, LOCATION};
+use hyper::header::LOCATION;
 use hyper::{StatusCode, Uri};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_core::device_data::filter::ObjectFilter;
@@ -17,31 +18,60 @@ use tidegate_core::devices::listing;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::operations::executor::COMMAND_FRAGMENT;
-use tidegate_core::operations::operation::Operation;
+use tidegate_core::operations::operation::Operation as DeviceOperation;
 use tidegate_core::operations::storage::cancel_command;
 use tidegate_core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
 use tidegate_input::command::{CommandIssuer, CommandView, parse_set_request};
+use tidegate_plugin::DeviceValue;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
+use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::DEVICES_PATH;
+use super::{DEVICES_PATH, TAG, device_address, non_empty_segment};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const MAX_WAIT_SECONDS: u64 = 20;
 
+/// A request to set a value.
+#[derive(Serialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct NewCommand {
+    /// It is converted to the kind that the device takes. A button takes `true`.
+    pub value: DeviceValue,
+    /// A duration such as `90s`, at most `7d`.
+    pub timeout: Option<String>,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route(format!("{DEVICES_PATH}/{{id}}/values/{{name}}"), "PUT", put(set_value)),
-        route(format!("{DEVICES_PATH}/{{id}}/commands"), "GET", get(list_commands)),
-        route(format!("{DEVICES_PATH}/{{id}}/commands/{{commandId}}"), "GET, DELETE", get(show).delete(cancel)),
+        HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/values/{{name}}"))
+            .parameter(device_address)
+            .parameter(|| non_empty_segment("name", "The name of a value in the device's `settable`."))
+            .put(set_value, describe_set_value),
+        HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/commands"))
+            .parameter(device_address)
+            .get(list_commands, describe_list_commands),
+        HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/commands/{{commandId}}"))
+            .parameter(device_address)
+            .parameter(|| non_empty_segment("commandId", "The ID of the command."))
+            .get(show, describe_show)
+            .delete(cancel, describe_cancel),
     ]
 }
 
-/// PUT `{"value", "timeout"}`: answers once the command is stored.
+fn describe_set_value() -> Operation {
+    Operation::new(TAG, "Set a value of a device")
+        .role(Role::TidegateValueSet)
+        .body(schema::<NewCommand>())
+        .response(202, "The command is stored, and pending.", schema::<CommandView>())
+        .location_header()
+        .errors(&[404, 409, 429, 507])
+}
+
 async fn set_value(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -56,11 +86,18 @@ async fn set_value(
     let request = parse_set_request(&fields, device, name, CommandIssuer::User(principal.user.to_string()))?;
     let operation = app.commands.set(&principal.tenant, request).await?;
     let location = format!("{}/{}", commands_url(&caller, device), operation.id);
-    let response = ok(&json!(app.commands.view(&operation)));
+    let response = ok(&app.commands.view(&operation));
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], response).into_response())
 }
 
-/// GET: lists a page of commands, newest first.
+fn describe_list_commands() -> Operation {
+    Operation::new(TAG, "List the commands of a device, newest first")
+        .role(Role::TidegateValueSet)
+        .role(Role::DeviceControlRead)
+        .page("One page of results.", "CommandPage", "commands", schema::<CommandView>())
+        .errors(&[404, 409])
+}
+
 async fn list_commands(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -74,17 +111,26 @@ async fn list_commands(
     let filter = ObjectFilter { source: Some(device), fragment, revert: true, ..ObjectFilter::default() };
     let mut store = acquire_list_connection(&app).await?;
     let tenant = caller.principal.tenant.as_str();
-    let found = list::list::<Operation>(&mut store, tenant, &filter, &page, MAX_PAGE_BYTES).await?;
+    let found = list::list::<DeviceOperation>(&mut store, tenant, &filter, &page, MAX_PAGE_BYTES).await?;
     let url = commands_url(&caller, device);
     let envelope =
         PageEnvelope { url: &url, query: &query, name: "commands", page, has_more: found.has_more, total: found.total };
     let commands = found.objects.iter().filter_map(|operation| app.commands.view(operation));
     let mut body = Vec::new();
-    envelope.render(commands, |command, out| out.extend(json!(command).to_string().into_bytes()), &mut body);
-    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+    envelope.render(commands, |command, out| write_json(&command, out), &mut body);
+    Ok(ok_serialized(body))
 }
 
-/// GET `/{commandId}`: with `wait`, answers once the command has finished or that many seconds have passed.
+fn describe_show() -> Operation {
+    let wait = Parameter::query("wait", "How many seconds to wait for the result of a pending command.");
+    Operation::new(TAG, "Get a command")
+        .role(Role::TidegateValueSet)
+        .role(Role::DeviceControlRead)
+        .parameter(wait.schema(json!({"type": "integer", "minimum": 0, "maximum": MAX_WAIT_SECONDS})))
+        .response(200, "The command.", schema::<CommandView>())
+        .errors(&[404, 409, 422])
+}
+
 async fn show(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -99,10 +145,17 @@ async fn show(
         app.stopping.run_until_cancelled(app.commands.wait_for_results(&[id], wait)).await;
         command = load(&app, &caller, device, id).await?;
     }
-    Ok(ok(&json!(command)))
+    Ok(ok(&command))
 }
 
-/// DELETE `/{commandId}`: cancels a pending command, which stays in the list.
+fn describe_cancel() -> Operation {
+    Operation::new(TAG, "Cancel a pending command")
+        .description("The command stays in the list.")
+        .role(Role::TidegateValueSet)
+        .response(200, "The cancelled command. Nothing is sent to the device.", schema::<CommandView>())
+        .errors(&[404, 409, 422])
+}
+
 async fn cancel(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -114,7 +167,7 @@ async fn cancel(
     load(&app, &caller, device, id).await?;
     cancel_command(&app, &caller, id).await?;
     let command = load(&app, &caller, device, id).await?;
-    Ok(ok(&json!(command)))
+    Ok(ok(&command))
 }
 
 /// Returns the id of a device, if the caller may read commands.
@@ -126,7 +179,7 @@ async fn find_device(app: &AdminState, caller: &Caller, address: &str) -> Result
 }
 
 async fn load(app: &AdminState, caller: &Caller, device: u64, id: u64) -> Result<CommandView, ApiError> {
-    let operation: Option<Operation> = list::get(&app.store, caller.principal.tenant.as_str(), id).await?;
+    let operation: Option<DeviceOperation> = list::get(&app.store, caller.principal.tenant.as_str(), id).await?;
     let operation = operation.filter(|operation| operation.device == device);
     operation.and_then(|operation| app.commands.view(&operation)).ok_or_else(no_such_command)
 }

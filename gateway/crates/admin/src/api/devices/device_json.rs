@@ -1,98 +1,225 @@
-//! The JSON of a device.
+//! A device and its values in responses.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
-use tidegate_core::devices::descriptions::DeviceDescription;
+use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::status::DeviceStatus;
-use tidegate_core::measurements::value_search::CurrentValue;
+use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
 use tidegate_input::CommandRoute;
-use tidegate_plugin::SettableKind;
+use tidegate_plugin::{DeviceValue, SettableKind};
+use tidegate_server::http::open_enum::OpenEnum;
 
-pub(super) fn render_device(device: &DeviceStatus, routes: &[CommandRoute]) -> Value {
-    let mut rendered = json!({
-        "id": device.address,
-        "objectId": device.id.to_string(),
-        "name": device.name,
-        "online": device.online,
-        "lastSeen": device.last_seen_ms.map(format_ms),
-    });
-    add_description(&device.description, &mut rendered);
-    if let Some(found) = &device.values {
-        add_values(&found.values, &mut rendered);
-        if !found.is_complete {
-            rendered["incomplete"] = true.into();
+/// A device with its current values.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Device {
+    /// The address: an external ID that means only this device, or else `id:` and the `objectId`.
+    pub id: String,
+    /// The ID of the managed object.
+    pub object_id: String,
+    /// What users call the device. It is not unique.
+    pub name: Option<String>,
+    /// True while a Cumulocity MQTT client that has acted as the device is connected. Otherwise its reported or
+    /// monitored availability, or null if it has neither.
+    pub online: Option<bool>,
+    /// The time of the last message of a monitored device. Otherwise the time of the newest value or event that the
+    /// caller may read.
+    pub last_seen: Option<String>,
+    /// The newest reading of each value, by `FRAGMENT.SERIES`, or by one word if both are equal. Absent if the caller
+    /// may not read the measurements.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub values: Option<BTreeMap<String, LatestValue>>,
+    /// Values that would have the same name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ambiguous_values: Vec<AmbiguousValue>,
+    /// Present if some values were not found yet. Repeat the request to continue the search.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub incomplete: bool,
+    /// The values that can be set, by name. Absent if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settable: BTreeMap<String, SettableValue>,
+    /// The name of the product.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    /// The company that makes the product.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub manufacturer: Option<String>,
+    /// How to show the values, by name. Absent if the device has announced none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub descriptions: BTreeMap<String, ValueDescription>,
+}
+
+/// The values that a device has reported together.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct ValueReport {
+    /// The address of the device.
+    pub id: String,
+    object_id: String,
+    /// By name.
+    pub values: BTreeMap<String, LatestValue>,
+    /// Values that would have the same name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ambiguous_values: Vec<AmbiguousValue>,
+}
+
+/// The newest reading of a value.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DeviceValue")]
+pub struct LatestValue {
+    /// A number, on or off, or a text.
+    #[schemars(with = "DeviceValue")]
+    pub value: ValueData,
+    /// Absent if the value has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub unit: String,
+    /// When it was measured.
+    pub time: String,
+    /// Present if the value comes from a retained state, and so may be much older than `time`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub retained: bool,
+}
+
+/// A value that shares its name with another, because of a dot in its fragment or series.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct AmbiguousValue {
+    /// The measurement's top-level field.
+    pub fragment: String,
+    /// The field within the fragment.
+    pub series: String,
+    /// The newest reading.
+    #[serde(flatten)]
+    pub latest: LatestValue,
+}
+
+/// What a value can be set to.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SettableValue {
+    /// What the device takes.
+    pub kind: OpenEnum<SettableValueKind>,
+    /// The input that sends the commands.
+    input: String,
+    /// The lowest number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min: Option<f64>,
+    /// The highest number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max: Option<f64>,
+    /// The device's resolution.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unit: Option<String>,
+    /// The texts of a `choice`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<String>,
+}
+
+/// The kind of a value that can be set.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum SettableValueKind {
+    /// On or off.
+    Boolean,
+    /// A number.
+    Number,
+    /// One of several texts.
+    Choice,
+    /// Any text.
+    Text,
+    /// An action without a value.
+    Button,
+}
+
+impl Device {
+    pub(super) fn new(status: DeviceStatus, routes: &[CommandRoute]) -> Self {
+        let (values, ambiguous_values) = status.values.as_ref().map(|found| group_by_name(&found.values)).unzip();
+        Self {
+            id: status.address,
+            object_id: status.id.to_string(),
+            name: status.name,
+            online: status.online,
+            last_seen: status.last_seen_ms.map(format_ms),
+            values,
+            ambiguous_values: ambiguous_values.unwrap_or_default(),
+            incomplete: status.values.is_some_and(|found| !found.is_complete),
+            settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect(),
+            model: status.description.model,
+            manufacturer: status.description.manufacturer,
+            descriptions: status.description.values,
         }
     }
-    for route in routes {
-        rendered["settable"][&route.settable.name] = render_settable(&route.settable.kind, route.input_name());
-    }
-    rendered
 }
 
-fn add_description(description: &DeviceDescription, device: &mut Value) {
-    if let Some(model) = &description.model {
-        device["model"] = json!(model);
-    }
-    if let Some(manufacturer) = &description.manufacturer {
-        device["manufacturer"] = json!(manufacturer);
-    }
-    if !description.values.is_empty() {
-        device["descriptions"] = json!(description.values);
+impl ValueReport {
+    pub(crate) fn new(address: String, device: u64, reported: &[CurrentValue]) -> Self {
+        let (values, ambiguous_values) = group_by_name(reported);
+        Self { id: address, object_id: device.to_string(), values, ambiguous_values }
     }
 }
 
-fn render_settable(kind: &SettableKind, input: &str) -> Value {
-    let mut rendered = match kind {
-        SettableKind::OnOff => json!({"kind": "boolean"}),
-        SettableKind::Number { min, max, step, unit } => {
-            json!({"kind": "number", "min": min, "max": max, "step": step, "unit": unit})
+impl LatestValue {
+    fn new(value: &CurrentValue) -> Self {
+        Self {
+            value: value.data.clone(),
+            unit: value.unit.clone(),
+            time: format_ms(value.time_ms),
+            retained: value.is_retained,
         }
-        SettableKind::Choice { choices } => json!({"kind": "choice", "choices": choices}),
-        SettableKind::Text => json!({"kind": "text"}),
-        SettableKind::Button => json!({"kind": "button"}),
-    };
-    rendered["input"] = input.into();
-    if let Value::Object(fields) = &mut rendered {
-        fields.retain(|_, value| !value.is_null());
     }
-    rendered
 }
 
-pub(crate) fn add_values(found: &[CurrentValue], device: &mut Value) {
+impl SettableValue {
+    fn new(route: &CommandRoute) -> Self {
+        let of_kind = |kind: SettableValueKind| Self {
+            kind: kind.into(),
+            input: route.input_name().to_owned(),
+            min: None,
+            max: None,
+            step: None,
+            unit: None,
+            choices: Vec::new(),
+        };
+        match route.settable.kind.clone() {
+            SettableKind::OnOff => of_kind(SettableValueKind::Boolean),
+            SettableKind::Number { min, max, step, unit } => {
+                Self { min, max, step, unit, ..of_kind(SettableValueKind::Number) }
+            }
+            SettableKind::Choice { choices } => Self { choices, ..of_kind(SettableValueKind::Choice) },
+            SettableKind::Text => of_kind(SettableValueKind::Text),
+            SettableKind::Button => of_kind(SettableValueKind::Button),
+        }
+    }
+}
+
+/// Returns the values whose names are unique, and the others.
+fn group_by_name(found: &[CurrentValue]) -> (BTreeMap<String, LatestValue>, Vec<AmbiguousValue>) {
     let mut by_name: BTreeMap<String, Vec<&CurrentValue>> = BTreeMap::new();
     for value in found {
         by_name.entry(value.name().to_string()).or_default().push(value);
     }
-    let mut values = Map::new();
+    let mut unique = BTreeMap::new();
     let mut ambiguous = Vec::new();
     for (name, candidates) in by_name {
         if let [value] = candidates[..] {
-            values.insert(name, render_value(value));
+            unique.insert(name, LatestValue::new(value));
             continue;
         }
-        // Dots in fragments and series can give two values the same name.
         for value in candidates {
-            let mut rendered = render_value(value);
-            rendered["fragment"] = value.fragment.as_str().into();
-            rendered["series"] = value.series.as_str().into();
-            ambiguous.push(rendered);
+            ambiguous.push(AmbiguousValue {
+                fragment: value.fragment.clone(),
+                series: value.series.clone(),
+                latest: LatestValue::new(value),
+            });
         }
     }
-    device["values"] = values.into();
-    if !ambiguous.is_empty() {
-        device["ambiguousValues"] = ambiguous.into();
-    }
-}
-
-fn render_value(value: &CurrentValue) -> Value {
-    let mut rendered = json!({"value": value.data, "time": format_ms(value.time_ms)});
-    if value.is_retained {
-        rendered["retained"] = true.into();
-    }
-    if !value.unit.is_empty() {
-        rendered["unit"] = value.unit.as_str().into();
-    }
-    rendered
+    (unique, ambiguous)
 }

@@ -2,10 +2,10 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
-use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
@@ -21,24 +21,52 @@ use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_cumulocity::inventory::search::parse_ids;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
+use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::DEVICES_PATH;
-use super::device_json::render_device;
+use super::{DEVICES_PATH, Device, TAG, device_address};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
+const VALUES_NOTE: &str = "`values` also requires `ROLE_MEASUREMENT_READ`, unless the caller owns the device.";
+
+/// A request to rename a device.
+#[derive(Serialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct DeviceName {
+    /// The new name. The device's address stays the same.
+    #[schemars(length(min = 1, max = 1000))]
+    pub name: String,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/devices", "GET", routing::get(list)),
-        route("/tidegate/v1/devices/{id}", "GET, PUT, DELETE", routing::get(get).put(rename).delete(delete)),
+        HttpRoute::new(DEVICES_PATH).get(list, describe_list),
+        HttpRoute::new(format!("{DEVICES_PATH}/{{id}}"))
+            .parameter(device_address)
+            .get(get, describe_get)
+            .put(rename, describe_rename)
+            .delete(delete, describe_delete),
     ]
 }
 
-/// GET: lists a page of devices, sorted by name.
-pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List devices with their current values, sorted by name")
+        .description(VALUES_NOTE)
+        .role(Role::InventoryRead)
+        .parameter(Parameter::query(
+            "search",
+            "Only devices with this text in their name or in an external ID, or with this address of the form \
+             `id:42`. The case of ASCII letters is ignored.",
+        ))
+        .parameter(Parameter::query("ids", "Only devices with one of these values of `objectId`, separated by commas."))
+        .parameter(Parameter::flag("offline", "Only devices whose `online` is false."))
+        .page("One page of results.", "DevicePage", "devices", schema::<Device>())
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
@@ -56,16 +84,25 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let mut devices = Vec::with_capacity(found.objects.len());
     for device in status::load(&app, &caller, found.objects).await? {
         let routes = app.inputs.settables(tenant, device.id).await?;
-        devices.push(render_device(&device, &routes).to_string());
+        devices.push(Device::new(device, &routes));
     }
-    let push = |device: String, out: &mut Vec<u8>| out.extend_from_slice(device.as_bytes());
     let mut body = Vec::new();
-    envelope.render(devices, push, &mut body);
-    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+    envelope.render(devices, |device, out| write_json(&device, out), &mut body);
+    Ok(ok_serialized(body))
 }
 
-/// GET `/{id}`.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    let any_object =
+        Parameter::query("anyObject", "Whether the address may also mean a managed object that is not a device.");
+    Operation::new(TAG, "Get a device with its current values")
+        .description(VALUES_NOTE)
+        .role(Role::InventoryRead)
+        .parameter(any_object.schema(json!({"anyOf": [{"type": "boolean"}, {"type": "string"}], "default": false})))
+        .response(200, "The device.", schema::<Device>())
+        .errors(&[404, 409, 422])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(address): PathParams<String>,
@@ -79,8 +116,16 @@ pub(crate) async fn get(
     device_response(&app, &caller, entry).await
 }
 
-/// PUT `/{id}`: sets the name. The device's address stays the same.
-pub(crate) async fn rename(
+fn describe_rename() -> Operation {
+    Operation::new(TAG, "Rename a device")
+        .description("Subscriptions are notified as for an update of the managed object.")
+        .role(Role::InventoryAdmin)
+        .body(schema::<DeviceName>())
+        .response(200, "The renamed device.", schema::<Device>())
+        .errors(&[404, 409, 507])
+}
+
+async fn rename(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(address): PathParams<String>,
@@ -101,8 +146,15 @@ pub(crate) async fn rename(
     device_response(&app, &caller, DeviceEntry { name: Some(name), ..entry }).await
 }
 
-/// DELETE `/{id}`: deletes a device, but not its child devices.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a device")
+        .description("Has the same effect as deleting the managed object without parameters.")
+        .role(Role::InventoryAdmin)
+        .empty_response(204, "The device was deleted. Its child devices stay.")
+        .errors(&[404, 409, 413, 422, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(address): PathParams<String>,
@@ -129,5 +181,5 @@ fn parse_name(body: &[u8], limits: &JsonLimits) -> Result<String, InvalidInput> 
 async fn device_response(app: &AdminState, caller: &Caller, entry: DeviceEntry) -> Result<Response, ApiError> {
     let device = status::load(app, caller, vec![entry]).await?.pop().ok_or_else(no_such_device)?;
     let routes = app.inputs.settables(&caller.principal.tenant, device.id).await?;
-    Ok(ok(&render_device(&device, &routes)))
+    Ok(ok(&Device::new(device, &routes)))
 }

@@ -5,6 +5,31 @@ pub(crate) mod device_json;
 pub(crate) mod handlers;
 pub(crate) mod pins;
 
+use serde_json::json;
+use tidegate_server::http::openapi::Parameter;
+
+pub use self::commands::NewCommand;
+pub use self::device_json::{AmbiguousValue, Device, LatestValue, SettableValue, SettableValueKind, ValueReport};
+pub use self::handlers::DeviceName;
+pub use self::pins::{ChartFields, ChartList, Pin, PinnedChart, Pins};
+
+/// The path of the list of devices.
 pub const DEVICES_PATH: &str = "/tidegate/v1/devices";
+/// The path of the pinned values.
 pub const PINS_PATH: &str = "/tidegate/v1/pins";
+/// The path of the list of pinned charts.
 pub const CHARTS_PATH: &str = "/tidegate/v1/pins/charts";
+
+pub(super) const TAG: &str = "Devices";
+
+pub(super) fn device_address() -> Parameter {
+    non_empty_segment(
+        "id",
+        "An external ID, or `id:` and the ID of the managed object. A `c8y_Serial` takes precedence. If several \
+         objects have it as an external ID of other types, the response is 409. Encode a slash as `%2F`.",
+    )
+}
+
+fn non_empty_segment(name: &str, description: &str) -> Parameter {
+    Parameter::path(name, description).schema(json!({"type": "string", "minLength": 1}))
+}

@@ -2,9 +2,10 @@
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use axum::routing::{get, put};
 use hyper::StatusCode;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_core::devices::address::address_of;
@@ -15,25 +16,106 @@ use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::{CHARTS_PATH, PINS_PATH};
+use super::{CHARTS_PATH, PINS_PATH, TAG};
 use crate::api::support::request_body::read_object;
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
+/// The values that are pinned to the console's first page.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct Pins {
+    /// In the order in which they are shown.
+    #[schemars(length(max = MAX_PINS))]
+    pub pins: Vec<Pin>,
+}
+
+/// A pinned value.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline, deny_unknown_fields)]
+pub struct Pin {
+    /// The address of a device.
+    pub device: String,
+    /// The name of a value.
+    pub value: String,
+    /// The ID of the managed object. Ignored in a request.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub object_id: String,
+}
+
+/// A chart with its title.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("allOf" = [component("NewChart")]))]
+pub struct PinnedChart {
+    /// The title of the chart.
+    pub name: String,
+    /// The fields as they are stored. A damaged chart has none.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub fields: Map<String, Value>,
+}
+
+/// The pinned charts of a tenant.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ChartList {
+    /// Sorted by name.
+    pub charts: Vec<PinnedChart>,
+}
+
+/// The fields of a [`ChartSpec`] for a client, which leaves their validation to the gateway.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChartFields {
+    /// The values to draw as lines or steps.
+    pub values: Vec<String>,
+    /// The counters whose increase to draw as bars.
+    pub consumption: Vec<String>,
+    /// The time that one bar covers.
+    pub per: Option<String>,
+    /// The time up to now.
+    pub range: Option<String>,
+    /// Instead of `range`, a fixed start.
+    pub from: Option<String>,
+    /// The end that belongs to `from`.
+    pub to: Option<String>,
+    /// Whether to mark rule firings and alarms.
+    pub marks: Option<bool>,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route(PINS_PATH, "GET, PUT", get(list).put(replace)),
-        route(CHARTS_PATH, "GET", get(list_charts)),
-        route(format!("{CHARTS_PATH}/{{name}}"), "PUT, DELETE", put(pin_chart).delete(unpin_chart)),
+        HttpRoute::new(PINS_PATH).get(list, describe_list).put(replace, describe_replace),
+        HttpRoute::new(CHARTS_PATH).get(list_charts, describe_list_charts),
+        HttpRoute::new(format!("{CHARTS_PATH}/{{name}}"))
+            .parameter(|| Parameter::path("name", "The title of the chart."))
+            .put(pin_chart, describe_pin_chart)
+            .delete(unpin_chart, describe_unpin_chart),
     ]
+}
+
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the values that are pinned to the console's first page")
+        .role(Role::InventoryRead)
+        .response(200, "The pinned values, in order.", schema::<Pins>())
 }
 
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::InventoryRead)?;
     pins_response(&app, &caller).await
+}
+
+fn describe_replace() -> Operation {
+    Operation::new(TAG, "Replace the pinned values")
+        .description("All users of the tenant share the list. A repeated pin keeps its first position.")
+        .role(Role::InventoryAdmin)
+        .body(schema::<Pins>())
+        .response(200, "The pinned values, in order.", schema::<Pins>())
+        .errors(&[404, 409, 507])
 }
 
 async fn replace(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
@@ -83,19 +165,32 @@ async fn pins_response(app: &AdminState, caller: &Caller) -> Result<Response, Ap
     let mut rendered = Vec::new();
     for (device, name) in pins::load(&app.store, tenant).await? {
         let address = address_of(app, tenant, device).await?;
-        rendered.push(json!({"device": address, "objectId": device.to_string(), "value": name}));
+        rendered.push(Pin { device: address, value: name, object_id: device.to_string() });
     }
-    Ok(ok(&json!({"pins": rendered})))
+    Ok(ok(&Pins { pins: rendered }))
+}
+
+fn describe_list_charts() -> Operation {
+    Operation::new(TAG, "List the charts on the console's first page").role(Role::InventoryRead).response(
+        200,
+        "The charts, sorted by name.",
+        schema::<ChartList>(),
+    )
 }
 
 async fn list_charts(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
-    let mut charts = Vec::new();
-    for (name, mut fields) in pinned_charts::load(&app, tenant).await? {
-        fields.insert("name".to_owned(), name.into());
-        charts.push(fields);
-    }
-    Ok(ok(&json!({"charts": charts})))
+    let stored = pinned_charts::load(&app, tenant).await?;
+    let charts = stored.into_iter().map(|(name, fields)| PinnedChart { name, fields }).collect();
+    Ok(ok(&ChartList { charts }))
+}
+
+fn describe_pin_chart() -> Operation {
+    Operation::new(TAG, "Pin a chart, or replace it")
+        .role(Role::InventoryAdmin)
+        .body(component("NewChart"))
+        .response(200, "The chart.", schema::<PinnedChart>())
+        .errors(&[507])
 }
 
 async fn pin_chart(
@@ -112,10 +207,16 @@ async fn pin_chart(
     if pinned.len() >= MAX_CHARTS && !pinned.contains_key(&name) {
         return Err(ApiError::unprocessable(format!("At most {MAX_CHARTS} charts can be pinned. Unpin one first.")));
     }
-    let mut response = json!(chart);
-    response["name"] = name.as_str().into();
-    pinned_charts::store(&app, tenant, name, chart).await?;
-    Ok(ok(&response))
+    let fields = json!(chart).as_object().cloned().unwrap_or_default();
+    pinned_charts::store(&app, tenant, name.clone(), chart).await?;
+    Ok(ok(&PinnedChart { name, fields }))
+}
+
+fn describe_unpin_chart() -> Operation {
+    Operation::new(TAG, "Unpin a chart")
+        .role(Role::InventoryAdmin)
+        .empty_response(204, "The chart is removed.")
+        .errors(&[404])
 }
 
 async fn unpin_chart(

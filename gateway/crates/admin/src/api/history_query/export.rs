@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::Uri;
 use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_DISPOSITION, CONTENT_TYPE, HeaderValue};
+use serde_json::json;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::reader::SNAPSHOT_TIME;
@@ -22,15 +22,17 @@ use tidegate_core::history_query::table::{HistoryTable, TableEvent};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::Snapshot;
 
-use super::FAILURE_PREFIX;
 use super::format::TableWriter;
-use super::parameters::HistoryRequest;
+use super::parameters::{HistoryRequest, MAX_VALUES};
 use super::values::{self, ResolvedValue};
+use super::{FAILURE_PREFIX, HISTORY_PATH, HistoryResponse};
+use crate::api::devices::TAG;
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
@@ -47,11 +49,45 @@ const PART_BYTES: usize = 128 << 10;
 const PART_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route(super::HISTORY_PATH, "GET", routing::get(get)).stateless()]
+    vec![HttpRoute::new(HISTORY_PATH).get(get, describe_get).stateless()]
 }
 
-/// GET: streams the history of the requested values.
-pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+fn describe_get() -> Operation {
+    let values = json!({"type": "array", "items": {"type": "string"}, "minItems": 1, "maxItems": MAX_VALUES});
+    let formats = json!({"type": "string", "enum": ["json", "csv"]});
+    let per_value = |name: &str, description: &str| {
+        let description = format!("{description} Give it once, or once for each value.");
+        Parameter::query(name, &description).schema(schema::<Vec<String>>())
+    };
+    Operation::new(TAG, "Read the history of values")
+        .role(Role::MeasurementRead)
+        .parameter(Parameter::query("value", "`DEVICE/VALUE`, split at the last slash.").schema(values).required())
+        .parameter(Parameter::query(
+            "from",
+            "The start: a date, a time, Unix time, or a duration before now such as `7d`.",
+        ))
+        .parameter(Parameter::query("to", "The end, which is not included."))
+        .parameter(Parameter::query("step", "Gives one row for each step, such as `15m`, `1d` or `1mo`."))
+        .parameter(per_value(
+            "aggregate",
+            "A comma-separated list of `mean`, `min`, `max`, `sum`, `count`, `first`, `last` and `increase`.",
+        ))
+        .parameter(per_value("device", "The device, if `value` is only a name."))
+        .parameter(per_value("fragment", "The fragment, if `value` names only the series."))
+        .parameter(Parameter::query("timeZone", "An IANA name. The default is the site's zone."))
+        .parameter(Parameter::query("format", "The default is `json`.").schema(formats))
+        .parameter(Parameter::query("limit", "Stops after this many rows.").schema(schema::<u64>()))
+        .parameter(Parameter::flag("skipDamaged", "Leaves out damaged history instead of failing."))
+        .response(
+            200,
+            "The table, oldest row first. A failure after the start aborts the response.",
+            schema::<HistoryResponse>(),
+        )
+        .content("text/csv", schema::<String>())
+        .errors(&[404, 409, 422, 429])
+}
+
+async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     // Without a device, ownership cannot stand in for the role.
     if parameter(&query, "value").is_none() {

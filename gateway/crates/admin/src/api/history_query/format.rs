@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use jiff::tz::TimeZone;
-use serde_json::{Value, json};
 use tidegate_base::json;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::csv;
@@ -11,9 +10,11 @@ use tidegate_base::time::timestamps::write_local;
 use tidegate_core::history_query::aggregate::{Aggregate, TableCell};
 use tidegate_core::history_query::table::HistoryTable;
 use tidegate_plugin::DeviceValue;
+use tidegate_server::http::json_response::to_json;
 
 use super::parameters::HistoryRequest;
-use super::values::{ResolvedValue, ValueKind};
+use super::response::{HistoryHeader, HistoryValue, ValueKind};
+use super::values::ResolvedValue;
 
 struct TableColumn {
     /// What precedes each cell: a comma, and in JSON the field's name.
@@ -48,9 +49,9 @@ impl TableWriter {
                 columns.push(TableColumn { prefix, value: index, kind: value.kind, aggregate: *aggregate });
             }
         }
-        let header = if is_csv { csv_header(values) } else { json_header(request, values) };
+        let header = if is_csv { csv_header(values).into_bytes() } else { json_header(request, values) };
         let has_steps = request.steps.is_some();
-        Self { out: header.into_bytes(), row_count: 0, is_csv, has_steps, zone: request.zone.clone(), columns }
+        Self { out: header, row_count: 0, is_csv, has_steps, zone: request.zone.clone(), columns }
     }
 
     pub(super) fn write_row(&mut self, times: &Range<i64>, table: &HistoryTable) {
@@ -123,32 +124,30 @@ fn csv_header(values: &[ResolvedValue]) -> String {
     header + "\n"
 }
 
-fn json_header(request: &HistoryRequest, values: &[ResolvedValue]) -> String {
+fn json_header(request: &HistoryRequest, values: &[ResolvedValue]) -> Vec<u8> {
     let local = |time_ms| {
         let mut text = Vec::new();
         write_local(time_ms, &request.zone, &mut text);
         String::from_utf8_lossy(&text).into_owned()
     };
-    format!(
-        r#"{{"timeZone":{},"from":{},"to":{},"step":{},"values":{},"rows":["#,
-        json!(request.zone.iana_name().unwrap_or("UTC")),
-        json!(request.from_ms.map(local)),
-        json!(request.to_ms.map(local)),
-        json!(request.step_text),
-        values.iter().map(describe).collect::<Value>(),
-    )
+    let mut out = to_json(&HistoryHeader {
+        time_zone: request.zone.iana_name().unwrap_or("UTC").to_owned(),
+        from: request.from_ms.map(local),
+        to: request.to_ms.map(local),
+        step: request.step_text.clone(),
+        values: values.iter().map(describe).collect(),
+    });
+    // The object stays open for the rows.
+    out.pop();
+    out.extend_from_slice(br#","rows":["#);
+    out
 }
 
-fn describe(value: &ResolvedValue) -> Value {
-    let kind = match value.kind {
-        ValueKind::Number => "number",
-        ValueKind::OnOff => "boolean",
-        ValueKind::Text => "text",
-    };
-    let columns: Value = value.columns.iter().map(|(name, _)| name.as_str()).collect();
-    let mut description = json!({"name": value.address, "kind": kind, "columns": columns});
-    if !value.unit.is_empty() {
-        description["unit"] = value.unit.as_str().into();
+fn describe(value: &ResolvedValue) -> HistoryValue {
+    HistoryValue {
+        name: value.address.clone(),
+        kind: value.kind.into(),
+        unit: value.unit.clone(),
+        columns: value.columns.iter().map(|(name, _)| name.clone()).collect(),
     }
-    description
 }

@@ -14,7 +14,7 @@ use tidegate_core::history_query::steps::Steps;
 use tidegate_core::parameters::{QueryParameters, parse_flag, reject_unknown_parameters};
 use tidegate_server::http::request::parameter;
 
-const MAX_VALUES: usize = 200;
+pub(super) const MAX_VALUES: usize = 200;
 const MAX_NAME_BYTES: usize = 1024;
 const MAX_ECHO_CHARS: usize = 80;
 const PER_VALUE: [&str; 4] = ["value", "device", "fragment", "aggregate"];

@@ -20,6 +20,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::{Snapshot, StoreError};
 
 use super::parameters::{HistoryRequest, RequestedValue};
+use super::response::ValueKind;
 
 /// A state fills every step, so unlike with numbers, the stored data does not limit the size of the response.
 const MAX_STATE_STEPS: i64 = 2_000_000;
@@ -29,13 +30,6 @@ const DISCRETE: &str = "SELECT max(json_type(json) = 'text'),
        ifnull((SELECT min(time) FROM value_change WHERE source = ?1 AND name = ?2), min(time))
      FROM (SELECT time, json FROM discrete_value WHERE source = ?1 AND name = ?2 UNION ALL
        SELECT * FROM (SELECT time, json FROM value_change WHERE source = ?1 AND name = ?2 ORDER BY time DESC LIMIT 100))";
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum ValueKind {
-    Number,
-    OnOff,
-    Text,
-}
 
 pub(super) struct ResolvedValue {
     /// `DEVICE/VALUE`, with the device as the client has addressed it.

@@ -1,6 +1,5 @@
 //! The values of devices in the live stream.
 
-use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::reading::for_each_reading;
 use tidegate_core::devices::address::{address_of, no_such_device};
@@ -12,7 +11,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{FeedEntry, FeedValues, ValueWatcher};
 
-use crate::api::devices::device_json::add_values;
+use crate::api::devices::ValueReport;
 
 /// Watches one device, or all devices of a tenant.
 pub(super) struct WatchedDevices {
@@ -33,7 +32,7 @@ impl WatchedDevices {
 
     /// Returns the reports since the last poll, and the number of skipped ones. Fails if the caller has lost access, or
     /// the device has been deleted.
-    pub(super) async fn poll(&self, app: &App, caller: &Caller) -> Result<(Vec<Value>, u64), ApiError> {
+    pub(super) async fn poll(&self, app: &App, caller: &Caller) -> Result<(Vec<ValueReport>, u64), ApiError> {
         let tenant = &caller.principal.tenant;
         let (entries, skipped) = self.watcher.take();
         authorize(app, caller, self.device).await?;
@@ -44,9 +43,7 @@ impl WatchedDevices {
         for entry in entries {
             let address = address_of(app, tenant, entry.source).await?;
             for values in split_into_reports(&entry)? {
-                let mut report = json!({"id": address, "objectId": entry.source.to_string()});
-                add_values(&values, &mut report);
-                reports.push(report);
+                reports.push(ValueReport::new(address.clone(), entry.source, &values));
             }
         }
         Ok((reports, skipped))

@@ -3,6 +3,6 @@
 
 mod device_values;
 pub(crate) mod mqtt_topics;
-pub(crate) mod stream;
+pub mod stream;
 pub(crate) mod topic_messages;
 pub(crate) mod value_changes;

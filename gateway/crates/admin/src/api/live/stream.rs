@@ -13,12 +13,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing;
 use futures_util::{StreamExt as _, stream};
 use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
 use hyper::{HeaderMap, Uri};
-use serde::Serialize;
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
 use tidegate_broker::{LastMessage, RecentCursor};
 use tidegate_core::error::ApiError;
@@ -27,19 +27,23 @@ use tidegate_engine::backlog::TopicWatcher;
 use tidegate_server::access::{AuthError, Principal};
 use tidegate_server::http::caller::{Caller, bearer_token};
 use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::check_filter;
 use tokio::time::{Instant, sleep};
 
 use super::device_values::WatchedDevices;
 use super::mqtt_topics::{self, render_message};
 use super::topic_messages::{self, RenderedMessage};
+use crate::api::devices::ValueReport;
 use crate::api::overview;
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
+/// The path of the live stream.
+pub const LIVE_PATH: &str = "/tidegate/v1/live";
 const LIMITS: StreamLimits = StreamLimits {
     per_user: 8,
     per_tenant: 32,
@@ -55,16 +59,46 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// A poll's MQTT messages are sampled down to about this size.
 const MAX_MQTT_BYTES: usize = 256 << 10;
 
-#[derive(Serialize)]
+/// One line of the live stream.
+#[derive(Serialize, JsonSchema)]
 #[serde(tag = "type", rename_all = "lowercase")]
+#[schemars(rename = "LiveLine")]
 enum Line<'a> {
+    /// The first line. The stream covers everything that happens after it.
     Ready,
+    /// Sent after 5 seconds without another line.
     Heartbeat,
-    Skipped { count: u64 },
+    /// The sample omits this many messages.
+    Skipped {
+        #[schemars(range(min = 1))]
+        count: u64,
+    },
+    /// The overview, as in the response to `GET /tidegate/v1/overview`.
     Overview { overview: Value },
+    /// The last message of an ordinary MQTT topic.
     Mqtt(Value),
-    Values(Value),
+    /// The values that a device has reported together.
+    Values(ValueReport),
+    /// A new message of the watched topic.
     Message(&'a RenderedMessage),
+}
+
+/// A line of the live stream, for a client that reads only the values of devices.
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+pub enum ValueStreamLine {
+    /// The first line.
+    Ready,
+    /// Reports have arrived too fast.
+    Skipped {
+        /// How many the stream omits.
+        count: u64,
+    },
+    /// The values that a device has reported together.
+    Values(ValueReport),
+    /// Any other line, including those of a newer gateway.
+    #[serde(other)]
+    Other,
 }
 
 impl Line<'_> {
@@ -74,11 +108,40 @@ impl Line<'_> {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/live", "GET", routing::get(open))]
+    vec![HttpRoute::new(LIVE_PATH).get(open, describe_open)]
 }
 
-/// GET: streams lines until the client disconnects or loses access, or the gateway stops.
-pub(super) async fn open(
+fn describe_open() -> Operation {
+    let persistence = json!({"type": "string", "enum": ["persistent", "non-persistent"], "default": "persistent"});
+    Operation::new("Operation of the gateway", "Stream the overview, values, MQTT messages or the messages of a topic")
+        .description(
+            "An endless response with one JSON object per line. At least one of `overview`, `values`, `mqtt` and \
+             `topic` is required, and they can be combined. Messages are sampled four times a second: at most 100 or \
+             256 KiB from each source, and only the last one of each MQTT topic. The response ends when the gateway \
+             stops, or when the login or a required role is no longer valid. A user may have 8 streams, and a tenant \
+             32.",
+        )
+        .roles(&[])
+        .parameter(Parameter::flag("overview", "Whether to send the overview, at once and every 2 seconds."))
+        .parameter(Parameter::query("mqtt", "A filter for ordinary MQTT topics. It needs `ROLE_TIDEGATE_MQTT_ADMIN`."))
+        .parameter(Parameter::query(
+            "topic",
+            "The name of a topic to watch without becoming a consumer. It needs `ROLE_TIDEGATE_NOTIFICATION_READ` or \
+             `ROLE_NOTIFICATION_2_ADMIN`.",
+        ))
+        .parameter(Parameter::query("persistence", "The persistence of `topic`.").schema(persistence))
+        .parameter(Parameter::flag(
+            "values",
+            "Whether to send the values that devices report, at most about 1,000 reports at a time. It needs \
+             `ROLE_INVENTORY_READ` and `ROLE_MEASUREMENT_READ`, unless the caller owns `device`.",
+        ))
+        .parameter(Parameter::query("device", "Limits `values` to the device with this address."))
+        .empty_response(200, "The lines.")
+        .content("application/x-ndjson", schema::<Line<'static>>())
+        .errors(&[404, 409, 422, 429])
+}
+
+async fn open(
     State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,

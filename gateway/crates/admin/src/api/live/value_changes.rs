@@ -1,11 +1,11 @@
 //! `/tidegate/v1/devices/{id}/changes`: the history of an on/off or text value.
 
 use axum::extract::State;
-use axum::response::{IntoResponse as _, Response};
-use axum::routing;
+use axum::response::Response;
 use hyper::Uri;
-use hyper::header::CONTENT_TYPE;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::time::timestamps::{format_ms, parse_parameter};
@@ -17,18 +17,38 @@ use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::{ok_serialized, write_json};
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
 use crate::AdminStateExtractor;
+use crate::api::devices::{DEVICES_PATH, TAG, device_address};
 use crate::routes::AdminRoute;
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/devices/{id}/changes", "GET", routing::get(list))]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ValueChange {
+    time: String,
+    #[schemars(with = "Value", extend("type" = ["boolean", "string"]))]
+    value: DiscreteValue,
 }
 
-/// GET: lists a page of changes, newest first.
-pub(super) async fn list(
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/changes")).parameter(device_address).get(list, describe_list)]
+}
+
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the changes of an on/off or text value, newest first")
+        .role(Role::MeasurementRead)
+        .parameter(Parameter::query("value", "The name of the value.").required())
+        .parameter(Parameter::query("dateFrom", "Only changes at or after this time."))
+        .parameter(Parameter::query("dateTo", "Only changes before this time."))
+        .page("One page of results.", "ValueChangePage", "changes", schema::<ValueChange>())
+        .errors(&[404, 409])
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(address): PathParams<String>,
@@ -51,10 +71,8 @@ pub(super) async fn list(
     let ListResult { objects: changes, has_more, total } = list_changes(&app, device, name, times, page).await?;
     let url = format!("{}{}", caller.base_url, uri.path());
     let envelope = PageEnvelope { url: &url, query: &query, name: "changes", page, has_more, total };
-    let push = |(time_ms, value): (i64, DiscreteValue), out: &mut Vec<u8>| {
-        out.extend_from_slice(json!({"time": format_ms(time_ms), "value": value}).to_string().as_bytes());
-    };
+    let changes = changes.into_iter().map(|(time_ms, value)| ValueChange { time: format_ms(time_ms), value });
     let mut body = Vec::new();
-    envelope.render(changes, push, &mut body);
-    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+    envelope.render(changes, |change, out| write_json(&change, out), &mut body);
+    Ok(ok_serialized(body))
 }

@@ -2,29 +2,58 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing;
 use hyper::Uri;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps::{format_ms, parse_parameter};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
+use tidegate_rules::spec::Branch;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::ROLE;
+use super::{ROLE, TAG};
 use crate::AdminStateExtractor;
 use crate::routes::AdminRoute;
 
 const MAX_VALUES: usize = 40;
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/firings", "GET", routing::get(list))]
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct FiringList {
+    firings: Vec<Firing>,
+    /// Firings up to this time may be missing.
+    incomplete_until: Option<String>,
 }
 
-pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Firing {
+    time: String,
+    rule: String,
+    branch: Branch,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new("/tidegate/v1/firings").get(list, describe_list)]
+}
+
+fn describe_list() -> Operation {
+    let value = Parameter::query("value", &format!("`DEVICE/VALUE`, as the rules write it. Up to {MAX_VALUES}."));
+    Operation::new(TAG, "List when the rules that read or set some values have fired")
+        .read_role(ROLE)
+        .parameter(value.schema(schema::<Vec<String>>()).required())
+        .parameter(Parameter::query("from", "The start, in ISO 8601."))
+        .parameter(Parameter::query("to", "The end, which is not included."))
+        .response(200, "Up to 2,000 firings, newest first.", schema::<FiringList>())
+        .errors(&[422])
+}
+
+async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require_read(ROLE)?.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["value", "from", "to"])?;
@@ -44,7 +73,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let times = app.rules.firing_times(tenant, &values, range).await?;
     let mut firings = Vec::new();
     for firing in times.firings {
-        firings.push(json!({"time": format_ms(firing.time_ms), "rule": &*firing.rule, "branch": firing.branch}));
+        firings.push(Firing { time: format_ms(firing.time_ms), rule: firing.rule.to_string(), branch: firing.branch });
     }
-    Ok(ok(&json!({"firings": firings, "incompleteUntil": times.incomplete_until_ms.map(format_ms)})))
+    Ok(ok(&FiringList { firings, incomplete_until: times.incomplete_until_ms.map(format_ms) }))
 }

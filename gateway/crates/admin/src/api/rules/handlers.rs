@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing;
-use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
+use axum::response::Response;
 use hyper::{StatusCode, Uri};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
@@ -19,14 +18,15 @@ use tidegate_rules::runtime::RuleStatus;
 use tidegate_rules::spec::RuleSpec;
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
+use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
 use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
-use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, no_such_rule};
+use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_rule, with_field_errors};
 use crate::api::support::pagination::{page_response, paginate, raw_json};
 use crate::api::support::read_only::visible_json;
 use crate::api::support::request_body::read_object;
@@ -34,39 +34,90 @@ use crate::routes::AdminRoute;
 use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::{AdminState, AdminStateExtractor};
 
-const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
-
-/// A rule in a response. It is never built as a tree, which would change the digits in a plugin's settings.
-#[derive(Serialize)]
-struct RuleJson<'a> {
-    name: &'a str,
+/// A rule's definition and its status.
+// An administrator's response is never built as a tree, which would change the digits in a plugin's settings.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Rule", extend("allOf" = [component("NewRule")]))]
+pub struct RuleResponse {
+    /// The name of the rule.
+    pub name: String,
     #[serde(rename = "self")]
     url: String,
-    #[serde(flatten)]
-    spec: &'a RuleSpec,
-    status: RuleStatus,
+    /// A client does not read it into this type, which would refuse the fields of a newer gateway.
+    #[serde(flatten, skip_deserializing)]
+    #[schemars(skip)]
+    spec: Option<RuleSpec>,
+    /// The state, timers and firings.
+    pub status: RuleStatus,
+    /// Only in the response to a PUT.
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<FieldError>>,
 }
 
+/// The result of checking a valid rule.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct RuleWarnings {
+    /// What is valid, but probably a mistake.
+    pub warnings: Vec<FieldError>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+enum PutRuleResponse {
+    Replaced(Box<RuleResponse>),
+    Checked(RuleWarnings),
+}
+
+/// The part of the site's settings that clients read. Unlike `SiteSettings`, it accepts unknown fields.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SiteTimeZone {
+    /// The IANA name, if one is set.
+    pub time_zone: Option<String>,
+}
+
+impl RuleResponse {
+    fn new(caller: &Caller, name: &str, spec: &RuleSpec, status: RuleStatus) -> Self {
+        let url = format!("{}{RULES_PATH}/{name}", caller.base_url);
+        Self { name: name.to_owned(), url, spec: Some(spec.clone()), status, warnings: None }
+    }
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route(RULES_PATH, "GET", routing::get(list)),
-        route("/tidegate/v1/rules/{name}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
-        route(super::SITE_SETTINGS_PATH, "GET, PUT", routing::get(get_settings).put(put_settings)),
+        HttpRoute::new(RULES_PATH).get(list, describe_list),
+        HttpRoute::new(format!("{RULES_PATH}/{{name}}"))
+            .parameter(rule_name)
+            .get(get, describe_get)
+            .put(put, describe_put)
+            .delete(delete, describe_delete),
+        HttpRoute::new(SITE_SETTINGS_PATH)
+            .get(get_settings, describe_get_settings)
+            .put(put_settings, describe_put_settings),
     ]
+}
+
+fn rule_name() -> Parameter {
+    let name = json!({"type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$"});
+    Parameter::path("name", "The name of the rule.").schema(name)
 }
 
 fn to_text(caller: &Caller, value: &impl Serialize) -> String {
     visible_json(&caller.principal, ROLE, value)
 }
 
-fn rule_url(caller: &Caller, name: &str) -> String {
-    format!("{}{RULES_PATH}/{name}", caller.base_url)
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List the rules, sorted by name")
+        .description("The list leaves out `status.instances` and `status.firings`.")
+        .read_role(ROLE)
+        .parameter(Parameter::query("search", "Text in the name or definition, in any case."))
+        .parameter(Parameter::flag("problems", "Lists only the rules that have a problem."))
+        .page("One page of results.", "RulePage", "rules", schema::<RuleResponse>())
 }
 
-/// GET: lists a page of rules, sorted by name.
-pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require_read(ROLE)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
@@ -81,29 +132,32 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     }
     let names: Vec<_> = paginate(&rules, page).map(|(name, _)| name.clone()).collect();
     let statuses = app.rules.summaries(tenant, &names).await;
-    let rendered = paginate(&rules, page).zip(statuses).filter_map(|((name, spec), status)| {
-        Some(to_text(&caller, &RuleJson { name, url: rule_url(&caller, name), spec, status: status?, warnings: None }))
-    });
+    let rendered = paginate(&rules, page)
+        .zip(statuses)
+        .filter_map(|((name, spec), status)| Some(to_text(&caller, &RuleResponse::new(&caller, name, spec, status?))));
     let url = format!("{}{RULES_PATH}", caller.base_url);
     Ok(page_response(&url, &query, "rules", page, rules.len(), rendered.map(raw_json)))
 }
 
-/// GET `/{name}`.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get a rule with its state and last firings")
+        .description("Instances and firings also need `ROLE_MEASUREMENT_READ`.")
+        .read_role(ROLE)
+        .response(200, "The rule.", schema::<RuleResponse>())
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     caller.require_read(ROLE)?;
-    rule_response(&app, &caller, &name, None).await
+    let rule = find(&app, &caller, &name).await?;
+    Ok(ok_serialized(to_text(&caller, &rule).into_bytes()))
 }
 
-async fn rule_response(
-    app: &AdminState,
-    caller: &Caller,
-    name: &str,
-    warnings: Option<Vec<FieldError>>,
-) -> Result<Response, ApiError> {
+async fn find(app: &AdminState, caller: &Caller, name: &str) -> Result<RuleResponse, ApiError> {
     let tenant = &caller.principal.tenant;
     let spec = app.rules.get(tenant, name).ok_or_else(no_such_rule)?;
     // Instances and firings show the values of devices.
@@ -113,12 +167,22 @@ async fn rule_response(
         app.rules.summaries(tenant, &[name.into()]).await.pop().flatten()
     };
     let status = status.ok_or_else(no_such_rule)?;
-    Ok((JSON, to_text(caller, &RuleJson { name, url: rule_url(caller, name), spec: &spec, status, warnings }))
-        .into_response())
+    Ok(RuleResponse::new(caller, name, &spec, status))
 }
 
-/// PUT `/{name}`: creates or replaces a rule, or with `dryRun=true` only checks it.
-pub(crate) async fn put(
+fn describe_put() -> Operation {
+    with_field_errors(Operation::new(TAG, "Create or replace a rule"))
+        .description("Also needs the rights to read the rule's values and to do its actions.")
+        .role(ROLE)
+        .parameter(Parameter::flag("dryRun", "Only checks the rule, and returns its warnings."))
+        .body(component("NewRule"))
+        .response(200, "The rule was replaced, or only checked.", schema::<PutRuleResponse>())
+        .response(201, "The rule was created.", schema::<RuleResponse>())
+        .location_header()
+        .errors(&[507])
+}
+
+async fn put(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -135,14 +199,15 @@ pub(crate) async fn put(
     let candidate = Candidate { path: SitePath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
     let warnings = validate(&app, principal, candidate).await?;
     if dry_run {
-        return Ok(ok(&json!({"warnings": warnings})));
+        return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings })));
     }
     app.rules.apply(principal, vec![(name.clone(), spec)], Vec::new()).await?;
-    let response = rule_response(&app, &caller, &name, Some(warnings)).await?;
+    let mut rule = find(&app, &caller, &name).await?;
+    rule.warnings = Some(warnings);
     if stored.is_some() {
-        return Ok(response);
+        return Ok(ok(&PutRuleResponse::Replaced(Box::new(rule))));
     }
-    Ok((StatusCode::CREATED, [(LOCATION, rule_url(&caller, &name))], response).into_response())
+    Ok(created_at(&rule.url, &rule))
 }
 
 /// Returns the warnings.
@@ -167,8 +232,14 @@ async fn validate(
     Ok(warnings.into_vec())
 }
 
-/// DELETE `/{name}`.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a rule with its state and timers")
+        .role(ROLE)
+        .empty_response(204, "The rule was deleted.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -180,22 +251,32 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// GET `/site/settings`.
-pub(crate) async fn get_settings(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let settings = app.rules.site_settings(&caller.require_read(ROLE)?.tenant);
-    Ok(ok(&json!(settings)))
+fn describe_get_settings() -> Operation {
+    Operation::new(TAG, "Get the time zone and location").read_role(ROLE).response(
+        200,
+        "The settings.",
+        component("SiteSettings"),
+    )
 }
 
-/// PUT `/site/settings`: replaces the time zone and the location.
-pub(crate) async fn put_settings(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+async fn get_settings(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    let settings = app.rules.site_settings(&caller.require_read(ROLE)?.tenant);
+    Ok(ok(&settings))
+}
+
+fn describe_put_settings() -> Operation {
+    Operation::new(TAG, "Replace the time zone and location")
+        .role(ROLE)
+        .body(component("SiteSettings"))
+        .response(200, "The settings.", component("SiteSettings"))
+        .errors(&[507])
+}
+
+async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (settings, calendar) = parse_settings(&read_object(&app, request, &[]).await?)?;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
     app.rules.set_site_settings(tenant, settings.clone()).await?;
-    Ok(ok(&json!(settings)))
+    Ok(ok(&settings))
 }

@@ -11,11 +11,19 @@ pub(crate) mod validation;
 use serde_json::Value;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
+use tidegate_server::http::openapi::{Operation, component};
 
+pub use self::handlers::{RuleResponse, RuleWarnings, SiteTimeZone};
+pub use self::trials::{NewRuleTrial, RuleTrial, TrialProgress};
+
+/// The path of the list of rules.
 pub const RULES_PATH: &str = "/tidegate/v1/rules";
+/// The path that tries a rule.
 pub const TRIALS_PATH: &str = "/tidegate/v1/rule-trials";
+/// The path of the time zone and location.
 pub const SITE_SETTINGS_PATH: &str = "/tidegate/v1/site/settings";
 
+const TAG: &str = "Rules";
 const ROLE: Role = Role::TidegateRuleAdmin;
 /// What responses add to a rule. A request may have these fields too, so that a client can send back what it has read.
 const RESPONSE_FIELDS: [&str; 4] = ["name", "self", "status", "warnings"];
@@ -30,4 +38,11 @@ pub fn spec_fields(mut rule: Value) -> Value {
 
 fn no_such_rule() -> ApiError {
     ApiError::not_found("rule", "There is no such rule. `tidegate rule list` lists the rules.")
+}
+
+/// Adds the response that lists the invalid fields of a request.
+fn with_field_errors(operation: Operation) -> Operation {
+    operation
+        .empty_response(422, "The request is invalid. If the error has `errors`, nothing was changed.")
+        .content("application/vnd.com.nsn.cumulocity.error+json", component("SiteErrors"))
 }

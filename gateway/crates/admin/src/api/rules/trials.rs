@@ -10,11 +10,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing;
 use futures_util::stream;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
@@ -22,37 +23,98 @@ use tidegate_base::text::suggestion;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
 use tidegate_rules::spec::{Rule, check_name};
-use tidegate_rules::trial::{RuleTrialRequest, Trial};
+use tidegate_rules::trial::{RuleTrialRequest, Trial, TrialFindings};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::ok;
+use tidegate_server::http::json_response::{ok, to_json};
 use tidegate_server::http::keep_alive::EndlessResponse;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{BodyLimit, json_limits, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
-use super::{ROLE, no_such_rule};
+use super::{ROLE, TAG, TRIALS_PATH, no_such_rule, with_field_errors};
 use crate::routes::AdminRoute;
-use crate::site::field_errors::{DocumentError, FieldErrors, SitePath};
+use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::{AdminState, AdminStateExtractor};
 
 const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route(super::TRIALS_PATH, "POST", routing::post(create)).stateless()]
+/// A request to try a rule.
+#[derive(Default, Serialize, JsonSchema)]
+pub struct NewRuleTrial {
+    /// The stored rule to try, if there is no `rule`.
+    pub name: Option<String>,
+    /// The rule to try.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("$ref" = "#/components/schemas/NewRule"))]
+    pub rule: Option<Value>,
+    /// The time zone and location to use instead of the stored ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("$ref" = "#/components/schemas/SiteSettings"))]
+    pub site: Option<Value>,
+    /// A time, or how long ago. Default: `7d`, or the start of `csv`.
+    pub from: Option<String>,
+    /// Default: now, or the end of `csv`.
+    pub to: Option<String>,
+    /// Timed values to use instead of the stored history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub csv: Option<String>,
 }
 
-/// With `progress=true`, the response is lines of JSON: `{"percent":40}` while the trial runs, and then the report.
-pub(crate) async fn create(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, DocumentError> {
+/// The result of a trial.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct RuleTrial {
+    /// The firings and the values.
+    #[serde(flatten)]
+    pub findings: TrialFindings,
+    warnings: Vec<FieldError>,
+}
+
+/// A line of a trial that has no result.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct TrialProgress {
+    /// How much of a running trial is done.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub percent: Option<i64>,
+    /// Why the trial has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+enum TrialLine {
+    Progress(TrialProgress),
+    Finished(Box<RuleTrial>),
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(TRIALS_PATH).post(create, describe_create).stateless()]
+}
+
+fn describe_create() -> Operation {
+    with_field_errors(Operation::new(TAG, "Try a rule on stored history or a CSV file"))
+        .description("Nothing is sent or stored. Stored history also needs `ROLE_MEASUREMENT_READ`.")
+        .role(ROLE)
+        .parameter(Parameter::flag(
+            "progress",
+            "Responds with lines of JSON: some with `percent`, then the result or a `message`.",
+        ))
+        .body(schema::<NewRuleTrial>())
+        .response(200, "The firings.", schema::<RuleTrial>())
+        .content("application/x-ndjson", schema::<TrialLine>())
+        .errors(&[404])
+}
+
+async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, DocumentError> {
     caller.require(ROLE)?;
     let wants_progress = parse_flag(&query(request.uri()), "progress")?;
     let mut trial = RunningTrial::start(app, caller.principal, request);
@@ -62,7 +124,9 @@ pub(crate) async fn create(
     }
     let lines = stream::unfold(Some(trial), async |trial: Option<RunningTrial>| {
         let (line, trial) = trial?.next_line().await;
-        Some((Ok::<_, Infallible>(format!("{line}\n")), trial))
+        let mut line = to_json(&line);
+        line.push(b'\n');
+        Some((Ok::<_, Infallible>(line), trial))
     });
     let mut response = ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response();
     response.extensions_mut().insert(EndlessResponse);
@@ -71,7 +135,7 @@ pub(crate) async fn create(
 
 /// Dropping it cancels the trial.
 struct RunningTrial {
-    thread: JoinHandle<Result<Value, DocumentError>>,
+    thread: JoinHandle<Result<RuleTrial, DocumentError>>,
     percent: watch::Receiver<i64>,
 }
 
@@ -91,17 +155,21 @@ impl RunningTrial {
         Self { thread, percent }
     }
 
-    async fn result(&mut self) -> Result<Value, DocumentError> {
+    async fn result(&mut self) -> Result<RuleTrial, DocumentError> {
         (&mut self.thread).await.map_err(|_| Problem::internal("the trial failed"))?
     }
 
     /// Also returns the trial, unless this is the last line.
-    async fn next_line(mut self) -> (Value, Option<Self>) {
+    async fn next_line(mut self) -> (TrialLine, Option<Self>) {
         if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, self.result()).await {
-            return (result.unwrap_or_else(|error| json!({"message": error.to_string()})), None);
+            let line = match result {
+                Ok(trial) => TrialLine::Finished(Box::new(trial)),
+                Err(error) => TrialLine::Progress(TrialProgress { percent: None, message: Some(error.to_string()) }),
+            };
+            return (line, None);
         }
         let percent = *self.percent.borrow();
-        (json!({"percent": percent}), Some(self))
+        (TrialLine::Progress(TrialProgress { percent: Some(percent), message: None }), Some(self))
     }
 }
 
@@ -110,7 +178,7 @@ async fn run(
     principal: &Principal,
     request: Request,
     progress: &watch::Sender<i64>,
-) -> Result<Value, DocumentError> {
+) -> Result<RuleTrial, DocumentError> {
     let _permit = app.rule_trials.acquire(&principal.tenant)?;
     let mut warnings = FieldErrors::default();
     let trial = prepare(app, principal, request, &mut warnings).await?;
@@ -118,9 +186,7 @@ async fn run(
     for message in &report.warnings {
         warnings.add(&SitePath::default(), message);
     }
-    let mut response = report.to_json();
-    response["warnings"] = json!(warnings.into_vec());
-    Ok(response)
+    Ok(RuleTrial { findings: report.into_findings(), warnings: warnings.into_vec() })
 }
 
 /// Reads and checks the request. The body's memory is free again before the trial runs.

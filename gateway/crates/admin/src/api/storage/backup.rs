@@ -6,29 +6,46 @@ use std::io::{self, Read as _};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
+use serde_json::json;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::routes::route;
+use tidegate_server::http::openapi::Operation;
+use tidegate_server::http::routes::HttpRoute;
 
+use super::TAG;
 use crate::AdminStateExtractor;
 use crate::routes::AdminRoute;
 
+/// The path that creates a backup.
+pub const BACKUP_PATH: &str = "/tidegate/v1/backup";
 /// The backup is streamed in chunks of this size.
 const CHUNK_BYTES: usize = 256 << 10;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/backup", "POST", routing::post(create))]
+    vec![HttpRoute::new(BACKUP_PATH).post(create, describe_create)]
 }
 
-/// POST: returns a backup. The copy is complete before the response starts, so a slow client does not block the
-/// database.
-pub(crate) async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+fn describe_create() -> Operation {
+    Operation::new(TAG, "Create a backup")
+        .description(
+            "Returns a consistent copy of the SQLite database without stopping writes. The copy contains all stored \
+             data, including password hashes, but not the token signing keys. Only one backup can run at a time. It \
+             is aborted if the write-ahead log exceeds `store.wal_bytes` while it runs. See \
+             `docs/reference/storage.md` for how to restore a backup.",
+        )
+        .role(Role::TidegateOperator)
+        .empty_response(200, "The copy of the database.")
+        .content("application/vnd.sqlite3", json!({}))
+        .errors(&[507])
+}
+
+/// The copy is complete before the response starts, so a slow client does not block the database.
+async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
     let copy = tidegate_store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
     let bytes = copy.metadata().map_err(tidegate_store::BackupError::from)?.len();

@@ -3,23 +3,43 @@
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use futures_util::StreamExt as _;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use tidegate_core::error::ApiError;
+use tidegate_core::history::sealing::compaction::CompactionProgress;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::routes::route;
+use tidegate_server::http::openapi::{Operation, schema};
+use tidegate_server::http::routes::HttpRoute;
 
+use super::TAG;
 use crate::AdminStateExtractor;
 use crate::routes::AdminRoute;
 
+/// The path that starts a compaction.
+pub const COMPACT_PATH: &str = "/tidegate/v1/compact";
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/compact", "POST", routing::post(compact))]
+    vec![HttpRoute::new(COMPACT_PATH).post(compact, describe_compact)]
 }
 
-/// POST: streams the progress as lines of JSON. The last line is the result, unless the gateway stops first.
-pub(crate) async fn compact(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+fn describe_compact() -> Operation {
+    Operation::new(TAG, "Seal old measurements and shrink the database file")
+        .description(
+            "Compresses the measurements of all tenants that are older than 24 hours, and returns the free space to \
+             the file system. The compaction continues if the client disconnects. Requests that arrive during a \
+             compaction share the next one.",
+        )
+        .role(Role::TidegateOperator)
+        .empty_response(
+            200,
+            "One line of JSON per second. The final line has the `phase` `done` or `failed`. It is missing if the \
+             gateway stops first.",
+        )
+        .content("application/x-ndjson", schema::<CompactionProgress>())
+}
+
+async fn compact(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
     let reports = app.compactions.request().take_until(app.stopping.clone().cancelled_owned());
     let lines = reports.map(|progress| serde_json::to_string(&progress).map(|json| json + "\n"));

@@ -1,5 +1,7 @@
 //! Backups, compaction and the retention time.
 
-pub(crate) mod backup;
-pub(crate) mod compaction;
+pub mod backup;
+pub mod compaction;
 pub mod retention;
+
+const TAG: &str = "Operation of the gateway";

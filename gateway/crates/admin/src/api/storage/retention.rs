@@ -4,28 +4,30 @@ use std::fmt;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use axum::routing;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tidegate_base::config::allowed_range;
 use tidegate_base::spec;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
-use tidegate_core::retention_period::{RETENTION_KEY, RetentionPeriod};
+use tidegate_core::retention_period::{RETENTION_KEY, RetentionOrigin, RetentionPeriod};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::query;
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
+use super::TAG;
 use crate::api::support::request_body::read_object;
 use crate::jobs::retention::history_size::{history_tenants, measure};
 use crate::monitoring::store_forecast::{HistoryOutlook, StoreUsage};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
+/// The path of the retention time.
 pub const RETENTION_PATH: &str = "/tidegate/v1/retention";
 const ROLE: Role = Role::TidegateOperator;
 const READ_ONLY_FIELDS: &[&str] = &[
@@ -51,23 +53,104 @@ pub(crate) struct RetentionSpec {
     pub(crate) measurements_days: Option<u64>,
 }
 
+/// A request to set how long history is kept.
+// Unlike `RetentionSpec`, its schema allows the fields of a response.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RetentionSettings {
+    /// Without it, the configuration or the default applies.
+    #[schemars(range(min = 1, max = max_days()))]
+    pub measurements_days: Option<u64>,
+}
+
+/// How long history is kept, and what it takes.
+// An outer `None` leaves a field out, and an inner one is null.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Retention {
+    /// The age at which history expires.
+    #[schemars(range(min = 1))]
+    pub measurements_days: u64,
+    /// Older history is deleted when space runs low.
+    pub guaranteed_days: u64,
+    /// Where the time comes from.
+    pub set_by: OpenEnum<RetentionOrigin>,
+    /// The setting `retention.measurements_days`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    pub configured_days: Option<Option<u64>>,
+    /// The time of the oldest reading.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true, "format" = "date-time"))]
+    pub oldest_time: Option<Option<String>>,
+    /// The used size of the database, including data other than history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    pub database_used_bytes: Option<Option<u64>>,
+    /// The estimated size of a sealed day.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    pub bytes_per_day: Option<Option<u64>>,
+    /// How many more days fit, if nothing expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    pub space_for_days: Option<Option<u64>>,
+    /// Only in a dry run. Null if nothing would be deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-nullable" = true))]
+    pub deletes: Option<Option<ExpiringHistory>>,
+}
+
+impl Retention {
+    fn of_period(period: RetentionPeriod) -> Self {
+        Self {
+            measurements_days: period.days,
+            guaranteed_days: period.guaranteed_days(),
+            set_by: period.origin.into(),
+            configured_days: None,
+            oldest_time: None,
+            database_used_bytes: None,
+            bytes_per_day: None,
+            space_for_days: None,
+            deletes: None,
+        }
+    }
+}
+
 fn max_days() -> u64 {
     *allowed_range(RETENTION_KEY).end()
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route(RETENTION_PATH, "GET, PUT", routing::get(get).put(put))]
+    vec![HttpRoute::new(RETENTION_PATH).get(get, describe_get).put(put, describe_put)]
+}
+
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get how long history is kept, and what it takes").role(ROLE).response(
+        200,
+        "The time, and the size of the history.",
+        schema::<Retention>(),
+    )
 }
 
 async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let usage = StoreUsage::read(&app).await;
     let mut body = render(&app, usage.map(|usage| usage.history).unwrap_or_default());
-    body["databaseUsedBytes"] = json!(usage.map(|usage| usage.used));
+    body.database_used_bytes = Some(usage.map(|usage| usage.used));
     Ok(ok(&body))
 }
 
-/// Sets or removes the operator's time. With `dryRun=true`, it only reports what that would delete.
+fn describe_put() -> Operation {
+    Operation::new(TAG, "Set how long history is kept")
+        .description("Applies to all tenants, and overrides the configuration. Older history is deleted at once.")
+        .role(ROLE)
+        .parameter(Parameter::flag("dryRun", "Reports what would be deleted, and changes nothing."))
+        .body(schema::<RetentionSettings>())
+        .response(200, "The resulting time, without the size of the history.", schema::<Retention>())
+        .errors(&[507])
+}
+
 async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let uri = request.uri().clone();
@@ -76,9 +159,9 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
     let is_dry_run = parse_flag(&query, "dryRun")?;
     let spec: RetentionSpec = spec::parse(&read_object(&app, request, READ_ONLY_FIELDS).await?)?;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
-    let mut body = render_period(app.retention.period_with(spec.measurements_days));
+    let mut body = Retention::of_period(app.retention.period_with(spec.measurements_days));
     if is_dry_run {
-        body["deletes"] = json!(preview(&app, spec).await?);
+        body.deletes = Some(preview(&app, spec).await?);
     } else {
         apply(&app, &caller, spec).await?;
     }
@@ -93,10 +176,12 @@ pub(crate) async fn apply(app: &AdminState, caller: &Caller, spec: RetentionSpec
 }
 
 /// The history that expires at once under a shorter time.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct ExpiringHistory {
     /// An estimate of the number of measurements and value changes.
     readings: u64,
+    #[schemars(extend("format" = "date-time"))]
     before: String,
 }
 
@@ -127,15 +212,12 @@ pub(crate) async fn preview(app: &AdminState, spec: RetentionSpec) -> Result<Opt
     Ok((readings > 0).then_some(ExpiringHistory { readings, before }))
 }
 
-fn render_period(period: RetentionPeriod) -> Value {
-    json!({"measurementsDays": period.days, "guaranteedDays": period.guaranteed_days(), "setBy": period.origin})
-}
-
-pub(crate) fn render(app: &AdminState, outlook: HistoryOutlook) -> Value {
-    let mut body = render_period(app.retention.get());
-    body["configuredDays"] = json!(app.config.retention.measurements_days);
-    body["oldestTime"] = json!(outlook.oldest_ms.map(timestamps::format_ms));
-    body["bytesPerDay"] = json!(outlook.bytes_per_day);
-    body["spaceForDays"] = json!(outlook.space_for_days);
-    body
+pub(crate) fn render(app: &AdminState, outlook: HistoryOutlook) -> Retention {
+    Retention {
+        configured_days: Some(app.config.retention.measurements_days),
+        oldest_time: Some(outlook.oldest_ms.map(timestamps::format_ms)),
+        bytes_per_day: Some(outlook.bytes_per_day),
+        space_for_days: Some(outlook.space_for_days),
+        ..Retention::of_period(app.retention.get())
+    }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -12,7 +13,7 @@ use tokio::sync::{Notify, watch};
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a compaction. `sealed` and `unsealable` count measurements.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "phase", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum CompactionProgress {
     /// The job has not taken the request yet.
