@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde_json::Value;
+use tidegate_admin::api::held_messages::{HeldDiscard, HeldMessage, HeldMessages, HeldRelease};
 
 use super::display::message_lines;
-use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{eprint, print, print_result};
+use crate::cli::client::{GatewayClient, decode};
+use crate::cli::terminal::{eprint, print_response, print_result};
 
 // `Owner` has the argument that names the output or the subscription.
 #[derive(Subcommand, Debug)]
@@ -44,23 +44,36 @@ impl<Owner: Args> HeldCommand<Owner> {
     /// Runs the command for the output or subscription with this id.
     pub(in crate::cli) async fn run(&self, client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()> {
         let path = format!("/tidegate/v1/subscriptions/{id}");
-        let (method, path, counts): (_, _, &[&str]) = match self {
-            Self::Held { limit, .. } => return list(client, &format!("{path}/held?limit={limit}"), json).await,
-            Self::Release { .. } => (Method::POST, format!("{path}/release"), &["passed", "dropped", "held"]),
-            Self::DiscardHeld { all, .. } => (Method::DELETE, format!("{path}/held?all={all}"), &["discarded", "held"]),
-        };
-        let response: Value = client.send_unlimited(method, &path, Bytes::new()).await?;
-        let counts: Vec<_> = counts.iter().map(|name| format!("{} {name}", response[*name])).collect();
-        if json { print(&[response]) } else { print(&[format!("messages: {}", counts.join(", "))]) }
+        match self {
+            Self::Held { limit, .. } => list(client, &format!("{path}/held?limit={limit}"), json).await,
+            Self::Release { .. } => release(client, &format!("{path}/release"), json).await,
+            Self::DiscardHeld { all, .. } => discard(client, &format!("{path}/held?all={all}"), json).await,
+        }
     }
 }
 
 async fn list(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<()> {
     let response = client.get_unlimited(path).await?;
-    let messages = response["messages"].as_array().map_or(&[][..], Vec::as_slice);
-    let lines: Vec<_> = messages.iter().flat_map(message_lines).collect();
-    if let Some(total) = response["total"].as_u64().filter(|total| *total > messages.len() as u64) {
+    let HeldMessages { total, messages } = decode(&response)?;
+    let to_lines =
+        |held: &HeldMessage| message_lines(&held.message, &held.time, Some(&held.source), held.error.as_deref());
+    let lines: Vec<_> = messages.iter().flat_map(to_lines).collect();
+    if total > messages.len() as u64 {
         eprint(&format!("these are the oldest {} of {total} held messages", messages.len()));
     }
     print_result(json, response, &lines, "there are no held messages")
+}
+
+async fn release(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<()> {
+    let response = client.send_unlimited(Method::POST, path, Bytes::new()).await?;
+    print_response(json, &response, |HeldRelease { passed, dropped, held }: &HeldRelease| {
+        vec![format!("messages: {passed} passed, {dropped} dropped, {held} held")]
+    })
+}
+
+async fn discard(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<()> {
+    let response = client.send_unlimited(Method::DELETE, path, Bytes::new()).await?;
+    print_response(json, &response, |HeldDiscard { discarded, held }: &HeldDiscard| {
+        vec![format!("messages: {discarded} discarded, {held} held")]
+    })
 }
