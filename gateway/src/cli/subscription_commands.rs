@@ -4,10 +4,12 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use tidegate_admin::api::plugins::canary_json::Canary;
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::ClientArgs;
+use super::client::{ClientArgs, decode};
 use super::output_commands::held::HeldCommand;
+use super::plugin::arguments::versioned_name;
 use super::plugin::rollout;
 use super::terminal::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
 
@@ -72,11 +74,11 @@ pub(crate) async fn run_subscriptions(args: SubscriptionsArgs) -> anyhow::Result
             Err(error) => return Err(error.into()),
         }
     }
-    let table = subscription_table(&subscriptions);
+    let table = if json { Vec::new() } else { subscription_table(&subscriptions)? };
     print_result(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
 }
 
-fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
+fn subscription_table(subscriptions: &[Value]) -> anyhow::Result<Vec<String>> {
     const HEADERS: &[&str] = &["ID", "TOPIC", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
     let row = |entry: &Value| {
         let persistence = if entry["nonPersistent"] == true { "non-persistent" } else { "persistent" };
@@ -86,7 +88,8 @@ fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
         let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
         // The source of a tenant subscription is the tenant itself.
         let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &Value::Null };
-        vec![
+        let canary: Option<Canary> = decode(&entry["canary"])?;
+        Ok(vec![
             cell(&entry["id"]),
             cell(&entry["subscription"]),
             persistence.to_owned(),
@@ -95,10 +98,11 @@ fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
             if apis.is_empty() { "*".to_owned() } else { apis.join(",") },
             cell(&filter["typeFilter"]),
             plugins,
-            canary_cell(&entry["canary"]),
-        ]
+            canary_cell(&canary.unwrap_or_default()),
+        ])
     };
-    table(HEADERS, HEADERS.len(), subscriptions.iter().map(row))
+    let rows = subscriptions.iter().map(row).collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(table(HEADERS, HEADERS.len(), rows.into_iter()))
 }
 
 /// All plugins that a subscription's messages pass through, in order, including the implicit built-in ones.
@@ -119,11 +123,11 @@ fn explicit_plugins(subscription: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|list| subscription["tidegate"][list].as_array().into_iter().flatten())
 }
 
-fn canary_cell(canary: &Value) -> String {
-    let (current, rolled_back) = (&canary["plugin"], &canary["rolledBack"]);
-    match (current.is_null(), rolled_back.is_null()) {
-        (false, _) => format!("{} on {}", plugin_name(canary), canary["share"]),
-        (true, false) => format!("{} was rolled back", plugin_name(rolled_back)),
-        (true, true) => "-".to_owned(),
+fn canary_cell(canary: &Canary) -> String {
+    match (&canary.plugin, &canary.rolled_back) {
+        // As in JSON, a share of 1 is written `1.0`.
+        (Some(plugin), _) => format!("{} on {}", versioned_name(plugin, canary.version), json!(canary.share)),
+        (None, Some(last)) => format!("{} was rolled back", versioned_name(&last.plugin, last.version)),
+        (None, None) => "-".to_owned(),
     }
 }

@@ -105,6 +105,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::plugins::input_explain::routes(),
         api::plugins::script_trial::routes(),
         api::plugins::trial::routes(),
+        api::plugins::usage::routes(),
         api::rules::firings::routes(),
         api::rules::handlers::routes(),
         api::rules::trials::routes(),

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
@@ -39,7 +41,9 @@ pub struct RegistryLimits {
 }
 
 /// The format of an uploaded plugin.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum PluginLanguage {
     /// A WebAssembly component.
     Wasm,

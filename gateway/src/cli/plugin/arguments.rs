@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_admin::api::inputs::INPUTS_PATH;
+use tidegate_admin::api::plugins::PLUGINS_PATH;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
@@ -18,8 +19,6 @@ use crate::cli::terminal::{cell, eprint};
 
 /// How long a script may take to load before a notice is printed.
 const SLOW_LOAD_NOTICE_DELAY: Duration = Duration::from_secs(2);
-
-pub(super) const PLUGINS_PATH: &str = "/tidegate/v1/plugins";
 
 /// Selects the newest version of an uploaded plugin, or a built-in plugin.
 pub(crate) const LATEST: &str = "latest";
@@ -43,6 +42,11 @@ pub(crate) fn parse_raw_json(text: &str) -> Result<Box<RawValue>, InvalidInput> 
 pub(crate) fn plugin_path(name: &str, version: Option<&str>) -> String {
     let version = version.map(|version| format!("/versions/{version}")).unwrap_or_default();
     format!("{PLUGINS_PATH}/{}{version}", encode_path_segment(name))
+}
+
+/// Formats a plugin's name, followed by its version if it has one.
+pub(crate) fn versioned_name(name: &str, version: Option<u32>) -> String {
+    version.map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
 }
 
 /// The REST path of an input.

@@ -1,43 +1,28 @@
 //! Formats the gateway's explanation of what an input makes of a raw message.
 
-use serde::Deserialize;
-use serde_json::Value;
+use tidegate_admin::api::inputs::raw_json::InputMessage;
+use tidegate_admin::api::plugins::input_explain::InputExplanation;
 
-use super::explain_steps::ExplainedStep;
-use crate::cli::terminal::text;
-
-#[derive(Deserialize)]
-struct InputExplanation {
-    message: Value,
-    filter: String,
-    /// Absent if the filter does not match.
-    source: Option<String>,
-    steps: Vec<ExplainedStep>,
-    devices: Vec<Value>,
-    outcome: String,
-    reason: Option<String>,
-    waits: bool,
-}
+use super::explain_steps::step_lines;
 
 /// Formats the response for the input `name`, one step per line.
 pub(super) fn lines(name: &str, response: &str) -> serde_json::Result<Vec<String>> {
-    let InputExplanation { message, filter, source, steps, devices, outcome, reason, waits } =
+    let InputExplanation { message, filter, source, steps, devices, outcome, reason, waits, .. } =
         serde_json::from_str(response)?;
-    let [topic, client_id, time] = ["topic", "clientId", "time"].map(|field| text(&message[field]));
+    let InputMessage { topic, client_id, time, payload, payload_base64, .. } = message;
     let mut lines = vec![format!("message: topic {topic}, client {client_id}, time {time}")];
-    lines.push(match message["payload"].as_str() {
+    lines.push(match payload {
         Some(payload) => format!("payload: {payload}"),
-        None => format!("payload in Base64: {}", text(&message["payloadBase64"])),
+        None => format!("payload in Base64: {}", payload_base64.unwrap_or_default()),
     });
     lines.push(match source {
         Some(source) => format!("selected: by {filter}, as the source {source}"),
         None => format!("selected: no, the topic does not match {filter}"),
     });
-    lines.extend(steps.iter().flat_map(ExplainedStep::lines));
+    lines.extend(steps.iter().flat_map(step_lines));
     lines.extend(devices.iter().map(|device| {
-        let state =
-            device["id"].as_str().map_or("would be created".to_owned(), |id| format!("exists with the id {id}"));
-        format!("device {} ({}): {state}", text(&device["externalId"]), text(&device["externalIdType"]))
+        let state = device.id.as_ref().map_or("would be created".to_owned(), |id| format!("exists with the id {id}"));
+        format!("device {} ({}): {state}", device.external_id, device.external_id_type)
     }));
     lines.push(format!("outcome: {outcome}{}", reason.map(|reason| format!(", {reason}")).unwrap_or_default()));
     if waits {

@@ -4,56 +4,29 @@
 
 use anyhow::{Context as _, anyhow, ensure};
 use hyper::Method;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 use tempfile::TempDir;
-use tidegate_admin::api::plugins::sample_validation::ValidationFailure;
+use tidegate_admin::api::outputs::CONSUMERS_PATH;
+use tidegate_admin::api::outputs::bodies::Output;
+use tidegate_admin::api::plugins::input_explain::InputExplanationRequest;
+use tidegate_admin::api::plugins::plugin_json::PluginSummary;
 use tidegate_admin::api::plugins::samples;
-use tidegate_admin::api::plugins::samples::{BatchFault, VerdictCounts};
+use tidegate_admin::api::plugins::trial::{NewTrial, TrialReport};
+use tidegate_admin::api::plugins::usage::{SubscriptionPluginUsage, SubscriptionUsage};
 use tidegate_base::json::JsonLimits;
 use tidegate_plugin::World;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::download::download;
-use super::explain_steps::{ExplainedStep, ResultBody};
 use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
 use super::raw_samples::{self, PayloadArgs};
 use super::sample_input::InputSample;
-use super::{explain_input, sample_input};
-use crate::cli::client::{self, ClientArgs, GatewayClient};
-use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
-use crate::cli::terminal::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
-
-#[derive(Serialize)]
-struct TrialRequest {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    settings: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    messages: Option<Vec<Box<RawValue>>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    subscription: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    input: Option<String>,
-    /// The filter for a decoder's wildcards.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    topic: Option<String>,
-}
-
-/// The fields of the gateway's trial report that the command prints.
-#[derive(Deserialize)]
-struct TrialResponse {
-    messages: usize,
-    tried: usize,
-    truncated: Option<String>,
-    verdicts: VerdictCounts,
-    batch: Option<BatchFault>,
-    results: Vec<Box<RawValue>>,
-    #[serde(default)]
-    timers: Vec<Box<RawValue>>,
-}
+use super::{explain_input, explain_subscription, sample_input};
+use crate::cli::client::{self, ClientArgs, GatewayClient, decode, decode_all};
+use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path, versioned_name};
+use crate::cli::terminal::{eprint, parse_subscription_id, print, table, text};
 
 /// Runs `tidegate plugin try` for a plugin of the gateway. Prints one JSON line per message and timer, and a summary
 /// on standard error. A built-in plugin runs in this process if there is no gateway.
@@ -81,8 +54,9 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
         || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
     let (client, plugin) =
         if args.plugin_file.file.is_file() { lookup? } else { lookup.with_context(not_found_context)? };
+    let plugin: PluginSummary = decode(&plugin)?;
     // A newer gateway may have further worlds, and then validates the samples itself.
-    let world = World::from_name(text(&plugin["world"])).unwrap_or(World::Filter);
+    let world = World::from_name(&plugin.world.to_string()).unwrap_or(World::Filter);
     args.check_world(world)?;
     if world == World::Driver {
         return replay_locally(gateway, &plugin, args).await;
@@ -98,13 +72,13 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
         None => Some(read_samples()?),
     };
     let subscription = subscription.map(|id| id.to_string());
-    let trial = TrialRequest { settings, messages, subscription, last, input, topic: filter };
+    let trial = NewTrial { settings, messages, subscription, last, input, topic: filter, with_bodies: None };
     let path = format!("{}/try", plugin_path(name, Some(version.as_deref().unwrap_or(LATEST))));
     let response = post_for_text(&client, &path, &trial).await?;
     if json {
         return print(&[response]);
     }
-    let TrialResponse { messages, tried, truncated, verdicts, batch, results, timers } =
+    let TrialReport { messages, tried, truncated, verdicts, batch, results, timers, .. } =
         serde_json::from_str(&response)?;
     print(&results)?;
     print(&timers)?;
@@ -120,10 +94,10 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
 }
 
 /// A driver always runs in this process, so an uploaded one is downloaded first.
-async fn replay_locally(gateway: &ClientArgs, plugin: &Value, mut args: TryArgs) -> anyhow::Result<()> {
+async fn replay_locally(gateway: &ClientArgs, plugin: &PluginSummary, mut args: TryArgs) -> anyhow::Result<()> {
     let directory = TempDir::new()?;
     let version = args.version.take().unwrap_or_else(|| LATEST.to_owned());
-    let is_uploaded = plugin["versions"].as_array().is_some_and(|versions| !versions.is_empty());
+    let is_uploaded = !plugin.versions.is_empty();
     if is_uploaded || version != LATEST {
         let name = args.plugin_file.file.to_string_lossy().into_owned();
         let in_directory = |file| directory.path().join(file);
@@ -147,42 +121,6 @@ fn read_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
             .map_err(|error| anyhow!("{}: {error}", sample.location()))
     };
     sample_input::from_stdin().map(|sample| sample.and_then(to_sample)).collect()
-}
-
-/// The fields of the gateway's explanation that the command prints.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ExplainResponse {
-    message: Value,
-    /// Older gateways do not validate, and omit this field.
-    #[serde(default)]
-    validated: bool,
-    refusal: Option<ValidationFailure>,
-    index: IndexMatch,
-    steps: Vec<ExplainedStep>,
-    outcome: String,
-    body: Option<Box<RawValue>>,
-    text: Option<String>,
-    base64: Option<String>,
-    #[serde(default)]
-    forwarded: Vec<ResultBody>,
-    frames: Vec<ExplainedFrame>,
-    wanted: bool,
-    waits: bool,
-    fits: bool,
-    topic: Value,
-}
-
-#[derive(Deserialize)]
-struct IndexMatch {
-    types: Vec<String>,
-    reason: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct ExplainedFrame {
-    headers: Vec<String>,
-    bytes: usize,
 }
 
 /// Selects the subscriptions or the input to explain a message for.
@@ -211,11 +149,12 @@ pub(crate) struct ExplainTarget {
 const MAX_SUBSCRIPTIONS: usize = 50;
 
 impl ExplainTarget {
-    /// The request bodies for an input. An empty object selects its newest sample.
+    /// The request bodies for an input.
     fn raw_messages(&self) -> anyhow::Result<Vec<Box<RawValue>>> {
         if !self.stdin {
             let given_message = self.payload.to_message(self.topic.as_deref())?;
-            return Ok(vec![given_message.map_or_else(|| RawValue::from_string("{}".to_owned()), Ok)?]);
+            let newest_sample = || to_raw_value(&InputExplanationRequest::NewestSample {});
+            return Ok(vec![given_message.map_or_else(newest_sample, Ok)?]);
         }
         let messages = raw_samples::read_stdin()?;
         ensure!(!messages.is_empty(), "standard input is empty: expected a raw message as JSON");
@@ -229,10 +168,17 @@ impl ExplainTarget {
         }
         let query = self.topic.as_ref().map(|name| format!("?subscription={}", encode_path_segment(name)));
         let path = format!("/notification2/subscriptions{}", query.unwrap_or_default());
-        let mut subscriptions = client.get_all_pages(&path, "subscriptions").await?;
+        let with_heading = |subscription: &Value| {
+            let id = text(&subscription["id"]);
+            (id.to_owned(), Some(format!("subscription {id} to the topic {}:", text(&subscription["subscription"]))))
+        };
+        let mut subscriptions: Vec<_> =
+            client.get_all_pages(&path, "subscriptions").await?.iter().map(with_heading).collect();
         if self.topic.is_none() {
-            let outputs = client.get_all_pages("/tidegate/v1/consumers", "consumers").await?;
-            subscriptions.extend(outputs.into_iter().filter(|output| output["ownsQueue"] == true));
+            let outputs: Vec<Output> = decode_all(&client.get_all_pages(CONSUMERS_PATH, "consumers").await?)?;
+            for output in outputs.into_iter().filter(|output| output.owns_queue) {
+                subscriptions.push((output.id, Some(format!("output {}:", output.subscriber))));
+            }
         }
         ensure!(
             !subscriptions.is_empty(),
@@ -243,15 +189,7 @@ impl ExplainTarget {
             "too many subscriptions to explain ({}): pass an id or --topic; 'tidegate subscriptions' lists them",
             subscriptions.len()
         );
-        let heading = |subscription: &Value| {
-            let id = text(&subscription["id"]).to_owned();
-            let line = match subscription["subscriber"].as_str() {
-                Some(output) => format!("output {output}:"),
-                None => format!("subscription {id} to the topic {}:", text(&subscription["subscription"])),
-            };
-            (id, Some(line))
-        };
-        Ok(subscriptions.iter().map(heading).collect())
+        Ok(subscriptions)
     }
 }
 
@@ -284,89 +222,11 @@ pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json
                 continue;
             }
             let separator = (!std::mem::take(&mut is_first)).then(String::new);
-            let lines = serde_json::from_str::<ExplainResponse>(&response)?.lines();
+            let lines = explain_subscription::lines(&serde_json::from_str(&response)?);
             print(&separator.into_iter().chain(heading.clone()).chain(lines).collect::<Vec<_>>())?;
         }
     }
     Ok(())
-}
-
-impl ExplainResponse {
-    fn lines(&self) -> Vec<String> {
-        let Self { message, index, outcome, frames, .. } = self;
-        let mut lines = vec![format!(
-            "message: {} {} of {}, type {}, time {}",
-            text(&message["api"]),
-            text(&message["action"]),
-            match text(&message["source"]) {
-                "" => "nothing",
-                source => source,
-            },
-            cell(&message["type"]),
-            cell(&message["time"]),
-        )];
-        if let Some(ValidationFailure { status, message, .. }) = &self.refusal {
-            lines.push(format!("outcome: refused, the API would answer {status}: {message}"));
-            return lines;
-        }
-        if !self.validated {
-            lines.push("validated: no, only the complete body of a CREATE is checked".to_owned());
-        }
-        lines.push(match &index.reason {
-            Some(reason) => format!("selected: no, {reason}"),
-            None => format!("selected: as {}", index.types.join(", ")),
-        });
-        lines.extend(self.steps.iter().flat_map(ExplainedStep::lines));
-        lines.push(match outcome.as_str() {
-            "consumed" => "outcome: consumed, a processor emits nothing for now".to_owned(),
-            _ => format!("outcome: {outcome}"),
-        });
-        if self.forwarded.len() > 1 {
-            lines.extend(self.forwarded.iter().map(|message| format!("body: {}", message.content())));
-        }
-        if let Some(body) = &self.body {
-            lines.push(format!("body: {body}"));
-        }
-        let encoded_bodies = [("text", &self.text), ("base64", &self.base64)];
-        lines.extend(encoded_bodies.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", text.as_ref()?))));
-        lines.extend(
-            frames
-                .iter()
-                .map(|ExplainedFrame { headers, bytes }| format!("frame: {}, {bytes} bytes", headers.join(" "))),
-        );
-        if !frames.is_empty() {
-            lines.push(self.topic_line());
-        }
-        lines
-    }
-
-    /// Describes what the topic would do with the forwarded frames.
-    fn topic_line(&self) -> String {
-        let topic = format!("topic {}", text(&self.topic["name"]));
-        let (queue, storage) = match self.topic["output"].as_str() {
-            Some(output) => (format!("queue of {output}"), "stored"),
-            None if self.wanted => (topic, "stored for its consumers"),
-            None => (topic, "not stored: the topic has no consumer"),
-        };
-        let mut notes = vec![storage];
-        notes.extend(self.full_topic_note());
-        notes.extend(self.waits.then_some("it waits behind a held message of its source"));
-        format!("{queue}: {}", notes.join("; "))
-    }
-}
-
-impl ExplainResponse {
-    /// Describes what the topic's `onFull` policy would do, if the frames do not fit.
-    fn full_topic_note(&self) -> Option<&'static str> {
-        let policy = &self.topic["policy"];
-        let needed_bytes: usize = self.frames.iter().map(|frame| frame.bytes).sum();
-        let exceeds_quota = policy["quotaBytes"].as_u64().is_some_and(|quota| needed_bytes as u64 > quota);
-        (!self.fits).then(|| match text(&policy["onFull"]) {
-            "evict-oldest" if !exceeds_quota => "its quota is full, so the oldest messages are evicted",
-            "park" if !exceeds_quota => "its quota is full, so the slowest consumers are parked",
-            _ => "its quota is full, so the request is refused with 500",
-        })
-    }
 }
 
 /// Fetches the usage statistics of a subscription's plugins.
@@ -378,23 +238,26 @@ pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: u64) -> an
 }
 
 /// One line per plugin in evaluation order, then the numbers of late and held messages.
-pub(crate) fn usage_table(usage: &Value) -> Vec<String> {
+pub(crate) fn usage_table(usage: &SubscriptionUsage) -> Vec<String> {
     const HEADERS: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
-    let row = |plugin_usage: &Value| {
-        let faults = plugin_usage["faults"].as_object().into_iter().flatten();
-        let faults: Vec<_> = faults.map(|(kind, count)| format!("{count} {kind}")).collect();
-        let faults = if faults.is_empty() { "-".to_owned() } else { faults.join(", ") };
-        let mut row = vec![plugin_name(plugin_usage), cell(&plugin_usage["world"]), faults];
-        row.extend(["messages", "dropped", "processorMicroseconds"].map(|name| cell(&plugin_usage[name])));
-        row
+    let row = |SubscriptionPluginUsage { plugin, version, world, counters }: &SubscriptionPluginUsage| {
+        let faults: Vec<_> = counters.faults.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        vec![
+            versioned_name(plugin, *version),
+            world.to_string(),
+            if faults.is_empty() { "-".to_owned() } else { faults.join(", ") },
+            counters.messages.to_string(),
+            counters.dropped.to_string(),
+            counters.processor_microseconds.to_string(),
+        ]
     };
-    let mut rows = table(HEADERS, 3, usage["plugins"].as_array().into_iter().flatten().map(row));
-    let late_line = |plugin_usage: &Value| {
-        let late = plugin_usage["late"].as_u64().filter(|late| *late > 0)?;
-        Some(format!("{late} messages were late for {}", plugin_name(plugin_usage)))
-    };
-    rows.extend(usage["plugins"].as_array().into_iter().flatten().filter_map(late_line));
-    rows.push(format!("{} messages are held", usage["heldMessages"]));
+    let mut rows = table(HEADERS, 3, usage.plugins.iter().map(row));
+    for SubscriptionPluginUsage { plugin, version, counters, .. } in &usage.plugins {
+        if counters.late > 0 {
+            rows.push(format!("{} messages were late for {}", counters.late, versioned_name(plugin, *version)));
+        }
+    }
+    rows.push(format!("{} messages are held", usage.held_messages));
     rows
 }
 

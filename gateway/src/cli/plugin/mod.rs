@@ -8,6 +8,7 @@ mod compile;
 mod download;
 mod explain_input;
 mod explain_steps;
+mod explain_subscription;
 mod inspect;
 mod new_project;
 mod offline;
@@ -25,6 +26,8 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use serde_json::value::RawValue;
+use tidegate_admin::api::plugins::PLUGINS_PATH;
+use tidegate_admin::api::plugins::plugin_json::{PluginQuarantine, PluginSummary, VersionSummary};
 use tidegate_plugin::World;
 
 use self::compile::CompileArgs;
@@ -34,9 +37,9 @@ use self::new_project::NewArgs;
 use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
 use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{cell, parse_subscription_id, print, table};
+use super::terminal::{optional_cell, parse_subscription_id, print, print_pages, print_response, table};
 use crate::cli::plugin::arguments::{
-    LATEST, PLUGINS_PATH, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
+    LATEST, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
 };
 
 /// `tidegate plugin`
@@ -156,13 +159,11 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         PluginCommand::New(args) => new_project::run(&args),
         PluginCommand::List => {
             let plugins = client()?.get_all_pages(PLUGINS_PATH, "plugins").await?;
-            let rows = plugin_table(&plugins);
-            show(serde_json::json!({"plugins": plugins}), rows)
+            print_pages(json, "plugins", plugins, plugin_table, "there are no plugins")
         }
         PluginCommand::Show { name, version: None } => {
             let plugin = client()?.get(&plugin_path(&name, None)).await?;
-            let rows = plugin_table(std::slice::from_ref(&plugin));
-            show(plugin, rows)
+            print_response(json, &plugin, |plugin| plugin_table(std::slice::from_ref(plugin)))
         }
         PluginCommand::Show { name, version } => {
             let version = client()?.get(&plugin_path(&name, version.as_deref())).await?;
@@ -193,8 +194,7 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         PluginCommand::Explain(target) => inspect::explain(&client()?, &target, json).await,
         PluginCommand::Usage { subscription } => {
             let usage = inspect::fetch_usage(&client()?, subscription).await?;
-            let rows = inspect::usage_table(&usage);
-            show(usage, rows)
+            print_response(json, &usage, inspect::usage_table)
         }
         PluginCommand::Check(args) => {
             let report = offline::check(args).await?;
@@ -232,7 +232,7 @@ pub(super) async fn upload(
 }
 
 /// One row per version, or a single row for a built-in plugin, which has no versions.
-fn plugin_table(plugins: &[Value]) -> Vec<String> {
+fn plugin_table(plugins: &[PluginSummary]) -> Vec<String> {
     const HEADERS: &[&str] = &[
         "PLUGIN",
         "WORLD",
@@ -246,46 +246,74 @@ fn plugin_table(plugins: &[Value]) -> Vec<String> {
         "CREATED",
         "IN QUARANTINE",
     ];
-    let rows = plugins.iter().flat_map(|plugin| {
-        let versions = plugin["versions"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let row = |version: &Value| {
-            let mut row = vec![cell(&plugin["name"]), cell(&plugin["world"])];
-            row.extend(
-                ["version", "language", "size", "subscriptions", "inputs", "heldMessages", "author", "creationTime"]
-                    .map(|name| cell(&version[name])),
-            );
-            row.push(cell(&version["quarantine"]["reason"]));
-            row
-        };
-        let mut rows: Vec<_> = versions.iter().map(row).collect();
-        if rows.is_empty() {
-            // A built-in plugin has the version's fields at its top level.
-            let mut built_in = row(plugin);
-            built_in[2] = "built-in".to_owned();
-            rows.push(built_in);
+    let mut rows = Vec::new();
+    for plugin in plugins {
+        if plugin.versions.is_empty() {
+            rows.push(built_in_row(plugin));
         }
-        rows
-    });
-    table(HEADERS, HEADERS.len(), rows)
+        rows.extend(plugin.versions.iter().map(|version| version_row(plugin, version)));
+    }
+    table(HEADERS, HEADERS.len(), rows.into_iter())
+}
+
+fn version_row(plugin: &PluginSummary, version: &VersionSummary) -> Vec<String> {
+    vec![
+        plugin.name.clone(),
+        plugin.world.to_string(),
+        version.version.to_string(),
+        version.language.to_string(),
+        version.size.to_string(),
+        version.subscriptions.to_string(),
+        version.inputs.to_string(),
+        version.held_messages.to_string(),
+        version.author.clone(),
+        version.creation_time.clone(),
+        quarantine_cell(version.quarantine.as_ref()),
+    ]
+}
+
+fn built_in_row(plugin: &PluginSummary) -> Vec<String> {
+    let blank = || "-".to_owned();
+    vec![
+        plugin.name.clone(),
+        plugin.world.to_string(),
+        "built-in".to_owned(),
+        blank(),
+        blank(),
+        optional_cell(plugin.subscriptions),
+        optional_cell(plugin.inputs),
+        optional_cell(plugin.held_messages),
+        blank(),
+        blank(),
+        quarantine_cell(plugin.quarantine.as_ref()),
+    ]
+}
+
+fn quarantine_cell(quarantine: Option<&PluginQuarantine>) -> String {
+    optional_cell(quarantine.map(|quarantine| &quarantine.reason))
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use serde_json::json;
     use tidegate_engine::plugin_registry::PluginLanguage;
 
     use super::*;
+    use crate::cli::client::decode_all;
 
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {
         let version = json!({
+            "name": "mine", "world": "transform",
             "version": 2, "language": "wasm", "size": 7, "subscriptions": 0, "inputs": 5, "heldMessages": 3,
             "author": "ann", "creationTime": "2026-11-30T00:00:00.000Z", "quarantine": {"reason": "it failed"},
         });
-        let lines = plugin_table(&[
+        let plugins = decode_all(&[
             json!({"name": "deadband", "world": "filter", "versions": [], "subscriptions": 4, "heldMessages": 1}),
             json!({"name": "mine", "world": "transform", "versions": [version]}),
         ]);
+        let lines = plugin_table(&plugins.unwrap());
         let words = |line: &String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>().join(" ");
         assert_eq!(words(&lines[1]), "deadband filter built-in - - 4 - 1 - - -");
         assert_eq!(words(&lines[2]), "mine transform 2 wasm 7 0 5 3 ann 2026-11-30T00:00:00.000Z it failed");

@@ -13,10 +13,10 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidegate_admin::api::inputs::raw_json::{parse_raw, render_raw};
+use tidegate_admin::api::inputs::raw_json::{InputMessage, parse_raw, render_raw};
 use tidegate_admin::api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
 use tidegate_admin::api::plugins::samples;
-use tidegate_admin::api::plugins::samples::{BatchFault, TrialOutcome, VerdictCounts};
+use tidegate_admin::api::plugins::trial_outcome::{BatchFault, TrialOutcome, VerdictCounts};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::json::{InvalidInput, JsonFields};
@@ -142,7 +142,7 @@ struct OutcomeLine {
     element: Option<usize>,
     /// A raw message that has no `line`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    message: Option<Value>,
+    message: Option<InputMessage>,
     /// The source key of a raw message.
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<String>,

@@ -1,6 +1,6 @@
 //! Raw messages for decoders, from options, from standard input or from an input of the gateway.
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -8,8 +8,10 @@ use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
+use tidegate_admin::api::inputs::drivers::DriverFrames;
+use tidegate_admin::api::plugins::samples::RawSample;
 use tidegate_plugin::model::exchange::parse_hex;
 
 use super::arguments::input_path;
@@ -47,12 +49,15 @@ impl PayloadArgs {
             ensure!(!self.is_given(), "--payload and --hex need --topic");
             return Ok(None);
         };
-        let mut message = json!({"topic": topic, "clientId": self.client_id, "user": self.publisher});
-        match (&self.payload, &self.hex) {
-            (Some(text), _) => message["payload"] = text.as_str().into(),
-            (None, Some(bytes)) => message["payloadBase64"] = STANDARD.encode(bytes).into(),
-            (None, None) => bail!("--topic is the topic of one raw message: add its --payload or --hex"),
-        }
+        ensure!(self.is_given(), "--topic is the topic of one raw message: add its --payload or --hex");
+        let message = RawSample {
+            topic: topic.to_owned(),
+            client_id: self.client_id.clone(),
+            user: self.publisher.clone(),
+            payload: self.payload.clone().map(Value::from),
+            payload_base64: self.hex.as_ref().map(|bytes| STANDARD.encode(bytes)),
+            ..RawSample::default()
+        };
         Ok(Some(to_raw_value(&message)?))
     }
 }
@@ -99,12 +104,7 @@ impl RemoteInput {
 
 /// The last frames of an input with a driver, as the text of an exchange.
 pub(super) async fn fetch_frames(client: &GatewayClient, name: &str) -> anyhow::Result<String> {
-    #[derive(Deserialize)]
-    struct FrameList {
-        frames: Vec<String>,
-    }
-
-    let FrameList { frames } = get_json(client, &format!("{}/frames", input_path(name))).await?;
+    let DriverFrames { frames } = get_json(client, &format!("{}/frames", input_path(name))).await?;
     ensure!(!frames.is_empty(), "the input has no frames yet; `tidegate input show {name}` shows its connection");
     Ok(frames.join("\n"))
 }

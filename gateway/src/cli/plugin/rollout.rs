@@ -9,14 +9,15 @@ use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
+use tidegate_admin::api::plugins::canary_json::{Canary, NewCanary};
+use tidegate_admin::api::plugins::plugin_use::PluginUse;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
-use crate::cli::client::GatewayClient;
-use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version};
-use crate::cli::terminal::{parse_subscription_id, plugin_name};
+use crate::cli::client::{GatewayClient, decode};
+use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version, versioned_name};
+use crate::cli::terminal::parse_subscription_id;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
@@ -121,16 +122,6 @@ impl fmt::Display for Target {
     }
 }
 
-#[derive(Serialize)]
-struct CanaryRequestBody {
-    plugin: String,
-    version: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    settings: Option<Box<RawValue>>,
-    share: f64,
-    place: Option<String>,
-}
-
 /// Runs a rollout command. Returns the gateway's response and its text form, if there is anything to print.
 ///
 /// # Errors
@@ -142,15 +133,19 @@ pub(crate) async fn run(
     match command {
         RolloutCommand::Roll { selection, share, settings, place } => {
             let (target, plugin, version) = selection.parse().unwrap_or_else(|error| error.exit());
+            // An absent version selects the latest one.
+            let version = version.parse().ok();
             if let (Target::Input(name), None) = (&target, share)
                 && let Some(input) = DriverInput::fetch(client, name).await?
             {
-                return input.roll(client, plugin, version.parse().ok(), settings.as_deref()).await.map(Some);
+                return input.roll(client, plugin, version, settings.as_deref()).await.map(Some);
             }
-            let version = version.parse::<u32>().map_or(version.into(), Value::from);
-            let canary = CanaryRequestBody { plugin, version, settings, share: share.unwrap_or(1.0), place };
-            let created = client.put(&target.canary_path(), &canary).await?;
-            let (new, old) = (plugin_name(&created), plugin_name(&created["current"]));
+            let request = NewCanary { plugin, version, settings, share: share.unwrap_or(1.0), place };
+            let created = client.put(&target.canary_path(), &request).await?;
+            let canary: Canary = decode(&created)?;
+            let new = versioned_name(&request.plugin, canary.version);
+            let old =
+                canary.current.map(|current| versioned_name(&current.plugin, current.version)).unwrap_or_default();
             let line = match share {
                 Some(share) => {
                     format!("{target} uses {new} for {share} of its sources, {old} for the rest")
@@ -202,13 +197,14 @@ impl<'a> DriverInput<'a> {
         settings: Option<&RawValue>,
     ) -> anyhow::Result<(Value, Vec<String>)> {
         let Self { name, mut fields, driver } = self;
-        let old = plugin_name(&serde_json::to_value(&driver)?);
+        let old = versioned_name(&driver.plugin, driver.version);
         ensure!(plugin == driver.plugin, "input {name} uses {old}; choose another driver with `tidegate input update`");
         let settings = settings.map_or(Ok(driver.settings), |settings| PluginSettings::new(settings.get()))?;
         fields.insert("driver".to_owned(), to_raw_value(&PluginRef { plugin, version, settings })?);
         let body = serde_json::to_vec(&fields)?;
         let saved: Value = client.send_unlimited(Method::PUT, &input_path(name), body.into()).await?;
-        let line = format!("input {name} uses {} (was {old})", plugin_name(&saved["driver"]));
+        let new: PluginUse = decode(&saved["driver"])?;
+        let line = format!("input {name} uses {} (was {old})", versioned_name(&new.plugin, new.version));
         Ok((saved, vec![line]))
     }
 }

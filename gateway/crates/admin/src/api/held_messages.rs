@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing;
 use hyper::Uri;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
@@ -21,10 +22,12 @@ use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::outputs::dead_letters::render_stored_message;
+use super::outputs::dead_letters::StoredMessage;
+use super::plugins::TAG;
 use super::support::pagination::parse_limit;
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
@@ -32,15 +35,79 @@ use crate::{AdminState, AdminStateExtractor};
 /// The list is truncated once its messages reach this total size.
 const MAX_LISTED_BYTES: usize = 4 << 20;
 
+/// The oldest held messages.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct HeldMessages {
+    /// The number of all held messages.
+    pub total: u64,
+    /// The messages, oldest first.
+    pub messages: Vec<HeldMessage>,
+}
+
+/// A message on which a plugin has failed, or that waits behind such a message.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct HeldMessage {
+    /// The message.
+    #[serde(flatten)]
+    pub message: StoredMessage,
+    /// The message's own time.
+    pub time: String,
+    /// The device's external id, or else its number.
+    pub source: String,
+    /// Why the last retry failed. Absent if the message only waits behind another one, or has not been retried yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// The outcome of retrying held messages.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct HeldRelease {
+    /// The number of messages that were forwarded.
+    pub passed: u64,
+    /// The number of messages that were filtered out.
+    pub dropped: u64,
+    /// The number of messages that are still held.
+    pub held: u64,
+}
+
+/// The outcome of discarding held messages.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct HeldDiscard {
+    /// The number of messages that were deleted.
+    pub discarded: u64,
+    /// The number of messages that are still held.
+    pub held: u64,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/subscriptions/{id}/held", "GET, DELETE", routing::get(list).delete(discard)),
-        route("/tidegate/v1/subscriptions/{id}/release", "POST", routing::post(release)),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/held")
+            .parameter(|| Parameter::shared("id"))
+            .get(list, describe_list)
+            .delete(discard, describe_discard),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/release")
+            .parameter(|| Parameter::shared("id"))
+            .post(release, describe_release),
     ]
 }
 
-/// GET: lists the oldest held messages.
-pub(crate) async fn list(
+fn describe_list() -> Operation {
+    let limit = json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 1000}, {"const": ""}], "default": 100});
+    Operation::new(TAG, "List the oldest held messages of a subscription or an output")
+        .description(
+            "The list ends once it holds 4 MiB, so it can have fewer messages than `limit`. `id` is that of a \
+             subscription, or of an output with its own queue.",
+        )
+        .role(ROLE)
+        .parameter(Parameter::query("limit", "The maximum number of messages.").schema(limit))
+        .response(200, "The messages, oldest first.", schema::<HeldMessages>())
+        .errors(&[404, 422])
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -58,32 +125,54 @@ pub(crate) async fn list(
             // The next retry drops and counts a corrupt message.
             let Some((message, _)) = metadata.and_then(|held| decode_held(tenant, &stored, &held)) else { continue };
             let source = message.source.as_str();
-            let mut rendered = render_stored_message(id, &message.time, &stored);
-            rendered["source"] = app.inventory.external_id(tenant, source).as_deref().unwrap_or(source).into();
-            if let Some(error) = topic.held_error(id) {
-                rendered["error"] = error.into();
-            }
-            messages.push(rendered);
+            messages.push(HeldMessage {
+                message: StoredMessage::new(id, &stored),
+                time: message.time.to_string(),
+                source: app.inventory.external_id(tenant, source).unwrap_or_else(|| source.to_owned()),
+                error: topic.held_error(id),
+            });
         }
     }
     let total = app.topics.held_statistics(&route.topic, route.id).messages;
-    // `json!` would copy the bodies.
-    Ok(ok(&Value::from_iter([("total", Value::from(total)), ("messages", messages.into())])))
+    Ok(ok(&HeldMessages { total, messages }))
 }
 
-/// POST `/release`: runs the plugins on the held messages again.
-pub(crate) async fn release(
+fn describe_release() -> Operation {
+    Operation::new(TAG, "Retry the held messages of a subscription or an output")
+        .description(
+            "Runs the plugins on the held messages again. `id` is that of a subscription, or of an output with its \
+             own queue.",
+        )
+        .role(ROLE)
+        .response(200, "How many messages were forwarded, filtered out, or are still held.", schema::<HeldRelease>())
+        .errors(&[404, 507])
+}
+
+async fn release(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let route = find_route(&app, &caller, &id)?;
     let ReleaseSummary { passed, dropped, held, .. } = app.pipeline.release(&route.topic.tenant, [route.id]).await;
-    Ok(ok(&json!({"passed": passed, "dropped": dropped, "held": held})))
+    Ok(ok(&HeldRelease { passed, dropped, held }))
 }
 
-/// DELETE: deletes the held messages that still fail, or with `all=true` every held message.
-pub(crate) async fn discard(
+fn describe_discard() -> Operation {
+    let all = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
+    Operation::new(TAG, "Discard held messages of a subscription or an output")
+        .description(
+            "Runs the plugins again, deletes the messages that fail, and forwards the others. Messages stay held \
+             while a plugin is quarantined or unavailable. `id` is that of a subscription, or of an output with its \
+             own queue.",
+        )
+        .role(ROLE)
+        .parameter(Parameter::query("all", "Delete all held messages without running the plugins.").schema(all))
+        .response(200, "The messages were deleted.", schema::<HeldDiscard>())
+        .errors(&[404, 422, 507])
+}
+
+async fn discard(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -101,7 +190,7 @@ pub(crate) async fn discard(
         Some(_) => return Err(InvalidInput::new("all", "must be true or false").into()),
     };
     let held = app.topics.held_statistics(&route.topic, route.id).messages;
-    Ok(ok(&json!({"discarded": discarded, "held": held})))
+    Ok(ok(&HeldDiscard { discarded, held }))
 }
 
 /// Leaves out the routes of NGSI-LD, whose messages have other access rules.

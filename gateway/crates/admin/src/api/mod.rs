@@ -2,7 +2,7 @@
 
 pub mod destinations;
 pub mod devices;
-pub(crate) mod held_messages;
+pub mod held_messages;
 pub mod history_query;
 pub mod import;
 pub mod inputs;

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
@@ -20,22 +22,60 @@ use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::{App, AppState};
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::HttpRoute;
 
 use crate::request::PathId;
 
 const PATH: &str = "/notification2/subscriptions";
 
+/// An absent filter, `fragmentsToCopy` or `tidegate` gets its default.
+// Only describes the request: `Subscription::parse_update` reads it, with Cumulocity's error messages.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct SubscriptionUpdate {
+    /// Ignored, so that a response can be sent back.
+    id: Option<Value>,
+    /// Ignored, like `id`.
+    #[serde(rename = "self")]
+    link: Option<Value>,
+    /// Must be absent or unchanged.
+    #[schemars(extend("enum" = ["mo", "tenant", null]))]
+    context: Option<String>,
+    /// Must be absent or unchanged.
+    source: Option<Map<String, Value>>,
+    /// Must be absent or unchanged.
+    subscription: Option<String>,
+    /// Must be absent or unchanged.
+    non_persistent: Option<bool>,
+    #[schemars(extend("anyOf" = optional_filter_schemas()))]
+    subscription_filter: Option<Value>,
+    /// An alias for `subscriptionFilter`.
+    #[schemars(extend("anyOf" = optional_filter_schemas()))]
+    filter: Option<Value>,
+    fragments_to_copy: Option<Vec<String>>,
+    #[schemars(extend("$ref" = "#/components/schemas/NewSubscriptionExtension"))]
+    tidegate: Option<Value>,
+}
+
+fn optional_filter_schemas() -> Value {
+    json!([component("NewSubscriptionFilter"), {"type": "null"}])
+}
+
 pub(crate) fn routes() -> Vec<HttpRoute<Arc<App>>> {
-    vec![route("/tidegate/v1/subscriptions/{id}", "PUT", routing::put(update))]
+    vec![
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}")
+            .parameter(|| Parameter::shared("id"))
+            .put(update, describe_update),
+    ]
 }
 
 /// GET `/notification2`: returns the API's links.
 pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let base_url = &caller.base_url;
-    let body = serde_json::json!({
+    let body = json!({
         "self": format!("{base_url}/notification2"),
         "notificationSubscriptions": {"self": format!("{base_url}{PATH}"), "subscriptions": null},
         "notificationSubscriptionsBySource": format!("{base_url}{PATH}?source={{source}}"),
@@ -60,8 +100,27 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(response.respond(&headers, || render(&app, &caller, &subscription, &extension).into_bytes()))
 }
 
-/// PUT `/tidegate/v1/subscriptions/{id}`: replaces a subscription's filter, `fragmentsToCopy` and `tidegate`.
-pub(crate) async fn update(
+fn describe_update() -> Operation {
+    let discard_state = Parameter::query(
+        "discardState",
+        "Delete the state of the processors that the update removes, including open windows.",
+    )
+    .schema(json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false}));
+    Operation::new("Notifications 2.0", "Update a subscription in place")
+        .description(
+            "Replaces the filter, `fragmentsToCopy` and `tidegate`. Each message is handled by either the old or the \
+             new settings, and held messages are retried. Returns 409 if the update removes a processor that has \
+             state, or changes or moves a plugin that has a canary.",
+        )
+        .role(ROLE)
+        .parameter(discard_state)
+        .body(schema::<SubscriptionUpdate>())
+        .response(200, "The updated subscription.", component("Subscription"))
+        .vendor_type("subscription")
+        .errors(&[404, 409, 507])
+}
+
+async fn update(
     State(app): AppState,
     caller: Caller,
     PathParams(id): PathParams<String>,

@@ -1,11 +1,13 @@
 //! The host side of a guest: the log, time zones, and access to devices and to the bodies of the current batch.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::message::{Message, SourceId, Tenant};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_base::telemetry::LogThrottle;
@@ -119,12 +121,14 @@ impl<M> CallBatch<M> {
 }
 
 /// A line that a guest logged.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct LogLine {
-    /// `debug`, `info`, `warn` or `error`.
-    pub(crate) level: &'static str,
+    /// The severity.
+    #[schemars(extend("enum" = ["debug", "info", "warn", "error"]))]
+    pub level: Cow<'static, str>,
     /// The text, truncated.
-    pub(crate) text: Box<str>,
+    pub text: Box<str>,
 }
 
 /// The data of a wasmtime store.
@@ -235,7 +239,7 @@ impl log::Host for HostState {
                 log::Level::Warn => "warn",
                 log::Level::Error => "error",
             };
-            self.log_lines.push(LogLine { level, text: text.into() });
+            self.log_lines.push(LogLine { level: level.into(), text: text.into() });
         }
         let Some(suppressed) = self.log_throttle.try_pass(Instant::now()) else {
             return Ok(());

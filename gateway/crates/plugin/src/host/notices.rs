@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use wasmtime::Result;
 
 use super::functions::{HostState, truncate};
@@ -14,7 +15,7 @@ const MAX_REPORTED: usize = 16;
 const MAX_EXPECTED: usize = u64::BITS as usize;
 
 /// Something that a user should know about a decoder's settings or messages, and that is not a fault.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Notice {
     /// Identifies the notice. An input keeps one notice per subject.
     pub subject: Box<str>,

@@ -7,6 +7,8 @@ use std::sync::{Arc, Weak};
 
 use metrics::Histogram;
 use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::LogThrottle;
 use wasmtime::component::{Component, HasSelf, InstancePre, Linker};
@@ -28,13 +30,16 @@ use crate::sandbox::bindings::transform::{Transform, TransformPre};
 use crate::sandbox::guest::Guest;
 
 /// The kind of a plugin, which is its world in `wit/plugin.wit`.
-#[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "PluginWorld")]
 pub enum World {
     /// Decides which messages pass.
     Filter,
     /// Rewrites message bodies.
     Transform,
     /// Sets the headers of notifications.
+    #[schemars(description = "Supplies the headers or metadata that are sent with messages.")]
     Metadata,
     /// Turns the raw messages of an input into objects.
     Decoder,

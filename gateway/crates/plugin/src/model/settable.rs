@@ -1,5 +1,6 @@
 //! What a decoder declares about commands. See `commands` in `wit/plugin.wit`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::text::shorten;
 
@@ -87,24 +88,27 @@ pub(crate) struct CommandSupport {
 }
 
 /// What one device can set.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(inline)]
 pub struct SettableDeclaration {
     /// The external id of the device. Only its length has been validated.
     pub external_id: String,
     /// The type of that id, unless it is the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external_id_type: Option<String>,
-    /// `None` stands for the decoder's defaults.
+    /// The values that can be set. Absent for the decoder's defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<serde_json::Map<String, serde_json::Value>>>")]
     pub values: Option<Vec<Settable>>,
     /// What the decoder needs in order to address the device.
     pub context: String,
 }
 
 /// The result of a command, as a decoder has found it in a message.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(inline)]
 pub struct CommandAcknowledgement {
     /// The external id of the device. Only its length has been validated.
     pub external_id: String,

@@ -1,13 +1,16 @@
 //! Finds the position in a script that an error of the script runner refers to.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// A position in a script as its author wrote it. Both numbers start at 1.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct ScriptPosition {
     /// The number of a line in the script.
+    #[schemars(range(min = 1))]
     pub(crate) line: usize,
     /// The column. It is 1 if the JavaScript engine does not know it.
+    #[schemars(range(min = 1))]
     pub(crate) column: usize,
 }
 

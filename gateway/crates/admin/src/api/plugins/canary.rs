@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
@@ -27,13 +26,16 @@ use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, Plugin
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
+
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::canary_response::CanaryView;
-use super::input_canary;
+use super::canary_json::{Canary, CanaryView, NewCanary};
+use super::{TAG, input_canary};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
@@ -41,17 +43,28 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route(
-            "/tidegate/v1/subscriptions/{id}/canary",
-            "GET, PUT, DELETE",
-            routing::get(get).put(update).delete(delete),
-        ),
-        route("/tidegate/v1/subscriptions/{id}/canary/promote", "POST", routing::post(promote)),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary")
+            .parameter(|| Parameter::shared("id"))
+            .get(get, describe_get)
+            .put(update, describe_update)
+            .delete(delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/canary/promote")
+            .parameter(|| Parameter::shared("id"))
+            .post(promote, describe_promote),
     ]
 }
 
-/// GET: returns the canary and its comparison with the current version, or the last rollback.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get a subscription's canary and its comparison with the active version")
+        .description(
+            "Returns 404 if the subscription has no canary, unless the gateway rolled the last one back automatically.",
+        )
+        .role(ROLE)
+        .response(200, "The canary and its comparison, or the outcome of the last canary.", schema::<Canary>())
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -63,8 +76,19 @@ pub(crate) async fn get(
     Ok(canary_response(&app, &caller, &route, None))
 }
 
-/// PUT: starts a canary, replacing any existing one.
-pub(crate) async fn update(
+fn describe_update() -> Operation {
+    Operation::new(TAG, "Start a canary: use another plugin version for a share of the sources")
+        .description(
+            "Replaces any existing canary of the subscription. The active version also processes the canary's \
+             messages, so that the results can be compared.",
+        )
+        .role(ROLE)
+        .body(schema::<NewCanary>())
+        .response(200, "The new canary. `replaced` describes the previous canary.", schema::<Canary>())
+        .errors(&[404, 409, 507])
+}
+
+async fn update(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -98,8 +122,14 @@ pub(crate) async fn update(
     Ok(canary_response(&app, &caller, &route, old_route.extension.canary.as_ref()))
 }
 
-/// DELETE: ends the canary and returns all sources to the current version.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Roll back a subscription's canary")
+        .role(ROLE)
+        .empty_response(204, "All sources use the active version again.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -113,8 +143,18 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// POST: makes the canary the current version. Messages held by the old version are evaluated again.
-pub(crate) async fn promote(
+fn describe_promote() -> Operation {
+    Operation::new(TAG, "Promote the canary to the active version for all sources")
+        .description(
+            "The switch happens between two messages. Messages on which the subscription's plugins failed earlier are \
+             processed again.",
+        )
+        .role(ROLE)
+        .empty_response(204, "The subscription now uses the new version.")
+        .errors(&[404, 507])
+}
+
+async fn promote(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -219,5 +259,5 @@ fn canary_response(
         replaced,
         rolled_back: route.extension.rolled_back.as_ref(),
     };
-    view.render(app.clock.now_ms())
+    ok(&view.render(app.clock.now_ms()))
 }

@@ -3,18 +3,19 @@
 //! The console composes a trace from the `explain` routes, so roles apply to each step, and there is no second dry run
 //! that could diverge from the engine.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
-use axum::routing;
+use axum::response::Response;
 use bytes::Bytes;
-use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Message;
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
@@ -29,76 +30,137 @@ use tidegate_engine::subscription_extension::OnFault;
 use tidegate_plugin::{PluginFault, Verdict, World};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
+use super::fresh_instance::{ExplainedStep, FreshInstance, initial_states, with_state};
 use super::sample_validation::{self, ValidationFailure};
-use super::samples;
-use super::samples::{EmittedMessage, MessageMeta, RenderedBody};
+use super::samples::{MessageSample, SampleMeta};
 use super::trial::{acquire_permit, reached_limit};
-use crate::api::topics;
+use super::trial_outcome::{EmittedMessage, RenderedBody};
+use super::{TAG, samples};
+use crate::api::topics::{self, TopicWithConsumers};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-/// The response body.
-#[derive(Serialize)]
+/// The trace of a message through a subscription.
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct Explanation<'a> {
-    message: MessageMeta<'a>,
-    /// Whether the message was validated like a POST to its API.
-    validated: bool,
+pub struct Explanation {
+    /// The message that was traced.
+    pub message: SampleMeta,
+    /// Whether the message was validated in the same way as a POST to its API.
+    #[serde(default)]
+    pub validated: bool,
+    /// The error that the API would return. Present if the outcome is `refused`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    refusal: Option<ValidationFailure>,
-    index: SubscriptionMatch,
-    /// The result of each plugin that the message reached, in execution order. After a processor, each plugin has a
-    /// step for every emitted message.
-    steps: Vec<PluginStep>,
-    /// Always `fresh`: the plugins ran on new instances that have seen no other message.
+    pub refusal: Option<ValidationFailure>,
+    /// Whether the subscription selects the message.
+    pub index: SubscriptionMatch,
+    /// The result of each plugin that the message reached, in order. After a processor, each plugin has a step for
+    /// every emitted message.
+    pub steps: Vec<ExplainedStep>,
+    /// The plugins ran in fresh instances that had processed no other messages.
+    #[serde(skip_deserializing)]
+    #[schemars(extend("const" = "fresh"))]
     instances: &'static str,
+    #[serde(skip_deserializing)]
     on_fault: OnFault,
-    outcome: &'static str,
-    /// The body that is forwarded, if there is exactly one.
-    #[serde(flatten)]
-    content: RenderedBody,
-    /// All forwarded messages, if the subscription has processors.
+    /// What would happen to the message.
+    pub outcome: OpenEnum<MessageOutcome>,
+    /// The forwarded body, if there is exactly one and it is JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
-    forwarded: Option<Vec<EmittedMessage>>,
-    /// The forwarded frames, one for each message and entry of `index.types`.
-    frames: Vec<FramePreview>,
-    /// Whether the topic has a consumer, and so would store the message.
-    wanted: bool,
-    /// Whether the message would queue behind a held message from the same source.
-    waits: bool,
-    /// Whether the frames fit into the topic's quota.
-    fits: bool,
-    topic: Value,
+    #[schemars(with = "Option<Value>")]
+    pub body: Option<Box<RawValue>>,
+    /// The forwarded body, if it is text other than JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// The forwarded body in Base64, if it is binary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base64: Option<String>,
+    /// All forwarded messages. Present if the subscription has processors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forwarded: Option<Vec<EmittedMessage>>,
+    /// One frame for each forwarded message and entry in `index.types`.
+    pub frames: Vec<FramePreview>,
+    /// Whether the topic has a consumer for which messages are kept.
+    pub wanted: bool,
+    /// Whether the message would wait, unprocessed, behind a held message from the same source.
+    pub waits: bool,
+    /// Whether the frames fit within the topic's quota.
+    pub fits: bool,
+    /// The subscription's topic.
+    pub topic: TopicWithConsumers,
+}
+
+/// What would happen to a message.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum MessageOutcome {
+    /// The subscription does not select it.
+    NotSelected,
+    /// A filter drops it, or a plugin fails on it and `onFault` is `drop`.
+    Dropped,
+    /// A processor emits nothing for now.
+    Consumed,
+    /// A plugin fails on it, and it is kept for a retry.
+    Held,
+    /// It reaches the topic.
+    Forwarded,
+    /// The request is rejected with 413, because the original message is too large.
+    TooLarge,
+    /// Its API refuses it.
+    Refused,
 }
 
 /// The result of matching the message against the subscription index.
-#[derive(Serialize)]
-struct SubscriptionMatch {
-    /// The notification types under which the message matches. Empty if it does not match.
-    types: Vec<&'static str>,
-    /// The reason why it does not match.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SubscriptionMatch {
+    /// The API types under which the subscription selects the message, as they appear in line 2 of its frame.
+    pub types: Vec<Cow<'static, str>>,
+    /// Why the subscription does not select the message.
     #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<String>,
+    pub reason: Option<String>,
 }
 
-/// A frame's headers, without the acknowledgement id and message id.
-#[derive(Serialize)]
-struct FramePreview {
-    headers: Vec<String>,
-    /// The size of the whole frame.
-    bytes: usize,
+/// A frame that a consumer would receive.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct FramePreview {
+    /// The frame's header lines, excluding the acknowledgement ID and the message ID.
+    pub headers: Vec<String>,
+    /// The size of the whole frame, including all header lines and the body.
+    pub bytes: usize,
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/subscriptions/{id}/explain", "POST", routing::post(explain)).stateless()]
+    vec![
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/explain")
+            .parameter(|| Parameter::shared("id"))
+            .post(explain, describe_explain)
+            .stateless(),
+    ]
 }
 
-/// POST: explains one message, given in the format of plugin samples.
-pub(crate) async fn explain(
+fn describe_explain() -> Operation {
+    Operation::new(TAG, "Trace a message through a subscription")
+        .description(
+            "Reports what would happen to the message, without sending it. Plugins run in fresh instances that have \
+             processed no other messages.",
+        )
+        .role(Role::Notification2Admin)
+        .parameter(with_state())
+        .body(schema::<MessageSample>())
+        .response(200, "The trace of the message.", schema::<Explanation>())
+        .errors(&[404])
+}
+
+async fn explain(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -122,7 +184,7 @@ pub(crate) async fn explain(
     let mut dry_run = DryRun::new(&app, &route, &states);
     let mut forwarded = Vec::new();
     if refusal.is_some() {
-        dry_run.outcome = "refused";
+        dry_run.outcome = MessageOutcome::Refused;
     } else if !index.types.is_empty() {
         forwarded = dry_run.run_plugins(&message).await?;
     }
@@ -130,24 +192,27 @@ pub(crate) async fn explain(
         forwarded.iter().flat_map(|traced| index.types.iter().map(move |kind| traced.encode(kind))).collect();
     let frames: Vec<_> = encoded_frames.iter().map(|frame| FramePreview::from_stored(frame)).collect();
     if frames.iter().any(|frame| frame.bytes > app.config.limits.frame_bytes) {
-        dry_run.outcome = "too-large";
+        dry_run.outcome = MessageOutcome::TooLarge;
     }
     let policy = app.topics.policy(&route.topic);
     let used_bytes = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
     let added_bytes: usize = encoded_frames.iter().map(Bytes::len).sum();
+    let RenderedBody { body, text, base64 } = match &forwarded[..] {
+        [only] => RenderedBody::from_bytes(&only.message.body),
+        _ => RenderedBody::default(),
+    };
     let explanation = Explanation {
-        message: MessageMeta::from_message(&message),
+        message: SampleMeta::from_message(&message),
         validated: request_body.is_some(),
         refusal,
         index,
         steps: dry_run.steps,
         instances: "fresh",
         on_fault: route.extension.on_fault.unwrap_or_default(),
-        outcome: dry_run.outcome,
-        content: match &forwarded[..] {
-            [only] => RenderedBody::from_bytes(&only.message.body),
-            _ => RenderedBody::default(),
-        },
+        outcome: dry_run.outcome.into(),
+        body,
+        text,
+        base64,
         forwarded: route
             .has_processors()
             .then(|| forwarded.iter().map(|traced| EmittedMessage::new(&traced.message)).collect()),
@@ -157,8 +222,7 @@ pub(crate) async fn explain(
         fits: route.topic.non_persistent || used_bytes + added_bytes as u64 <= policy.quota_bytes,
         topic: topics::render_with_consumers(&app, &caller, &route.topic),
     };
-    let explanation = serde_json::to_vec(&explanation).expect("invariant: an explanation serializes");
-    Ok(([(CONTENT_TYPE, "application/json")], explanation).into_response())
+    Ok(ok(&explanation))
 }
 
 /// Matches the message against the subscription, and explains a mismatch.
@@ -172,7 +236,7 @@ fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -
     let ancestors = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
     let Ok(matching) =
         app.subscription_index.matching(message, |_, _| false, |_| true, || Ok::<_, Infallible>(ancestors.clone()));
-    let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| kind).collect();
+    let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| Cow::from(kind)).collect();
     Ok(SubscriptionMatch { types, reason: subscription.mismatch_reason(message, &ancestors) })
 }
 
@@ -199,8 +263,8 @@ struct DryRun<'a> {
     app: &'a AdminState,
     route: &'a SubscriptionRoute,
     states: &'a StateTable,
-    steps: Vec<PluginStep>,
-    outcome: &'static str,
+    steps: Vec<ExplainedStep>,
+    outcome: MessageOutcome,
     started: Instant,
     /// The size of `steps` in the response.
     bytes: usize,
@@ -208,7 +272,15 @@ struct DryRun<'a> {
 
 impl<'a> DryRun<'a> {
     fn new(app: &'a AdminState, route: &'a SubscriptionRoute, states: &'a StateTable) -> Self {
-        Self { app, route, states, steps: Vec::new(), outcome: "not-selected", started: Instant::now(), bytes: 0 }
+        Self {
+            app,
+            route,
+            states,
+            steps: Vec::new(),
+            outcome: MessageOutcome::NotSelected,
+            started: Instant::now(),
+            bytes: 0,
+        }
     }
 
     /// Runs the plugins in order, until no message is left. Returns the messages that are forwarded.
@@ -226,7 +298,7 @@ impl<'a> DryRun<'a> {
                 }
             }
         }
-        self.outcome = "forwarded";
+        self.outcome = MessageOutcome::Forwarded;
         Ok(messages)
     }
 
@@ -255,20 +327,20 @@ impl<'a> DryRun<'a> {
             };
             match result {
                 Ok(Verdict::Pass) => results.push(traced),
-                Ok(Verdict::Drop) => self.outcome = "dropped",
+                Ok(Verdict::Drop) => self.outcome = MessageOutcome::Dropped,
                 Ok(Verdict::Body(body)) => {
                     results.push(traced.replaced_by(Arc::new(Message { body, ..(*traced.message).clone() })));
                 }
                 Ok(Verdict::Results(outcome)) => {
-                    self.outcome = "consumed";
+                    self.outcome = MessageOutcome::Consumed;
                     results.extend(outcome.messages.iter().map(|message| traced.replaced_by(message.clone())));
                 }
                 Err(fault) => match self.route.on_fault(&fault) {
                     OnFault::Pass => results.push(traced),
-                    OnFault::Drop => self.outcome = "dropped",
+                    OnFault::Drop => self.outcome = MessageOutcome::Dropped,
                     OnFault::Hold => {
                         // The original is held, so none of its results is forwarded.
-                        self.outcome = "held";
+                        self.outcome = MessageOutcome::Held;
                         return Ok(Vec::new());
                     }
                 },

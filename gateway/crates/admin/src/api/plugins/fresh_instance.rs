@@ -4,7 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Uri;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::json;
+use serde_json::value::RawValue;
 use tidegate_base::message::{Message, SourceId};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
@@ -12,31 +16,65 @@ use tidegate_engine::plugin_state::StateTable;
 use tidegate_plugin::{
     PluginError, PluginFault, PluginInstance, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
 };
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_server::http::openapi::Parameter;
 use tidegate_server::http::request::query;
 
-use super::samples::TrialOutcome;
+use super::all_of;
+use super::trial_outcome::TrialOutcome;
 use crate::AdminState;
 
 /// One call of a plugin, as an explanation shows it.
-#[derive(Serialize)]
-pub(super) struct PluginStep {
-    plugin: String,
-    /// Absent for built-in plugins.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u32>,
-    world: &'static str,
-    /// The plugin's settings, included only if it dropped the message.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    settings: Option<String>,
-    /// Whether this step ran the canary instead of the active version.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    canary: bool,
+#[derive(Serialize, JsonSchema)]
+pub struct ExplainedStep {
+    /// The plugin that was called.
     #[serde(flatten)]
-    pub(super) outcome: TrialOutcome,
+    pub called: CalledPlugin,
+    /// What it did.
+    #[serde(flatten)]
+    #[schemars(schema_with = "all_of::<TrialOutcome>")]
+    pub outcome: TrialOutcome,
+}
+
+/// Reads each part from the text, since serde cannot read the `RawValue` bodies of a flattened field.
+impl<'de> Deserialize<'de> for ExplainedStep {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = Box::<RawValue>::deserialize(deserializer)?;
+        let called = serde_json::from_str(text.get()).map_err(D::Error::custom)?;
+        let outcome = serde_json::from_str(text.get()).map_err(D::Error::custom)?;
+        Ok(Self { called, outcome })
+    }
+}
+
+/// The plugin of an [`ExplainedStep`].
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct CalledPlugin {
+    /// The plugin's name.
+    pub plugin: String,
+    /// The plugin version. Absent for a built-in plugin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub version: Option<u32>,
+    /// The kind of plugin.
+    pub world: OpenEnum<World>,
+    /// The plugin's settings, present if the plugin dropped the message. They are JSON text, or the filter expression
+    /// for `type-filter`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<String>,
+    /// Present if this source uses the canary. If the canary fails, the next step shows the active version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub canary: bool,
 }
 
 /// A call as it is shown, and its result.
-pub(super) type ExplainedCall = (PluginStep, Result<Verdict, PluginFault>);
+pub(super) type ExplainedCall = (ExplainedStep, Result<Verdict, PluginFault>);
+
+/// Describes the parameter that [`initial_states`] reads.
+pub(super) fn with_state() -> Parameter {
+    let description = "Start decoders and processors with a copy of their stored state, instead of empty state.";
+    Parameter::query("withState", description).schema(json!({"type": "boolean"}))
+}
 
 /// The states with which the plugins of an input or subscription start: the stored ones with `withState`, or none.
 pub(super) async fn initial_states(app: &AdminState, uri: &Uri, owner: u64) -> Result<StateTable, ApiError> {
@@ -123,14 +161,14 @@ impl<'a> FreshInstance<'a> {
             Err(error) => return Err(error.into()),
         };
         let (id, world) = (self.instance.plugin().id(), self.instance.plugin().world());
-        let step = PluginStep {
+        let called = CalledPlugin {
             plugin: id.name.to_string(),
             version: id.tenant.as_ref().map(|_| id.version),
-            world: world.name(),
+            world: world.into(),
             settings: matches!(trial.outcome, Ok(Verdict::Drop)).then(|| self.instance.settings().to_owned()),
             canary: self.is_canary,
-            outcome: TrialOutcome::from_trial(&trial, world),
         };
+        let step = ExplainedStep { called, outcome: TrialOutcome::from_trial(&trial, world) };
         Ok((step, trial.outcome))
     }
 }

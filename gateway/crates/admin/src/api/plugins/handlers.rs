@@ -1,68 +1,103 @@
 //! Handlers for `/tidegate/v1/plugins`: a tenant's uploaded components and scripts, and the built-in plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ptr;
-use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
-use serde_json::{Value, json};
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
-use tidegate_core::fields::parse_id;
-use tidegate_core::paging::{PageRequest, render_json_page};
+use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
-use tidegate_core::subscriptions::errors::not_found;
 use tidegate_engine::pipeline::ReleaseSummary;
 use tidegate_engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, UploadResult};
-use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_plugin::{
-    LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins,
-};
+use tidegate_plugin::{LastFault, PluginId, PluginInstance, World, built_ins};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::{created, ok};
+use tidegate_server::http::json_response::{created_at, ok, to_json};
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{BodyLimit, PathParams, parameter, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use crate::api::support::pagination::paginate;
+use super::plugin_json::{
+    NAME_PATTERN, PluginQuarantine, PluginRelease, PluginSummary, RemainingFault, VersionSummary,
+};
+use super::{PLUGINS_PATH, TAG};
+use crate::api::support::pagination::{page_body, paginate};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-const PATH: &str = "/tidegate/v1/plugins";
 /// How many users of each kind the "in use" error lists.
 const MAX_LISTED_USERS: usize = 10;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
+    let plugin = |suffix: &str| AdminRoute::new(format!("{PLUGINS_PATH}/{{name}}{suffix}")).parameter(plugin_name);
+    let version = |suffix: &str| plugin(&format!("/versions/{{version}}{suffix}")).parameter(plugin_version);
     vec![
-        route("/tidegate/v1/plugins", "GET, POST", routing::get(list).post(upload)),
-        route("/tidegate/v1/plugins/{name}", "GET, DELETE", routing::get(get).delete(delete)),
-        route("/tidegate/v1/plugins/{name}/release", "POST", routing::post(release)),
-        route(
-            "/tidegate/v1/plugins/{name}/versions/{version}",
-            "GET, DELETE",
-            routing::get(get_version).delete(delete_version),
-        ),
-        route("/tidegate/v1/plugins/{name}/versions/{version}/wasm", "GET", routing::get(download)),
-        route("/tidegate/v1/plugins/{name}/versions/{version}/release", "POST", routing::post(release_version)),
-        route("/tidegate/v1/subscriptions/{id}/usage", "GET", routing::get(get_subscription_usage)),
+        HttpRoute::new(PLUGINS_PATH).get(list, describe_list).post(upload, describe_upload),
+        plugin("").get(get, describe_get).delete(delete, describe_delete),
+        plugin("/release").post(release, describe_release),
+        version("").get(get_version, describe_get_version).delete(delete_version, describe_delete_version),
+        version("/wasm").get(download, describe_download),
+        version("/release").post(release_version, describe_release_version),
     ]
 }
 
-/// POST: uploads a component or script as the next version of the plugin `name`, even if it is identical to the
-/// previous one. The `settings` parameter is tested against it, and `world` gives a script's role.
-pub(crate) async fn upload(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) fn plugin_name() -> Parameter {
+    Parameter::path("name", "The plugin name.").schema(json!({"type": "string", "minLength": 1}))
+}
+
+fn plugin_version() -> Parameter {
+    Parameter::path("version", "A version number, or `latest` for the newest version.")
+        .schema(json!({"type": "string", "minLength": 1}))
+}
+
+/// An operation with the roles of [`require_source_access`].
+fn source_operation(summary: &str) -> Operation {
+    Operation::new(TAG, summary)
+        .roles(&[Role::TidegatePluginAdmin, Role::Notification2Admin, Role::TidegateInputAdmin])
+        .role(Role::TidegateRuleAdmin)
+}
+
+/// An operation with the roles of [`require_read_access`].
+fn read_operation(summary: &str) -> Operation {
+    source_operation(summary).role(Role::TidegateConfigRead)
+}
+
+fn describe_upload() -> Operation {
+    let name = "The plugin name. All versions of a plugin must implement the same world. The names of built-in \
+                filters, transforms and metadata plugins are reserved.";
+    let world = "The world that a script implements. A component declares its own world.";
+    let worlds = ["filter", "transform", "decoder", "processor", "rule", "driver"];
+    let settings = "Settings, as JSON text, that the plugin must accept. Without this parameter, the gateway tries an \
+                    empty object. If the plugin rejects the empty object, the upload still succeeds and `configure` \
+                    in the response shows the error.";
+    let component = "A WebAssembly component that implements a world in `wit/plugin.wit`, at most \
+                     `plugins.max_bytes` bytes.";
+    let script = "The source code of a JavaScript function.";
+    Operation::new(TAG, "Upload a plugin")
+        .description(
+            "Creates the next version of the plugin `name`, even if the upload is identical to the previous version. \
+             Versions are immutable, and the number of a deleted version is never reused. The gateway compiles, links \
+             and configures the plugin before storing it. Problems that the plugin's author must fix return 422.",
+        )
+        .role(Role::TidegatePluginAdmin)
+        .parameter(Parameter::query("name", name).required().schema(json!({"type": "string", "pattern": NAME_PATTERN})))
+        .parameter(Parameter::query("world", world).schema(json!({"enum": worlds})))
+        .parameter(Parameter::query("settings", settings).schema(json!({"type": "string", "minLength": 1})))
+        .body_as("application/wasm", json!({"type": "string", "format": "binary", "description": component}))
+        .body_as("text/javascript", json!({"type": "string", "description": script}))
+        .response(201, "The new version was stored.", schema::<VersionSummary>())
+        .location_header()
+        .errors(&[507])
+}
+
+async fn upload(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let principal = caller.require(Role::TidegatePluginAdmin)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let language = language_from_headers(&headers)?;
@@ -78,15 +113,18 @@ pub(crate) async fn upload(
     let upload = PluginUpload { name, language, world, settings, author, is_by_operator, body };
     let UploadResult { version, settings_error } =
         app.registry.upload(&principal.tenant, upload, app.clock.now_ms()).await?;
-    let mut body = render_version(&app, &caller, &version);
-    if let Some(text) = settings_error {
-        body["configure"] = String::from(text).into();
-    }
-    Ok(created(&body))
+    let mut summary = VersionSummary::new(&app, &caller, &version);
+    summary.configure = settings_error.map(String::from);
+    Ok(created_at(&summary.link, &summary))
 }
 
-/// GET: lists a page of plugins with their versions, sorted by name.
-pub(crate) async fn list(
+fn describe_list() -> Operation {
+    read_operation("List the tenant's plugins and the built-in plugins, sorted by name")
+        .page("A page of plugins.", "PluginPage", "plugins", schema::<PluginSummary>())
+        .vendor_type("plugincollection")
+}
+
+async fn list(
     State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
@@ -96,19 +134,25 @@ pub(crate) async fn list(
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let uploaded = app.registry.list(tenant).await?;
-    let mut plugins: Vec<Value> =
-        uploaded.iter().map(|(name, versions)| render(&app, &caller, name, versions)).collect();
+    let mut plugins: Vec<_> =
+        uploaded.values().filter_map(|versions| PluginSummary::uploaded(&app, &caller, versions)).collect();
     // An uploaded plugin hides a built-in one of the same name, which may have been added after the upload.
-    plugins.extend(built_ins().filter(|(name, _)| !uploaded.contains_key(*name)).map(render_built_in(&app, &caller)));
-    plugins.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    let total = plugins.len() as u64;
-    let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "plugins", page, paginate(plugins, page).collect(), total);
+    let visible_built_ins = built_ins().filter(|(name, _)| !uploaded.contains_key(*name));
+    plugins.extend(visible_built_ins.map(|(name, world)| PluginSummary::built_in(&app, &caller, name, world)));
+    plugins.sort_by(|a, b| a.name.cmp(&b.name));
+    let url = format!("{}{PLUGINS_PATH}", caller.base_url);
+    let body = page_body(&url, &query, "plugins", page, plugins.len(), paginate(plugins, page));
     Ok(read_response(&headers, "plugincollection", body))
 }
 
-/// GET: returns one plugin with its versions.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    read_operation("Get a plugin with its versions")
+        .response(200, "The plugin.", schema::<PluginSummary>())
+        .vendor_type("plugin")
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -116,28 +160,41 @@ pub(crate) async fn get(
 ) -> Result<Response, ApiError> {
     let tenant = require_read_access(&caller)?;
     let versions = app.registry.versions_of(tenant, &name).await?;
-    let body = if versions.is_empty() {
-        built_ins().find(|(built_in_name, _)| *built_in_name == name).map(render_built_in(&app, &caller))
-    } else {
-        Some(render(&app, &caller, &name, &versions))
-    };
-    let body = body.ok_or(RegistryError::Missing { name, version: None })?;
-    Ok(read_response(&headers, "plugin", body.to_string().into_bytes()))
+    let plugin = PluginSummary::uploaded(&app, &caller, &versions).or_else(|| {
+        let (name, world) = built_ins().find(|(built_in_name, _)| *built_in_name == name)?;
+        Some(PluginSummary::built_in(&app, &caller, name, world))
+    });
+    let plugin = plugin.ok_or(RegistryError::Missing { name, version: None })?;
+    Ok(read_response(&headers, "plugin", to_json(&plugin)))
 }
 
-/// GET: returns one version.
-pub(crate) async fn get_version(
+fn describe_get_version() -> Operation {
+    read_operation("Get a plugin version")
+        .response(200, "The version.", schema::<VersionSummary>())
+        .vendor_type("pluginversion")
+        .errors(&[404])
+}
+
+async fn get_version(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let version = find_version(&app, require_read_access(&caller)?, names).await?;
-    Ok(read_response(&headers, "pluginversion", render_version(&app, &caller, &version).to_string().into_bytes()))
+    Ok(read_response(&headers, "pluginversion", to_json(&VersionSummary::new(&app, &caller, &version))))
 }
 
-/// GET: downloads the component or script as it was uploaded.
-pub(crate) async fn download(
+fn describe_download() -> Operation {
+    source_operation("Download a plugin version")
+        .description("Returns the uploaded file, byte for byte.")
+        .empty_response(200, "The WebAssembly component or the script.")
+        .content("application/wasm", json!({}))
+        .content("text/javascript", json!({"type": "string"}))
+        .errors(&[404])
+}
+
+async fn download(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
@@ -148,8 +205,14 @@ pub(crate) async fn download(
     Ok(([(CONTENT_TYPE, version.language.media_type())], body).into_response())
 }
 
-/// DELETE: removes a plugin with all its versions.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a plugin")
+        .role(Role::TidegatePluginAdmin)
+        .empty_response(204, "The plugin and all its versions were deleted.")
+        .errors(&[404, 409, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -164,8 +227,14 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// DELETE: removes one version.
-pub(crate) async fn delete_version(
+fn describe_delete_version() -> Operation {
+    Operation::new(TAG, "Delete a plugin version")
+        .role(Role::TidegatePluginAdmin)
+        .empty_response(204, "The version was deleted. Its number is never reused.")
+        .errors(&[404, 409, 507])
+}
+
+async fn delete_version(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
@@ -177,8 +246,19 @@ pub(crate) async fn delete_version(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// POST: releases all versions of the plugin from quarantine and evaluates their held messages again.
-pub(crate) async fn release(
+fn describe_release() -> Operation {
+    Operation::new(TAG, "Release a plugin from quarantine")
+        .description(
+            "Releases all versions of the plugin, or a built-in plugin, in this tenant. Held messages of the \
+             subscriptions and inputs that use the plugin are processed again, in order. The response is sent once \
+             every held message has been processed or the remaining ones have failed again.",
+        )
+        .role(Role::TidegatePluginAdmin)
+        .response(200, "The outcome for the held messages.", schema::<PluginRelease>())
+        .errors(&[404, 507])
+}
+
+async fn release(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -196,8 +276,15 @@ pub(crate) async fn release(
     lift_quarantine(&app, tenant, &plugins).await
 }
 
-/// POST: releases one version from quarantine and evaluates its held messages again.
-pub(crate) async fn release_version(
+fn describe_release_version() -> Operation {
+    Operation::new(TAG, "Release a plugin version from quarantine")
+        .description("Works like releasing the whole plugin, but for one version.")
+        .role(Role::TidegatePluginAdmin)
+        .response(200, "The outcome for the held messages.", schema::<PluginRelease>())
+        .errors(&[404, 507])
+}
+
+async fn release_version(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
@@ -229,21 +316,18 @@ async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]
         held += outcome.held as u64;
         faults.extend(last_fault([&input.active().decoder]).filter(|_| outcome.held > 0));
     }
-    let mut body = json!({
-        "lifted": lifted > 0,
-        "subscriptions": subscriptions,
-        "inputs": inputs.len(),
-        "passed": passed,
-        "dropped": dropped,
-        "held": held,
-    });
-    if let Some((plugin, fault)) = faults.into_iter().max_by_key(|(_, fault)| fault.time_ms) {
-        body["lastFault"] = add_plugin_id(&plugin, render_fault(&fault));
-    }
-    if let Some(quarantined) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
-        body["quarantine"] = render_quarantine(&quarantined);
-    }
-    Ok(ok(&body))
+    let latest_fault = faults.into_iter().max_by_key(|(_, fault)| fault.time_ms);
+    let quarantine = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin));
+    Ok(ok(&PluginRelease {
+        lifted: lifted > 0,
+        subscriptions,
+        inputs: inputs.len(),
+        passed,
+        dropped,
+        held,
+        last_fault: latest_fault.map(|(plugin, fault)| RemainingFault::new(&plugin, fault)),
+        quarantine: quarantine.map(PluginQuarantine::from),
+    }))
 }
 
 /// Returns the most recent fault of any of these plugins.
@@ -252,38 +336,6 @@ fn last_fault<'a>(instances: impl IntoIterator<Item = &'a PluginInstance>) -> Op
         .into_iter()
         .filter_map(|instance| Some((instance.plugin().id().clone(), instance.subscription_usage().last_fault?)));
     faults.max_by_key(|(_, fault)| fault.time_ms)
-}
-
-/// GET: returns the usage statistics of a subscription's plugins, in execution order, and of its canary.
-pub(crate) async fn get_subscription_usage(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(id): PathParams<String>,
-) -> Result<Response, ApiError> {
-    let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin, Role::TidegateConfigRead])?;
-    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
-    let type_filter = route.filters[..route.implicit_filters].first();
-    let render_instance = |instance: &PluginInstance| {
-        let mut usage = instance.subscription_usage();
-        if type_filter.is_some_and(|filter| ptr::eq(filter, instance)) {
-            let dropped = app.subscription_index.dropped_count(tenant, route.id);
-            usage.messages += dropped;
-            usage.dropped += dropped;
-        }
-        let mut rendered = add_plugin_id(instance.plugin().id(), render_usage(&usage));
-        rendered["world"] = instance.plugin().world().name().into();
-        rendered
-    };
-    let mut body = json!({
-        "self": format!("{}/tidegate/v1/subscriptions/{id}/usage", caller.base_url),
-        "heldMessages": app.topics.held_statistics(&route.topic, route.id).messages,
-        "plugins": route.filters.iter().chain(&route.transforms).map(render_instance).collect::<Vec<_>>(),
-    });
-    if let (Some(active), Some(canary)) = (&route.canary, &route.extension.canary) {
-        body["canary"] = render_instance(&active.instance);
-        body["canary"]["place"] = String::from(canary.place).into();
-    }
-    Ok(ok(&body))
 }
 
 /// Returns the caller's tenant if the caller may list plugins.
@@ -296,7 +348,7 @@ fn require_source_access(caller: &Caller) -> Result<&Tenant, ApiError> {
     require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin])
 }
 
-fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
+pub(super) fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
     let principal = &caller.principal;
     if !roles.iter().any(|role| principal.allows(*role)) {
         principal.require(Role::TidegatePluginAdmin)?;
@@ -385,98 +437,4 @@ fn list_users(kind: &str, names: impl ExactSizeIterator<Item = String>) -> Optio
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let listed: Vec<_> = names.take(MAX_LISTED_USERS).collect();
     (!listed.is_empty()).then(|| format!("{kind}: {}{more}", listed.join(", ")))
-}
-
-fn render(app: &AdminState, caller: &Caller, name: &str, versions: &[PluginVersion]) -> Value {
-    let world = versions.first().map(|version| version.world.name());
-    json!({
-        "name": name,
-        "self": format!("{}{PATH}/{name}", caller.base_url),
-        "builtIn": false,
-        "world": world,
-        "versions": versions.iter().map(|version| render_version(app, caller, version)).collect::<Vec<_>>(),
-    })
-}
-
-fn render_built_in(app: &AdminState, caller: &Caller) -> impl Fn((&'static str, World)) -> Value {
-    |(name, world)| {
-        let body = json!({
-            "name": name,
-            "self": format!("{}{PATH}/{name}", caller.base_url),
-            "builtIn": true,
-            "world": world.name(),
-            "versions": [],
-        });
-        add_runtime_state(app, caller, &PluginId::built_in(name), body)
-    }
-}
-
-fn render_version(app: &AdminState, caller: &Caller, version: &PluginVersion) -> Value {
-    let PluginVersion { name, version: number, world, language, digest, size, author, created_ms } = version;
-    let body = json!({
-        "name": name,
-        "version": number,
-        "self": format!("{}{PATH}/{name}/versions/{number}", caller.base_url),
-        "world": world.name(),
-        "language": language.name(),
-        "digest": digest,
-        "size": size,
-        "author": author,
-        "creationTime": timestamps::format_ms(*created_ms),
-    });
-    add_runtime_state(app, caller, &version.id(&caller.principal.tenant), body)
-}
-
-/// Adds the plugin's usage and quarantine state in the caller's tenant to `body`.
-fn add_runtime_state(app: &AdminState, caller: &Caller, plugin: &PluginId, mut body: Value) -> Value {
-    let tenant = &caller.principal.tenant;
-    let routes = app.routes.routes_using_plugin(tenant, plugin);
-    let held_messages = |route: &Arc<SubscriptionRoute>| app.topics.held_statistics(&route.topic, route.id).messages;
-    body["subscriptions"] = routes.len().into();
-    let inputs = app.inputs.using_plugin(tenant, plugin);
-    body["inputs"] = inputs.len().into();
-    body["rules"] = app.rules.plugin_users(tenant, plugin).len().into();
-    let held_by_inputs = inputs.iter().map(|input| input.queue.statistics().held_messages as u64);
-    body["heldMessages"] = routes.iter().map(held_messages).chain(held_by_inputs).sum::<u64>().into();
-    let usage = app.plugins.usage(tenant, plugin);
-    body["usage"] = render_usage(&usage);
-    body["usage"]["calls"] = usage.calls.into();
-    body["usage"]["memoryBytes"] = usage.memory_bytes.into();
-    if let Some(quarantined) = app.plugins.quarantine().get(tenant, plugin) {
-        body["quarantine"] = render_quarantine(&quarantined);
-    }
-    body
-}
-
-/// Adds the plugin's name to `body`, and its version unless it is built in.
-fn add_plugin_id(PluginId { tenant, name, version }: &PluginId, mut body: Value) -> Value {
-    body["plugin"] = (&**name).into();
-    if tenant.is_some() {
-        body["version"] = (*version).into();
-    }
-    body
-}
-
-fn render_quarantine(QuarantineEntry { since_ms, reason }: &QuarantineEntry) -> Value {
-    json!({"since": timestamps::format_ms(*since_ms), "reason": reason})
-}
-
-fn render_fault(LastFault { time_ms, kind, reason }: &LastFault) -> Value {
-    json!({"time": timestamps::format_ms(*time_ms), "kind": kind, "reason": reason})
-}
-
-/// Renders message counts, faults and CPU time.
-fn render_usage(usage: &PluginUsage) -> Value {
-    let faults = PluginFault::KINDS.into_iter().zip(usage.faults).filter(|(_, faults)| *faults > 0);
-    let mut body = json!({
-        "messages": usage.messages,
-        "dropped": usage.dropped,
-        "late": usage.late,
-        "faults": faults.collect::<BTreeMap<_, _>>(),
-        "processorMicroseconds": u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
-    });
-    if let Some(fault) = &usage.last_fault {
-        body["lastFault"] = render_fault(fault);
-    }
-    body
 }

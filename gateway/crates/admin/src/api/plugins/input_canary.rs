@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
@@ -17,23 +16,40 @@ use tidegate_input::{ActiveInput, Input};
 use tidegate_plugin::World;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::canary_response::CanaryView;
-use crate::api::inputs::{INPUTS_PATH, find_input};
+use super::canary_json::{Canary, CanaryView, NewCanary};
+use crate::api::inputs::{INPUTS_PATH, TAG, find_input, input_name};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/inputs/{name}/canary", "GET, PUT, DELETE", routing::get(get).put(update).delete(delete)),
-        route("/tidegate/v1/inputs/{name}/canary/promote", "POST", routing::post(promote)),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/canary")
+            .parameter(input_name)
+            .get(get, describe_get)
+            .put(update, describe_update)
+            .delete(delete, describe_delete),
+        HttpRoute::new("/tidegate/v1/inputs/{name}/canary/promote")
+            .parameter(input_name)
+            .post(promote, describe_promote),
     ]
 }
 
-/// GET: returns the canary and its comparison with the current version, or the last rollback.
-pub(crate) async fn get(
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get an input's canary and its comparison with the active version")
+        .description(
+            "Returns 404 if the input has no canary, unless the gateway rolled the last one back automatically.",
+        )
+        .role(Role::TidegateInputAdmin)
+        .response(200, "The canary and its comparison, or the outcome of the last canary.", schema::<Canary>())
+        .errors(&[404])
+}
+
+async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -45,8 +61,19 @@ pub(crate) async fn get(
     Ok(canary_response(&app, &caller, &name, &active, None))
 }
 
-/// PUT: starts a canary, replacing any existing one.
-pub(crate) async fn update(
+fn describe_update() -> Operation {
+    Operation::new(TAG, "Start a canary: use another version of the decoder for a share of the sources")
+        .description(
+            "Replaces any existing canary of the input. The active version also processes the canary's \
+             messages, so that the results can be compared.",
+        )
+        .role(Role::TidegateInputAdmin)
+        .body(schema::<NewCanary>())
+        .response(200, "The new canary. `replaced` describes the previous canary.", schema::<Canary>())
+        .errors(&[404, 409, 507])
+}
+
+async fn update(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -75,8 +102,14 @@ pub(crate) async fn update(
     Ok(canary_response(&app, &caller, &name, &after, before.spec.canary.as_ref()))
 }
 
-/// DELETE: ends the canary and returns all sources to the current version.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Roll back an input's canary")
+        .role(Role::TidegateInputAdmin)
+        .empty_response(204, "All sources use the active version again.")
+        .errors(&[404, 409, 507])
+}
+
+async fn delete(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -90,8 +123,15 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// POST: makes the canary the current version. As after any change, the input then retries its held messages.
-pub(crate) async fn promote(
+fn describe_promote() -> Operation {
+    Operation::new(TAG, "Promote the canary to the active version for all sources")
+        .description("The switch happens between two messages. Held messages are decoded again.")
+        .role(Role::TidegateInputAdmin)
+        .empty_response(204, "The input now uses the new version.")
+        .errors(&[404, 409, 507])
+}
+
+async fn promote(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -139,5 +179,5 @@ fn canary_response(
         replaced,
         rolled_back: input.spec.rolled_back.as_ref(),
     };
-    view.render(app.clock.now_ms())
+    ok(&view.render(app.clock.now_ms()))
 }

@@ -4,12 +4,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
-use axum::routing;
-use hyper::header::CONTENT_TYPE;
+use axum::response::Response;
 use hyper::http::request::Parts;
-use serde::Serialize;
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::SourceId;
 use tidegate_base::raw_message::RawMessage;
@@ -22,59 +20,118 @@ use tidegate_input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFaul
 use tidegate_plugin::{PluginFault, Verdict};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::fresh_instance::{FreshInstance, PluginStep, initial_states};
+use super::fresh_instance::{ExplainedStep, FreshInstance, initial_states, with_state};
+use super::samples::RawSample;
 use super::trial::acquire_permit;
-use crate::api::inputs::find_input;
-use crate::api::inputs::raw_json::{parse_raw, render_raw};
+use crate::api::inputs::raw_json::{InputMessage, parse_raw, render_raw};
+use crate::api::inputs::{TAG, find_input, input_name};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 type ValidObjects = Vec<(ExternalId, ParsedObject)>;
 
-/// The response body.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct InputExplanation<'a> {
-    message: Value,
-    /// The input's `topic`.
-    filter: &'a str,
-    /// The source key. Absent if the filter does not match.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    source: Option<String>,
-    /// The call of the canary if it covers the source, and of the current version unless the canary succeeded.
-    steps: Vec<PluginStep>,
-    /// Always `fresh`: the decoder ran on a new instance.
-    instances: &'static str,
-    devices: Vec<ExplainedDevice>,
-    on_fault: InputOnFault,
-    outcome: &'static str,
-    /// Why the message would be held or dropped.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<String>,
-    /// Whether the message would wait behind a held message of its source.
-    waits: bool,
+/// The body of a request to explain a raw message.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+pub enum InputExplanationRequest {
+    /// The message to trace.
+    Message(Box<RawSample>),
+    /// Selects the input's newest sample.
+    #[schemars(extend("maxProperties" = 0))]
+    NewestSample {},
 }
 
-#[derive(Serialize)]
+/// The trace of a raw message through an input.
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct ExplainedDevice {
-    external_id: Box<str>,
-    external_id_type: Box<str>,
+pub struct InputExplanation {
+    /// The message that was traced.
+    pub message: InputMessage,
+    /// The input's `topic`.
+    pub filter: String,
+    /// The source key. Absent if the filter does not match.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// The call of the canary if it covers the source, and of the active version unless the canary succeeded.
+    pub steps: Vec<ExplainedStep>,
+    /// The decoder ran in a fresh instance.
+    #[serde(skip_deserializing)]
+    #[schemars(extend("const" = "fresh"))]
+    instances: &'static str,
+    /// The devices of the objects. The input would create those that do not exist.
+    pub devices: Vec<ExplainedDevice>,
+    #[serde(skip_deserializing)]
+    on_fault: InputOnFault,
+    /// What would happen to the message.
+    pub outcome: OpenEnum<RawMessageOutcome>,
+    /// Why the message would be held or dropped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Whether the message would wait behind a held message of its source.
+    pub waits: bool,
+}
+
+/// What would happen to a raw message.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum RawMessageOutcome {
+    /// The input does not read its topic.
+    NotSelected,
+    /// Its objects are stored.
+    Decoded,
+    /// It fails, and is kept with its error.
+    Held,
+    /// It fails, and is deleted.
+    Dropped,
+}
+
+/// A device of the decoded objects.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct ExplainedDevice {
+    /// The device's external id.
+    pub external_id: Box<str>,
+    /// The type of that id.
+    pub external_id_type: Box<str>,
     /// Otherwise the input would create it.
     exists: bool,
+    /// The ID of the device, if it exists.
     #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<String>,
+    pub id: Option<String>,
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/inputs/{name}/explain", "POST", routing::post(explain)).stateless()]
+    vec![
+        HttpRoute::new("/tidegate/v1/inputs/{name}/explain")
+            .parameter(input_name)
+            .post(explain, describe_explain)
+            .stateless(),
+    ]
 }
 
-/// POST: explains a raw message, or the input's newest sample if the body is `{}`.
-pub(crate) async fn explain(
+fn describe_explain() -> Operation {
+    Operation::new(TAG, "Trace a raw message through an input")
+        .description(
+            "Reports what the input would make of the message, without storing anything. An empty object selects the \
+             input's newest sample.",
+        )
+        .role(Role::TidegateInputAdmin)
+        .parameter(with_state())
+        .body(schema::<InputExplanationRequest>())
+        .response(200, "The trace of the message.", schema::<InputExplanation>())
+        .errors(&[404])
+}
+
+async fn explain(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -93,13 +150,13 @@ pub(crate) async fn explain(
     let active = input.active();
     let mut explanation = InputExplanation {
         message: render_raw(&message),
-        filter: &active.filter,
+        filter: active.filter.to_string(),
         source: None,
         steps: Vec::new(),
         instances: "fresh",
         devices: Vec::new(),
         on_fault: active.spec.on_fault,
-        outcome: "not-selected",
+        outcome: RawMessageOutcome::NotSelected.into(),
         reason: None,
         waits: false,
     };
@@ -111,15 +168,20 @@ pub(crate) async fn explain(
         let objects = decode(&app, &input, &active, &states, &message, &source, &mut explanation.steps).await?;
         let objects = objects.map_err(|fault| fault.to_string());
         match objects.and_then(|objects| plan_devices(&app, &input, &active, &message, objects)) {
-            Ok(devices) => (explanation.outcome, explanation.devices) = ("decoded", devices),
+            Ok(devices) => {
+                explanation.outcome = RawMessageOutcome::Decoded.into();
+                explanation.devices = devices;
+            }
             Err(reason) => {
-                explanation.outcome = if active.spec.on_fault == InputOnFault::Drop { "dropped" } else { "held" };
+                explanation.outcome = match active.spec.on_fault {
+                    InputOnFault::Drop => RawMessageOutcome::Dropped.into(),
+                    InputOnFault::SetAside | InputOnFault::Hold => RawMessageOutcome::Held.into(),
+                };
                 explanation.reason = Some(reason);
             }
         }
     }
-    let explanation = serde_json::to_vec(&explanation).expect("invariant: an explanation serializes");
-    Ok(([(CONTENT_TYPE, "application/json")], explanation).into_response())
+    Ok(ok(&explanation))
 }
 
 fn no_sample() -> ApiError {
@@ -134,7 +196,7 @@ async fn decode(
     states: &StateTable,
     message: &Arc<RawMessage>,
     source: &SourceId,
-    steps: &mut Vec<PluginStep>,
+    steps: &mut Vec<ExplainedStep>,
 ) -> Result<Result<ValidObjects, PluginFault>, ApiError> {
     let canary = active.canary.as_ref().filter(|canary| canary.covers(slot_of(source)));
     let mut decoders: Vec<_> =

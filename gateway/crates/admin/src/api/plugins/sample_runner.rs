@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_base::config::Config;
 use tidegate_base::json::{InvalidInput, JsonFields};
@@ -12,7 +13,8 @@ use tidegate_input::parse_objects;
 use tidegate_plugin::{PluginError, SourceKey, StatefulEvent, TrialRunner, Verdict, World};
 use tidegate_server::mqtt::topics::{check_filter, filters_overlap};
 
-use super::samples::{BatchFault, TrialOutcome};
+use super::all_of;
+use super::trial_outcome::{BatchFault, TrialOutcome};
 use crate::api::inputs::raw_json::parse_raw;
 
 /// Refuses a rule plugin, which needs a rule's values and actions instead of messages.
@@ -68,17 +70,22 @@ impl DecoderOptions {
 }
 
 /// The result of a processor's timer.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct TimerResult {
     timer: RenderedTimer,
+    /// What the processor did.
     #[serde(flatten)]
+    #[schemars(schema_with = "all_of::<TrialOutcome>")]
     pub outcome: TrialOutcome,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct RenderedTimer {
     source: String,
     /// When the timer is due.
+    #[schemars(extend("format" = "date-time"))]
     time: String,
 }
 

@@ -2,6 +2,7 @@
 
 use axum::body::to_bytes;
 use axum::response::IntoResponse as _;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::{Action, Message};
@@ -23,11 +24,14 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
 /// The error that the API would return for an invalid message.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct ValidationFailure {
+    /// The HTTP status.
     #[serde(default)]
     pub status: u16,
     error: String,
+    /// What is wrong with the message.
     pub message: String,
 }
 

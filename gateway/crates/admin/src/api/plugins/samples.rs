@@ -1,34 +1,79 @@
-//! Parses sample messages for plugin trials, and renders the results as JSON.
-//!
-//! ```text
-//! JSON ─▶ Message ─▶ TrialRunner ─▶ TrialOutcome ─▶ JSON
-//! ```
+//! Sample messages for trials and explanations.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::fmt;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde::de::IgnoredAny;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::{Action, Message, Tenant};
-use tidegate_base::reading::DiscreteValue;
 use tidegate_core::api::Api;
 use tidegate_core::device_data::message::{id_text, message_from_fields};
 use tidegate_core::device_data::object::raw_field;
-use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::fields::parse_id;
-use tidegate_plugin::{
-    CommandAcknowledgement, DecodedObject, LogLine, Notice, PluginError, PluginFault, ReportedValues, ScriptPosition,
-    SettableDeclaration, StatefulOutcome, TrialResult, Verdict, World,
-};
+use tidegate_plugin::{PluginError, PluginFault};
 
-/// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
-/// measurements and `action` to CREATE. The other fields default to their values in the body.
+/// A message for a subscription or its plugins.
+// Only describes requests: `parse_message` reads them, and keeps the digits of the body.
+#[derive(Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Sample")]
+pub(super) struct MessageSample {
+    #[schemars(extend("enum" = ["measurements", "managedobjects", "events", "alarms", "operations", null]))]
+    #[schemars(extend("default" = "measurements"))]
+    api: Option<String>,
+    #[schemars(extend("enum" = ["CREATE", "UPDATE", "DELETE", null], "default" = "CREATE"))]
+    action: Option<String>,
+    /// The ID of the source. Defaults to the source in `body`.
+    #[schemars(extend("type" = ["string", "integer", "null"]))]
+    source: Option<Value>,
+    /// Defaults to the value in `body`.
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    /// Defaults to the value in `body`.
+    time: Option<String>,
+    /// The object, in the form that the API returns.
+    body: Map<String, Value>,
+}
+
+/// A raw message for a decoder. Either `payload` or `payloadBase64` is required.
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawSample {
+    /// The message's topic.
+    pub topic: String,
+    /// Defaults to `sample`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
+    /// The user that published the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// When the message arrived. Defaults to now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// How the message arrived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["mqtt", "webhook", "stream", "driver", "poll", "host", null], "default" = "mqtt"))]
+    pub transport: Option<String>,
+    /// A string is the payload as text. Any other JSON value is taken as it is written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Value>,
+    /// A binary payload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload_base64: Option<String>,
+    /// MQTT 5 properties, or the parameters of a webhook request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("additionalProperties" = {"type": ["string", "array"], "items": {"type": "string"}}))]
+    pub properties: Option<Map<String, Value>>,
+    /// Ignored, so that a held message can be sent back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<Value>,
+    /// Ignored, like `source`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<Value>,
+}
+
+/// Parses a [`MessageSample`].
 ///
 /// # Errors
 /// The error names the first invalid field.
@@ -106,288 +151,39 @@ fn parse_variant<T: Copy>(
 }
 
 /// A message's metadata.
-#[derive(Serialize)]
-pub(crate) struct MessageMeta<'a> {
-    /// The id of the object that the message is about, if the body has one.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct SampleMeta {
+    /// The ID of the object, if its body has one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<Cow<'a, str>>,
-    api: &'a str,
-    action: &'static str,
-    source: &'a str,
+    id: Option<String>,
+    /// The API that the object belongs to.
+    #[schemars(extend("enum" = ["measurements", "managedobjects", "events", "alarms", "operations"]))]
+    pub api: String,
+    /// What happened to the object.
+    #[schemars(extend("enum" = ["CREATE", "UPDATE", "DELETE"]))]
+    pub action: String,
+    /// The ID of the source. Empty if the message has none.
+    pub source: String,
+    /// The object's type.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    kind: Option<&'a str>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    time: &'a str,
+    pub kind: Option<String>,
+    /// The message's own time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
 }
 
-impl<'a> MessageMeta<'a> {
-    /// Extracts the metadata of `message`.
-    #[must_use]
-    pub(crate) fn from_message(message: &'a Message) -> Self {
+impl SampleMeta {
+    pub(super) fn from_message(message: &Message) -> Self {
         let Message { api, action, source, kind, time, body, .. } = message;
         let id = std::str::from_utf8(body).ok().and_then(|body| raw_field(body, "id")).and_then(id_text);
-        Self { id, api: api.as_str(), action: action.as_str(), source: source.as_str(), kind: kind.as_deref(), time }
-    }
-}
-
-/// A message body, rendered as `body` if it is JSON, as `text` if it is other UTF-8, and as `base64` otherwise.
-#[derive(Serialize, Default)]
-pub(crate) struct RenderedBody {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    body: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    text: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    base64: Option<String>,
-}
-
-impl RenderedBody {
-    /// Renders `body` in the first form that fits.
-    #[must_use]
-    pub(crate) fn from_bytes(body: &[u8]) -> Self {
-        match (serde_json::from_slice(body), std::str::from_utf8(body)) {
-            (Ok(json), _) => Self { body: Some(json), ..Self::default() },
-            (_, Ok(text)) => Self { text: Some(text.to_owned()), ..Self::default() },
-            _ => Self { base64: Some(STANDARD.encode(body)), ..Self::default() },
-        }
-    }
-}
-
-/// A message that a processor has emitted.
-#[derive(Serialize)]
-pub(super) struct EmittedMessage {
-    api: String,
-    action: &'static str,
-    #[serde(flatten)]
-    content: RenderedBody,
-}
-
-impl EmittedMessage {
-    pub(super) fn new(Message { api, action, body, .. }: &Message) -> Self {
-        Self { api: api.as_str().to_owned(), action: action.as_str(), content: RenderedBody::from_bytes(body) }
-    }
-}
-
-/// An object as a decoder has returned it.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct RenderedObject {
-    api: String,
-    external_id: String,
-    external_id_type: String,
-    #[serde(flatten)]
-    content: RenderedBody,
-}
-
-impl RenderedObject {
-    fn new(object: &DecodedObject) -> Self {
-        let DecodedObject { api, external_id, external_id_type, body } = object.clone();
-        // Results are printed one per line, but a decoder may indent its JSON.
-        let mut line = Vec::new();
-        match serde_json::from_str::<IgnoredAny>(&body) {
-            Ok(_) => json::write_one_line(body.trim(), &mut line),
-            Err(_) => line = body.into_bytes(),
-        }
-        let external_id_type = external_id_type.unwrap_or_else(|| SERIAL_TYPE.to_owned());
-        Self { api, external_id, external_id_type, content: RenderedBody::from_bytes(&line) }
-    }
-}
-
-/// An on/off or text value from a decoder.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct RenderedValue {
-    external_id: String,
-    name: String,
-    value: DiscreteValue,
-}
-
-impl RenderedValue {
-    fn all_of(reported: &ReportedValues) -> impl Iterator<Item = Self> {
-        let values = reported.values.iter().cloned();
-        values.map(|(name, value)| Self { external_id: reported.external_id.clone(), name, value })
-    }
-}
-
-/// What a decoder or processor has returned.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct RenderedResults {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    objects: Option<Vec<RenderedObject>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    values: Vec<RenderedValue>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    declarations: Vec<SettableDeclaration>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    acknowledgements: Vec<CommandAcknowledgement>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    messages: Option<Vec<EmittedMessage>>,
-    state_bytes: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    wake_after_milliseconds: Option<u32>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    late: bool,
-    /// What the decoder reported about the message.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    notices: Vec<Notice>,
-    /// The settings of the decoder that do not match the message.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    unmatched: Vec<Notice>,
-}
-
-impl RenderedResults {
-    fn new(outcome: &StatefulOutcome, world: World) -> Self {
-        let StatefulOutcome { objects, values, messages, state, wake_after_ms, is_late, notices, .. } = outcome;
-        let is_decoder = world.decodes();
         Self {
-            objects: is_decoder.then(|| objects.iter().map(RenderedObject::new).collect()),
-            values: values.iter().flat_map(RenderedValue::all_of).collect(),
-            declarations: outcome.declarations.clone(),
-            acknowledgements: outcome.acknowledgements.clone(),
-            messages: (!is_decoder).then(|| messages.iter().map(|message| EmittedMessage::new(message)).collect()),
-            state_bytes: state.len(),
-            wake_after_milliseconds: *wake_after_ms,
-            late: *is_late,
-            notices: notices.reported.clone(),
-            unmatched: notices.unconfirmed().cloned().collect(),
+            id: id.map(String::from),
+            api: api.as_str().to_owned(),
+            action: action.as_str().to_owned(),
+            source: source.as_str().to_owned(),
+            kind: kind.as_deref().map(str::to_owned),
+            time: (!time.is_empty()).then(|| time.to_string()),
         }
-    }
-}
-
-/// The result of running a plugin on one message.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TrialOutcome {
-    /// `pass`, `drop`, `shaped`, `decoded`, `processed`, `woken` or `fault`.
-    pub(crate) verdict: &'static str,
-    #[serde(flatten)]
-    content: RenderedBody,
-    #[serde(flatten)]
-    results: Option<RenderedResults>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fault: Option<RenderedFault>,
-    /// The plugin's log output.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    log: Vec<LogLine>,
-    /// CPU time used.
-    pub(crate) processor_microseconds: u64,
-    /// The instance's linear memory afterwards, or 0 if a fault destroyed the instance.
-    pub(crate) memory_bytes: usize,
-}
-
-#[derive(Serialize)]
-struct RenderedFault {
-    kind: &'static str,
-    reason: String,
-    #[serde(flatten)]
-    position: Option<ScriptPosition>,
-}
-
-impl TrialOutcome {
-    /// Renders the result of `trial`, which ran a plugin of this world.
-    #[must_use]
-    pub(crate) fn from_trial(trial: &TrialResult, world: World) -> Self {
-        let TrialResult { outcome, cpu_time, memory_bytes, log } = trial;
-        let mut rendered = Self {
-            verdict: PASS,
-            content: RenderedBody::default(),
-            results: None,
-            fault: None,
-            log: log.clone(),
-            processor_microseconds: u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX),
-            memory_bytes: *memory_bytes,
-        };
-        match outcome {
-            Ok(Verdict::Pass) => {}
-            Ok(Verdict::Drop) => rendered.verdict = DROP,
-            Ok(Verdict::Body(body)) => {
-                (rendered.verdict, rendered.content) = (TRANSFORMED, RenderedBody::from_bytes(body));
-            }
-            Ok(Verdict::Results(results)) => {
-                rendered.verdict = if world.decodes() { DECODED } else { PROCESSED };
-                rendered.results = Some(RenderedResults::new(results, world));
-            }
-            Err(fault) => rendered.set_fault(fault),
-        }
-        rendered
-    }
-
-    /// Renders the result of a processor's timer.
-    pub(super) fn from_timer(trial: &TrialResult) -> Self {
-        let rendered = Self::from_trial(trial, World::Processor);
-        if rendered.is_fault() { rendered } else { Self { verdict: WOKEN, ..rendered } }
-    }
-
-    /// Turns the outcome into a fault. Results stay, so that the user sees what the gateway refuses.
-    pub(super) fn set_fault(&mut self, fault: &PluginFault) {
-        self.verdict = FAULT;
-        self.fault = Some(RenderedFault { kind: fault.kind(), reason: fault.to_string(), position: None });
-    }
-
-    /// Adds the line and column of an exception, if the plugin is this script.
-    pub(super) fn with_position(mut self, script: Option<&str>) -> Self {
-        if let (Some(fault), Some(script)) = (&mut self.fault, script) {
-            fault.position = ScriptPosition::from_error(&fault.reason, script);
-        }
-        self
-    }
-
-    /// Whether the plugin failed.
-    #[must_use]
-    pub(crate) fn is_fault(&self) -> bool {
-        self.verdict == FAULT
-    }
-}
-
-const PASS: &str = "pass";
-const DROP: &str = "drop";
-const TRANSFORMED: &str = "shaped";
-const DECODED: &str = "decoded";
-const PROCESSED: &str = "processed";
-const WOKEN: &str = "woken";
-const FAULT: &str = "fault";
-
-/// A fault that occurs only when the plugin gets messages in a batch.
-#[derive(Serialize, Deserialize)]
-pub struct BatchFault {
-    /// How the batch result differed.
-    pub fault: String,
-}
-
-/// The number of messages with each verdict.
-#[derive(Serialize, Deserialize)]
-pub struct VerdictCounts(BTreeMap<Cow<'static, str>, usize>);
-
-impl VerdictCounts {
-    /// Starts with a zero count for each verdict that a plugin of this world can return.
-    #[must_use]
-    pub fn new(world: World) -> Self {
-        let verdicts: &[_] = match world {
-            World::Filter => &[PASS, DROP, FAULT],
-            World::Transform | World::Metadata => &[TRANSFORMED, FAULT],
-            World::Decoder | World::Driver => &[DECODED, FAULT],
-            World::Processor | World::Rule => &[PROCESSED, FAULT],
-        };
-        Self(verdicts.iter().map(|verdict| (Cow::from(*verdict), 0)).collect())
-    }
-
-    /// Counts one outcome.
-    pub fn count(&mut self, outcome: &TrialOutcome) {
-        *self.0.entry(outcome.verdict.into()).or_default() += 1;
-    }
-
-    /// The number of messages on which the plugin failed.
-    #[must_use]
-    pub fn faults(&self) -> usize {
-        self.0.get(FAULT).copied().unwrap_or_default()
-    }
-}
-
-impl fmt::Display for VerdictCounts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdicts: Vec<_> = self.0.iter().map(|(verdict, count)| format!("{count} {verdict}")).collect();
-        f.write_str(&verdicts.join(", "))
     }
 }
 
@@ -411,10 +207,7 @@ pub fn to_user_error(error: PluginError) -> Result<InvalidInput, PluginError> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use std::time::Duration;
-
-    use bytes::Bytes;
-    use serde_json::{Value, json};
+    use serde_json::json;
     use tidegate_core::device_data::message::message_from_body;
 
     use super::*;
@@ -481,66 +274,11 @@ mod tests {
         assert_eq!(error.to_string(), "body: is missing");
     }
 
-    fn render_outcome(outcome: Result<Verdict, PluginFault>) -> Value {
-        let trial =
-            TrialResult { outcome, cpu_time: Duration::from_nanos(12_999), memory_bytes: 65_536, log: Vec::new() };
-        serde_json::to_value(TrialOutcome::from_trial(&trial, World::Transform)).unwrap()
-    }
-
-    #[test]
-    fn outcome_field_depends_on_the_body_type() {
-        let plain = json!({"verdict": "pass", "processorMicroseconds": 12, "memoryBytes": 65_536});
-        assert_eq!(render_outcome(Ok(Verdict::Pass)), plain);
-        let transformed = |body: &'static [u8]| render_outcome(Ok(Verdict::Body(Bytes::from_static(body))));
-        for (body, field, expected) in [
-            (&br#"{"a":1}"#[..], "body", json!({"a": 1})),
-            (b"\"a\"", "body", json!("a")),
-            (b"a,b\n", "text", json!("a,b\n")),
-            (b"", "text", json!("")),
-            (b"\xff", "base64", json!("/w==")),
-        ] {
-            let outcome = transformed(body);
-            assert_eq!((&outcome["verdict"], &outcome[field]), (&json!("shaped"), &expected));
-            assert_eq!(outcome.as_object().unwrap().len(), 4, "{outcome}");
-        }
-        let body = RenderedBody::from_bytes(br#"{"a":1.50}"#);
-        assert_eq!(
-            serde_json::to_string(&body).unwrap(),
-            r#"{"body":{"a":1.50}}"#,
-            "the plugin's formatting is preserved"
-        );
-        let fault = render_outcome(Err(PluginFault::Refused("no".into())));
-        assert_eq!(fault["fault"], json!({"kind": "refused", "reason": "the plugin refused: no"}));
-    }
-
-    #[test]
-    fn decoded_objects_are_rendered_on_one_line() {
-        let render = |body: &str| {
-            let (api, external_id) = ("events".to_owned(), "a".to_owned());
-            let object = DecodedObject { api, external_id, external_id_type: None, body: body.to_owned() };
-            serde_json::to_string(&RenderedObject::new(&object)).unwrap()
-        };
-        let device = r#"{"api":"events","externalId":"a","externalIdType":"c8y_Serial""#;
-        assert_eq!(render(" {\n  \"a\": 1.50\n}\n"), format!(r#"{device},"body":{{"a":1.50}}}}"#));
-        assert_eq!(render("{\n"), format!(r#"{device},"text":"{{\n"}}"#));
-    }
-
-    #[test]
-    fn verdicts_are_counted() {
-        let trial = |outcome| TrialResult { outcome, cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
-        let mut counts = VerdictCounts::new(World::Filter);
-        for outcome in [Ok(Verdict::Pass), Err(PluginFault::Deadline), Ok(Verdict::Pass)] {
-            counts.count(&TrialOutcome::from_trial(&trial(outcome), World::Filter));
-        }
-        assert_eq!((counts.to_string(), counts.faults()), ("0 drop, 1 fault, 2 pass".to_owned(), 1));
-        assert_eq!(VerdictCounts::new(World::Transform).to_string(), "0 fault, 0 shaped");
-    }
-
     #[test]
     fn metadata_includes_the_object_id() {
         let message =
             message_from_body(&"t".into(), Api::Events, Action::Create, br#"{"id":"12","source":{"id":"7"}}"#).unwrap();
-        let meta = serde_json::to_value(MessageMeta::from_message(&message)).unwrap();
+        let meta = serde_json::to_value(SampleMeta::from_message(&message)).unwrap();
         assert_eq!(meta, json!({"id": "12", "api": "events", "action": "CREATE", "source": "7"}));
     }
 }

@@ -3,35 +3,64 @@
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use axum::routing;
 use hyper::http::request::Parts;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_registry::script_world;
-use tidegate_plugin::{MAX_SCRIPT_BYTES, Plugin, PluginError, PluginFault, ScriptPosition};
+use tidegate_plugin::{MAX_SCRIPT_BYTES, Plugin, PluginError, PluginFault, ScriptPosition, World};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
+use super::TAG;
 use super::handlers::parse_world;
-use super::trial::{TrialSpec, acquire_permit, reject_unknown_fields, report_response, run_trials};
+use super::trial::{NewTrial, TrialReport, TrialSpec, acquire_permit, reject_unknown_fields, run_trials};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-/// The response for a script that cannot start. It has the status 200, because that is an ordinary result of trying an
-/// unfinished script.
-#[derive(Serialize)]
-struct FailedTrial {
-    world: &'static str,
+/// A script, with the settings and messages to try it on.
+// Only describes the request, which `try_script` reads field by field.
+#[derive(Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NewScriptTrial {
+    /// The JavaScript, at most 256 KiB.
+    #[schemars(length(max = MAX_SCRIPT_BYTES))]
+    script: String,
+    /// The kind of plugin. Defaults to the kind that the script's function names imply, as for an upload.
+    #[schemars(extend("enum" = ["filter", "transform", "decoder", "processor", "driver", null]))]
+    world: Option<String>,
+    #[serde(flatten)]
+    trial: NewTrial,
+}
+
+// Both have the status 200, because a failure to start is an ordinary result of trying an unfinished script.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+enum ScriptTrialResult {
+    Started(Box<TrialReport>),
+    Failed(FailedScriptTrial),
+}
+
+/// The response for a script that cannot start.
+#[derive(Serialize, JsonSchema)]
+struct FailedScriptTrial {
+    world: World,
     error: StartError,
 }
 
-#[derive(Serialize)]
+/// Why the script cannot start. It has a position if the error names one.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct StartError {
-    /// The field of the request that has to change: `script` or `settings`.
+    /// The field of the request that has to change.
+    #[schemars(extend("enum" = ["script", "settings"]))]
     field: &'static str,
     reason: String,
     #[serde(flatten)]
@@ -39,15 +68,23 @@ struct StartError {
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/script-trials", "POST", routing::post(try_script)).stateless()]
+    vec![HttpRoute::new("/tidegate/v1/script-trials").post(try_script, describe_try_script).stateless()]
 }
 
-/// POST `{"script","world"}`, together with the fields of any other trial.
-pub(crate) async fn try_script(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+fn describe_try_script() -> Operation {
+    Operation::new(TAG, "Test a script without uploading it")
+        .description(
+            "Runs JavaScript on messages like the test of a plugin version, with the same inputs, roles and limits. \
+             Nothing is stored or cached, and the script's log lines are only in the response. A script that cannot \
+             start, for example because of a syntax error, gives 200 with `error`.",
+        )
+        .role(Role::TidegatePluginAdmin)
+        .body(schema::<NewScriptTrial>())
+        .response(200, "The outcome for each message, or why the script cannot start.", schema::<ScriptTrialResult>())
+        .errors(&[404])
+}
+
+async fn try_script(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
@@ -62,14 +99,15 @@ pub(crate) async fn try_script(
     let world = script_world(text("world")?.as_deref().map(parse_world).transpose()?, script.as_bytes())?;
     let spec = TrialSpec::load(&app, &caller, &fields, world).await?;
     let plugin = app.plugins.load_draft(tenant, world, &script).await?;
-    match run_trials(&app, tenant, &plugin, spec).await {
-        Ok(report) => Ok(report_response(&report)),
+    let result = match run_trials(&app, tenant, &plugin, spec).await {
+        Ok(report) => ScriptTrialResult::Started(Box::new(report)),
         Err(error) => {
             let (field, reason) = find_cause(&app, plugin, error).await?;
             let error = StartError { field, position: ScriptPosition::from_error(&reason, &script), reason };
-            Ok(report_response(&FailedTrial { world: world.name(), error }))
+            ScriptTrialResult::Failed(FailedScriptTrial { world, error })
         }
-    }
+    };
+    Ok(ok(&result))
 }
 
 /// Returns the field that kept a script from starting, and the reason. The runner reports errors in the script and in

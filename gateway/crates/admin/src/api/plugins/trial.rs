@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
-use axum::routing;
-use hyper::header::CONTENT_TYPE;
+use axum::response::Response;
 use hyper::http::request::Parts;
-use serde::Serialize;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::json;
@@ -26,20 +25,24 @@ use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use tidegate_plugin::{Plugin, PluginError, World};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::handlers::parse_version;
-use super::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
-use super::samples;
-use super::samples::{BatchFault, MessageMeta, RenderedBody, TrialOutcome, VerdictCounts};
+use super::handlers::{parse_version, plugin_name};
+use super::sample_runner::{DecoderOptions, Sample, SampleRunner, TimerResult, check_takes_samples};
+use super::samples::{MessageSample, RawSample, SampleMeta};
+use super::trial_outcome::{BatchFault, RenderedBody, TrialOutcome, VerdictCounts};
+use super::{PLUGINS_PATH, TAG, all_of, samples};
 use crate::api::inputs::find_input;
-use crate::api::inputs::raw_json::render_raw;
+use crate::api::inputs::raw_json::{InputMessage, render_raw};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-/// The fields that every trial accepts.
+/// The fields of [`NewTrial`].
 const FIELDS: [&str; 7] = ["settings", "messages", "subscription", "last", "withBodies", "input", "topic"];
 /// Limit on the messages in one request.
 const MAX_MESSAGES: u32 = 1000;
@@ -53,7 +56,15 @@ const MAX_CONCURRENT_TRIALS: usize = 4;
 const MAX_CONCURRENT_TRIALS_PER_TENANT: usize = 2;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", routing::post(try_plugin)).stateless()]
+    vec![
+        HttpRoute::new(format!("{PLUGINS_PATH}/{{name}}/versions/{{version}}/try"))
+            .parameter(plugin_name)
+            .parameter(|| {
+                Parameter::path("version", "A version number, or `latest` for the newest version or a built-in plugin.")
+            })
+            .post(try_plugin, describe_try_plugin)
+            .stateless(),
+    ]
 }
 
 /// Creates the permits that limit concurrent trials.
@@ -61,57 +72,108 @@ pub fn new_permits() -> KeyedSemaphore<Tenant> {
     KeyedSemaphore::new(MAX_CONCURRENT_TRIALS, MAX_CONCURRENT_TRIALS_PER_TENANT)
 }
 
-/// The response body.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct TrialReport {
-    /// Absent for a script that has not been uploaded.
+/// The settings and messages to try.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewTrial {
+    /// Passed unchanged to the plugin's `configure` function. Defaults to the settings of `input`, or else to an empty
+    /// object.
     #[serde(skip_serializing_if = "Option::is_none")]
-    plugin: Option<String>,
-    /// Absent for built-in plugins too.
+    #[schemars(with = "Option<Value>")]
+    pub settings: Option<Box<RawValue>>,
+    /// Raw messages for a decoder, and samples for any other plugin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "messages_schema")]
+    pub messages: Option<Vec<Box<RawValue>>>,
+    /// An alternative to `messages`: the subscription that selects stored objects as input.
     #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u32>,
-    world: &'static str,
-    /// The number of messages selected.
-    messages: usize,
-    /// The number of messages actually tried.
-    tried: usize,
-    /// The reason why the trial stopped early.
+    #[schemars(with = "Option<Value>", extend("$ref" = "#/components/schemas/Id"))]
+    pub subscription: Option<String>,
+    /// The maximum number of stored objects that `subscription` selects.
     #[serde(skip_serializing_if = "Option::is_none")]
-    truncated: Option<String>,
-    verdicts: VerdictCounts,
+    #[schemars(range(min = 1, max = MAX_MESSAGES), extend("default" = DEFAULT_LAST))]
+    pub last: Option<u32>,
+    /// For a decoder: the input that provides the defaults for `messages`, `settings` and `topic`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    batch: Option<BatchFault>,
-    processor_microseconds: u64,
-    /// The instance's peak memory.
-    memory_bytes: usize,
-    /// One result per tried message, in order.
-    results: Vec<Box<RawValue>>,
-    /// The results of a processor's timers, which run after the last message.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    timers: Vec<Box<RawValue>>,
+    pub input: Option<String>,
+    /// For a decoder: the MQTT filter that determines the wildcards. Defaults to the filter of `input`, or else to `#`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// Whether the `message` of each result includes its body. Raw messages always include their payload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = false))]
+    pub with_bodies: Option<bool>,
 }
 
-#[derive(Serialize)]
-struct TrialReportEntry<'a> {
-    message: RenderedSample<'a>,
+fn messages_schema(generator: &mut SchemaGenerator) -> Schema {
+    let samples = [generator.subschema_for::<MessageSample>(), generator.subschema_for::<RawSample>()];
+    json_schema!({"type": "array", "maxItems": MAX_MESSAGES, "items": {"anyOf": samples}})
+}
+
+/// The results of a trial.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "Trial")]
+pub struct TrialReport {
+    /// The plugin's name. Absent for a script that has not been uploaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plugin: Option<String>,
+    /// The plugin version. Absent for a built-in plugin, and for a script that has not been uploaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    version: Option<u32>,
+    world: OpenEnum<World>,
+    /// The number of input messages.
+    pub messages: usize,
+    /// The number of messages that were tested.
+    pub tried: usize,
+    /// Why the test stopped before the last message or timer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub truncated: Option<String>,
+    /// The number of results with each verdict: `fault`, and `pass` and `drop` for a filter, `shaped` for a transform,
+    /// `decoded` for a decoder, or `processed` and `woken` (timers) for a processor.
+    pub verdicts: VerdictCounts,
+    /// Present if the plugin returns different results when it receives the same messages in batches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub batch: Option<BatchFault>,
+    /// The CPU time of all calls.
+    processor_microseconds: u64,
+    /// The peak memory size of an instance.
+    memory_bytes: usize,
+    /// One result per tested message, in order.
+    #[schemars(with = "Vec<TrialReportEntry>")]
+    pub results: Vec<Box<RawValue>>,
+    /// The results of a processor's timers, which run after the last message.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<TimerResult>")]
+    pub timers: Vec<Box<RawValue>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct TrialReportEntry {
+    message: RenderedSample,
     /// The source key of a raw message.
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<String>,
     #[serde(flatten)]
+    #[schemars(schema_with = "all_of::<TrialOutcome>")]
     outcome: TrialOutcome,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum RenderedSample<'a> {
+#[schemars(inline)]
+enum RenderedSample {
+    /// A message's metadata, and its body if the request has `withBodies`.
     Message {
         #[serde(flatten)]
-        meta: MessageMeta<'a>,
+        #[schemars(schema_with = "all_of::<SampleMeta>")]
+        meta: SampleMeta,
         #[serde(flatten)]
         content: Option<RenderedBody>,
     },
-    Raw(Value),
+    Raw(InputMessage),
 }
 
 /// What a request asks to try.
@@ -145,10 +207,22 @@ impl TrialSpec {
     }
 }
 
-/// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. For a decoder, POST
-/// `{"settings","topic","messages":[…]}` or `{"settings","input"}`. The version may be `latest`, which also works for
-/// built-in plugins.
-pub(crate) async fn try_plugin(
+fn describe_try_plugin() -> Operation {
+    Operation::new(TAG, "Test a plugin version on sample messages")
+        .description(
+            "Runs messages in order through a dedicated plugin instance. The input is either `messages`, or the \
+             newest stored objects that match a subscription's context, source and APIs (ignoring its plugins). Using \
+             a subscription also requires ROLE_NOTIFICATION_2_ADMIN. A decoder gets raw `messages`, or the samples of \
+             an `input`, which also requires ROLE_TIDEGATE_INPUT_ADMIN. A processor's timers run once after the last \
+             message. The test stops after 10 seconds or 16 MiB of results, and `truncated` then gives the reason.",
+        )
+        .role(Role::TidegatePluginAdmin)
+        .body(schema::<NewTrial>())
+        .response(200, "The outcome for each message.", schema::<TrialReport>())
+        .errors(&[404])
+}
+
+async fn try_plugin(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((name, version)): PathParams<(String, String)>,
@@ -165,17 +239,12 @@ pub(crate) async fn try_plugin(
     let report = run_trials(&app, tenant, &plugin, spec).await.map_err(to_api_error)?;
     let id = plugin.id();
     let (plugin, version) = (Some(id.name.to_string()), id.tenant.as_ref().map(|_| id.version));
-    Ok(report_response(&TrialReport { plugin, version, ..report }))
+    Ok(ok(&TrialReport { plugin, version, ..report }))
 }
 
 pub(super) fn reject_unknown_fields(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
     let unknown = fields.iter().find(|field| !FIELDS.contains(&&*field.name));
     unknown.map_or(Ok(()), |field| Err(InvalidInput::new(&field.name, "is not a known field of a trial")))
-}
-
-pub(super) fn report_response(report: &impl Serialize) -> Response {
-    let report = serde_json::to_vec(report).expect("invariant: a report serializes");
-    ([(CONTENT_TYPE, "application/json")], report).into_response()
 }
 
 /// Acquires a permit for one request that runs plugins.
@@ -294,7 +363,7 @@ pub(super) async fn run_trials(
     let mut report = TrialReport {
         plugin: None,
         version: None,
-        world: plugin.world().name(),
+        world: plugin.world().into(),
         messages: samples.len(),
         tried: 0,
         truncated: None,
@@ -315,7 +384,7 @@ pub(super) async fn run_trials(
         report.count(&outcome);
         let message = match &sample {
             Sample::Message(message) => RenderedSample::Message {
-                meta: MessageMeta::from_message(message),
+                meta: SampleMeta::from_message(message),
                 content: with_bodies.then(|| RenderedBody::from_bytes(&message.body)),
             },
             Sample::Raw(message) => RenderedSample::Raw(render_raw(message)),

@@ -1,0 +1,195 @@
+//! The usage statistics of plugins, and `/tidegate/v1/subscriptions/{id}/usage`.
+
+use std::collections::BTreeMap;
+use std::ptr;
+
+use axum::extract::State;
+use axum::response::Response;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::time::timestamps;
+use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_id;
+use tidegate_core::subscriptions::errors::not_found;
+use tidegate_plugin::{LastFault, PluginFault, PluginInstance, PluginUsage, World};
+use tidegate_server::access::Role;
+use tidegate_server::http::caller::Caller;
+use tidegate_server::http::json_response::ok;
+use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::PathParams;
+use tidegate_server::http::routes::HttpRoute;
+
+use super::canary_json::PLACE_PATTERN;
+use super::handlers::require_plugin_admin_or;
+use super::{TAG, all_of};
+use crate::AdminStateExtractor;
+use crate::routes::AdminRoute;
+
+/// A plugin's most recent fault.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PluginFault")]
+pub(super) struct RecentFault {
+    #[schemars(extend("format" = "date-time"))]
+    time: String,
+    /// The kind of fault, as in the metric `tidegate_plugin_faults_total`.
+    kind: &'static str,
+    /// The reason for the fault, at most 512 bytes.
+    reason: Box<str>,
+}
+
+impl From<LastFault> for RecentFault {
+    fn from(LastFault { time_ms, kind, reason }: LastFault) -> Self {
+        Self { time: timestamps::format_ms(time_ms), kind, reason }
+    }
+}
+
+/// A plugin's message counts, faults and CPU time.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "PluginShare")]
+pub struct UsageCounters {
+    /// The number of messages that the plugin received.
+    pub messages: u64,
+    /// The number of messages that the filter dropped.
+    pub dropped: u64,
+    /// The number of messages that the processor counted as late.
+    pub late: u64,
+    /// The number of faults by kind. Kinds that did not occur are omitted.
+    #[schemars(extend("additionalProperties" = {"type": "integer", "minimum": 1}))]
+    pub faults: BTreeMap<String, u64>,
+    /// The CPU time spent in calls to the plugin.
+    pub processor_microseconds: u64,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    last_fault: Option<RecentFault>,
+}
+
+impl From<PluginUsage> for UsageCounters {
+    fn from(usage: PluginUsage) -> Self {
+        let faults = PluginFault::KINDS.into_iter().zip(usage.faults).filter(|(_, count)| *count > 0);
+        Self {
+            messages: usage.messages,
+            dropped: usage.dropped,
+            late: usage.late,
+            faults: faults.map(|(kind, count)| (kind.to_owned(), count)).collect(),
+            processor_microseconds: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
+            last_fault: usage.last_fault.map(RecentFault::from),
+        }
+    }
+}
+
+/// The tenant's usage of the plugin since it was loaded, either at gateway startup or when the first subscription that
+/// uses it was created.
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "PluginUsage")]
+pub(super) struct TenantUsage {
+    #[serde(flatten)]
+    #[schemars(schema_with = "all_of::<UsageCounters>")]
+    counters: UsageCounters,
+    /// The number of calls, including retries.
+    calls: u64,
+    /// The memory size of the largest instance.
+    memory_bytes: u64,
+}
+
+impl From<PluginUsage> for TenantUsage {
+    fn from(usage: PluginUsage) -> Self {
+        Self { calls: usage.calls, memory_bytes: usage.memory_bytes, counters: usage.into() }
+    }
+}
+
+/// The usage statistics of a subscription's plugins.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SubscriptionUsage {
+    #[serde(rename = "self", default)]
+    link: String,
+    /// The number of held messages that are waiting to be processed.
+    pub held_messages: u64,
+    /// Usage for each plugin in execution order: filters first, then transforms. A dropped message does not reach later
+    /// plugins. If several subscriptions share a call, its CPU time is divided among the messages in the call.
+    pub plugins: Vec<SubscriptionPluginUsage>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    canary: Option<CanaryUsage>,
+}
+
+/// A subscription's usage of one plugin.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct SubscriptionPluginUsage {
+    /// The plugin's name.
+    pub plugin: String,
+    /// The plugin version. Absent for a built-in plugin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub version: Option<u32>,
+    /// The kind of plugin.
+    pub world: OpenEnum<World>,
+    /// The statistics.
+    #[serde(flatten)]
+    #[schemars(schema_with = "all_of::<UsageCounters>")]
+    pub counters: UsageCounters,
+}
+
+/// Usage for the messages in the canary's share. The active version processes these messages too.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct CanaryUsage {
+    #[serde(flatten)]
+    #[schemars(schema_with = "all_of::<SubscriptionPluginUsage>")]
+    usage: SubscriptionPluginUsage,
+    /// The plugin's position in the subscription, such as `filters[0]`.
+    #[schemars(regex(pattern = PLACE_PATTERN))]
+    place: String,
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![
+        HttpRoute::new("/tidegate/v1/subscriptions/{id}/usage")
+            .parameter(|| Parameter::shared("id"))
+            .get(get, describe_get),
+    ]
+}
+
+fn describe_get() -> Operation {
+    let description = "Statistics since the gateway started or the subscription was created. For a plugin version \
+                       that was added later, they start at that time.";
+    Operation::new(TAG, "Get usage statistics for a subscription's plugins")
+        .roles(&[Role::TidegatePluginAdmin, Role::Notification2Admin])
+        .role(Role::TidegateConfigRead)
+        .response(200, description, schema::<SubscriptionUsage>())
+        .errors(&[404])
+}
+
+async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin, Role::TidegateConfigRead])?;
+    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
+    let type_filter = route.filters[..route.implicit_filters].first();
+    let usage_of = |instance: &PluginInstance| {
+        let mut usage = instance.subscription_usage();
+        if type_filter.is_some_and(|filter| ptr::eq(filter, instance)) {
+            let dropped = app.subscription_index.dropped_count(tenant, route.id);
+            usage.messages += dropped;
+            usage.dropped += dropped;
+        }
+        let plugin = instance.plugin().id();
+        SubscriptionPluginUsage {
+            plugin: plugin.name.to_string(),
+            version: plugin.tenant.as_ref().map(|_| plugin.version),
+            world: instance.plugin().world().into(),
+            counters: usage.into(),
+        }
+    };
+    let canary = route.canary.as_ref().zip(route.extension.canary.as_ref());
+    Ok(ok(&SubscriptionUsage {
+        link: format!("{}/tidegate/v1/subscriptions/{id}/usage", caller.base_url),
+        held_messages: app.topics.held_statistics(&route.topic, route.id).messages,
+        plugins: route.filters.iter().chain(&route.transforms).map(usage_of).collect(),
+        canary: canary
+            .map(|(active, spec)| CanaryUsage { usage: usage_of(&active.instance), place: spec.place.to_string() }),
+    }))
+}
