@@ -111,6 +111,8 @@ async fn c8y_api_listens_across_a_restart_and_unsubscribes() {
 
 /// Text that marks a measurement in the output of `listen`.
 const MESSAGE_MARKER: &str = " CREATE {";
+/// Printed after the last pasted command.
+const END: &str = "end of the tutorial";
 
 /// Runs `commands` in bash without pauses, as if they were pasted into a terminal. Waits until they print
 /// `last_output`, and returns all their output.
@@ -134,7 +136,6 @@ async fn paste(gateway: &Gateway, commands: &str, last_output: &str) -> String {
 
 /// Pastes a tutorial. It must print a message, and leave no subscription or consumer that could fill a topic later.
 async fn paste_tutorial(gateway: &Gateway, commands: &str) -> String {
-    const END: &str = "end of the tutorial";
     let binary = crate::harness::binary();
     let list_leftovers = format!("{binary} subscriptions 2>&1\n{binary} consumers 2>&1\necho {END}");
     let printed = paste(gateway, &format!("{commands}\n{list_leftovers}"), END).await;
@@ -149,8 +150,26 @@ async fn commands_printed_at_first_start_work() {
     let gateway = Gateway::builder().without_password().start().await;
     let printed = gateway.stdout();
     let lines: Vec<_> = printed.lines().filter_map(|line| line.strip_prefix("  ")).collect();
-    assert!(lines.iter().any(|line| line.contains("listen --subscription")), "{printed}");
-    paste_tutorial(&gateway, &lines.join("\n")).await;
+    // `user list` succeeds only with the printed login.
+    let commands = format!("set -e\n{}\n{} user list\necho {END}", lines.join("\n"), crate::harness::binary());
+    let output = paste(&gateway, &commands, END).await;
+    assert!(output.contains(" import mosquitto "), "{output}");
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn first_steps_with_a_subscription_work() {
+    let gateway = Gateway::builder().without_password().start().await;
+    let printed = gateway.stdout();
+    let export = printed.lines().find(|line| line.trim_start().starts_with("export TIDEGATE_URL")).unwrap();
+    let program = format!("tidegate() {{ '{}' \"$@\"; }}", crate::harness::binary());
+    let page = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/first-steps.md"));
+    let block = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+    // The other lines install the Debian package and load its login. `gateway/packaging/test.sh` runs those.
+    let commands: Vec<_> = block.lines().filter(|line| line.starts_with("tidegate ")).collect();
+    assert_eq!(commands.len(), 4);
+    let output = paste_tutorial(&gateway, &format!("{export}\n{program}\n{}", commands.join("\n"))).await;
+    assert!(output.contains("21.5") && !output.contains("c8y_Pressure\":"), "{output}");
 }
 
 #[tokio::test]

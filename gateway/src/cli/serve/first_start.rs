@@ -1,4 +1,4 @@
-//! Creates the administrator on the first start, and prints the startup banner with its quickstart commands.
+//! Creates the administrator on the first start, and prints the startup banner.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -56,8 +56,8 @@ pub(super) fn write_login_file(file: &Path, url: &str, password: &str) -> anyhow
     write().with_context(|| format!("cannot write the login file {}", file.display()))
 }
 
-/// Prints the gateway's addresses and, on the first start, the quickstart commands. The output may stay in a log for
-/// years, so the password is omitted if it was written to a login file.
+/// Prints the gateway's addresses and, on the first start, how to log in. The output may stay in a log for years,
+/// so the password is omitted if it was written to a login file.
 pub(super) fn print_banner(
     url: &str,
     listener_lines: &[String],
@@ -69,39 +69,29 @@ pub(super) fn print_banner(
     let version = env!("CARGO_PKG_VERSION");
     writeln!(out, "Tidegate {version} serves {url} with its data in {}", data_dir.display())?;
     writeln!(out, "{}", listener_lines.join("\n"))?;
-    if let (Some(_), Some(file)) = (first_password, login_file) {
-        let file = file.display();
-        writeln!(out, "This is the first start. {file} has the password of {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}:")?;
-        writeln!(out, "  export $(sudo cat {file})")?;
-    } else if let Some(password) = first_password {
-        let binary = std::env::args().next().unwrap_or_else(|| "tidegate".to_owned());
-        writeln!(out, "{}", quickstart_text(url, password, &binary))?;
+    if let Some(password) = first_password {
+        print_first_steps(&mut out, url, password, login_file)?;
     }
     out.flush()
 }
 
-fn quickstart_text(url: &str, password: &str, binary: &str) -> String {
-    let ca_hint = if url.starts_with("https://") {
-        "\n  # If the certificate is from a private CA: export TIDEGATE_CA=FILE"
+fn print_first_steps(out: &mut impl io::Write, url: &str, password: &str, login_file: Option<&Path>) -> io::Result<()> {
+    let user = format!("{DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}");
+    writeln!(out)?;
+    if let Some(file) = login_file {
+        let file = file.display();
+        writeln!(out, "This is the first start. {file} has the password of {user}:")?;
+        writeln!(out, "  export $(sudo cat {file})")?;
     } else {
-        ""
-    };
-    format!(
-        r#"
-This is the first start. User {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} has the password {password} (it is not shown again).
-To use the command line, paste this into a second terminal:
-
-  export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} TIDEGATE_PASSWORD={password}{ca_hint}
-
-The README's "first five minutes" continue from here. If you use Cumulocity's APIs, try this in the same directory:
-
-  {binary} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
-  {binary} device send pump1 200,c8y_Temperature,T,21.5,C
-  {binary} listen --subscription pumps --subscriber me --count 1 --unsubscribe
-  {binary} subscriptions remove --topic pumps
-
-The device 'pump1' sends a temperature over MQTT. It is stored until the consumer 'me' reconnects and acknowledges it.
-The consumer and the subscription are then removed, so that no messages pile up.
-"#
-    )
+        writeln!(out, "This is the first start. User {user} has the password {password} (it is not shown again).")?;
+        writeln!(out, "Log in to the console with it. To use the command line, paste this into a second terminal:")?;
+        writeln!(out, "  export TIDEGATE_URL={url} TIDEGATE_USER={user} TIDEGATE_PASSWORD={password}")?;
+        if url.starts_with("https://") {
+            writeln!(out, "  # If the certificate is from a private CA: export TIDEGATE_CA=FILE")?;
+        }
+    }
+    // After `cargo run`, the program is not in the PATH.
+    let binary = std::env::args().next().unwrap_or_else(|| "tidegate".to_owned());
+    writeln!(out, "To import the users and retained messages of a Mosquitto broker, see:")?;
+    writeln!(out, "  {binary} import mosquitto --help")
 }
