@@ -13,10 +13,14 @@ fn read(page: &Path) -> String {
 }
 
 /// The files at or below these paths, without build products. The published crate lacks some paths, such as `plugins`.
+/// Symbolic links are skipped, because they lead to files that are also found under their own path.
 fn files(paths: &[&str]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut pending: Vec<_> = paths.iter().map(|path| root().join(path)).collect();
     while let Some(path) = pending.pop() {
+        if path.is_symlink() {
+            continue;
+        }
         if path.is_file() {
             files.push(path);
         } else if path.is_dir() && !path.ends_with("target") && !path.ends_with("node_modules") {
@@ -35,7 +39,15 @@ fn pages_in(paths: &[&str]) -> Vec<PathBuf> {
 
 /// All Markdown pages of the documentation.
 fn pages() -> Vec<PathBuf> {
-    pages_in(&["README.md", "CHANGELOG.md", "gateway/ARCHITECTURE.md", "docs", "plugins"])
+    pages_in(&[
+        "README.md",
+        "CHANGELOG.md",
+        "docs",
+        "gateway/ARCHITECTURE.md",
+        "gateway/benches/README.md",
+        "plugins",
+        "tests/power_cut/README.md",
+    ])
 }
 
 /// The lines of a page outside code blocks.
@@ -160,18 +172,34 @@ fn documents_named_in_sources_exist() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-// Counts as `wc -w` does, so code blocks and the separators of tables count too.
+/// Counts as `wc -w` does, so code blocks and the separators of tables count too.
+fn count_words(pages: &[PathBuf]) -> usize {
+    pages.iter().map(|page| read(page).split_whitespace().count()).sum()
+}
+
 #[test]
 fn introductory_pages_stay_within_their_word_limits() {
-    for (path, limit) in [("README.md", 900), ("docs/guide", 14_000), ("gateway/ARCHITECTURE.md", 3_500)] {
-        let words: usize = pages_in(&[path]).iter().map(|page| read(page).split_whitespace().count()).sum();
+    for (path, limit) in [("README.md", 1_000), ("docs/guide", 14_000), ("gateway/ARCHITECTURE.md", 3_500)] {
+        let words = count_words(&pages_in(&[path]));
         assert!(words <= limit, "{path} has {words} words, but the limit is {limit}; move details to the reference");
     }
 }
 
-/// The text of a page in lower case, without link targets and line breaks.
-fn visible_text(page: &Path) -> String {
-    let text = read(page).to_lowercase();
+#[test]
+fn reference_and_benchmarks_stay_within_their_word_limits() {
+    let generated = ["commands.md", "configuration.md", "fields.md", "metrics.md"];
+    let mut hand_written = pages_in(&["docs/reference"]);
+    hand_written.retain(|page| !generated.iter().any(|name| page.ends_with(name)));
+    let words = count_words(&hand_written);
+    assert!(words <= 58_000, "the hand-written reference has {words} words, but the limit is 58000");
+
+    let words = count_words(&pages_in(&["docs/benchmarks.md"]));
+    assert!(words <= 2_500, "docs/benchmarks.md has {words} words, but the limit is 2500");
+}
+
+/// Markdown in lower case, without link targets and line breaks.
+fn visible_text(markdown: &str) -> String {
+    let text = markdown.to_lowercase();
     let mut parts = text.split("](");
     let mut visible = parts.next().unwrap().to_owned();
     visible.extend(parts.map(|part| part.split_once(')').map_or(part, |(_, after_target)| after_target)));
@@ -182,9 +210,27 @@ fn visible_text(page: &Path) -> String {
 #[test]
 fn readme_and_guide_avoid_the_terms_of_cumulocity() {
     for page in pages_in(&["README.md", "docs/guide"]) {
-        let text = visible_text(&page);
-        for term in ["subscription", "fragment", "managed object"] {
+        let text = visible_text(&read(&page));
+        for term in ["fragment", "managed object"] {
             assert!(!text.contains(term), "{} mentions '{term}'", page.display());
         }
+    }
+}
+
+// Only a reader who writes a consumer needs this term.
+#[test]
+fn guide_mentions_subscriptions_only_for_consumers() {
+    for page in pages_in(&["docs/guide"]) {
+        if page.ends_with("consumers.md") {
+            continue;
+        }
+        let is_overview = page.ends_with("README.md") || page.ends_with("concepts.md");
+        let text = read(&page);
+        let mut lines: Vec<_> = text.lines().collect();
+        if is_overview {
+            lines.retain(|line| !line.contains("](consumers.md"));
+        }
+        let text = visible_text(&lines.join("\n"));
+        assert!(!text.contains("subscription"), "{} mentions 'subscription'", page.display());
     }
 }

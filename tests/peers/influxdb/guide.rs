@@ -1,4 +1,4 @@
-//! Follows the README's first five minutes and `docs/guide/tutorial.md`, one code block at a time.
+//! Follows the README's examples, `docs/guide/tutorial.md` and `docs/guide/consumers.md`, one code block at a time.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,10 +7,11 @@ use std::process::{Command, Output};
 use serde_json::{Value, json};
 
 use super::InfluxDb;
-use crate::harness::{Gateway, binary, eventually};
+use crate::harness::{Gateway, MockEndpoint, binary, eventually};
 
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/guide/tutorial.md");
+const CONSUMERS_PAGE: &str = include_str!("../../../docs/guide/consumers.md");
 const SITE_FILE_PAGE: &str = include_str!("../../../docs/guide/site-file.md");
 
 /// The code blocks in `language`. Their number is fixed, so that a block that is added to a page cannot go untested.
@@ -44,9 +45,11 @@ impl Terminal {
         let path = README.lines().find(|line| line.starts_with("export PATH=")).unwrap();
         // Tests run in parallel, so the broker is not on the client's default port.
         let mqtt = gateway.listener_addr("mqtt");
-        let client =
-            format!("mosquitto_pub() {{ timeout 60 mosquitto_pub -h {} -p {} \"$@\"; }}", mqtt.ip(), mqtt.port());
-        Self { gateway, prelude: vec![login, path.to_owned(), client] }
+        let clients = ["mosquitto_pub", "mosquitto_sub"]
+            .map(|name| format!("{name}() {{ timeout 60 {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port()));
+        // `tidegate listen` would wait forever for a missing message.
+        let program = r#"tidegate() { timeout 120 tidegate "$@"; }"#;
+        Self { gateway, prelude: vec![login, path.to_owned(), clients.concat(), program.to_owned()] }
     }
 
     fn execute(&self, commands: &str) -> Output {
@@ -79,6 +82,50 @@ async fn first_five_minutes_show_a_temperature() {
     terminal.paste(create_input);
     terminal.paste(publish);
     terminal.paste_until(show, "21.5 °C").await;
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
+    let [create_input, publish_first, _] = blocks(section(README, "The first five minutes"), "sh");
+    let [subscribe, publish, receive] = blocks(section(README, "Subscribe with a filter plugin"), "sh");
+    let mut terminal = Terminal::open().await;
+    terminal.paste(&[create_input, publish_first, subscribe, publish].concat());
+
+    // The README says that the message waits on disk.
+    terminal.gateway.kill9();
+    terminal.gateway.start_process().await;
+    // Messages arrive in order, so the colder reading would be printed if it had passed the filter.
+    let printed = terminal.paste(receive);
+    assert!(printed.contains(r#""value":28.5"#), "{printed}");
+    assert_eq!(terminal.paste("tidegate consumers 2>&1"), "there are no consumers\n");
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn guide_consumer_receives_over_websocket_mqtt_and_http() {
+    let mut endpoint = MockEndpoint::start().await;
+    let page = CONSUMERS_PAGE.replace("127.0.0.1:9000", &endpoint.addr.to_string());
+    let [subscribe, publish, listen, request_token, receive_mqtt, create_output, clean_up] = blocks(&page, "sh");
+    let [create_input] = blocks(section(TUTORIAL, "3. Create an input"), "sh");
+    let terminal = Terminal::open().await;
+    terminal.paste(&[create_input, subscribe].concat());
+
+    let printed = terminal.paste(&[publish, listen].concat());
+    assert!(printed.contains(r#""value":21.5"#), "{printed}");
+    let response: Value = serde_json::from_str(&terminal.paste(request_token)).unwrap();
+    assert!(response["token"].is_string(), "{response}");
+
+    // Each transport gets another value, so that a redelivered message cannot pass for a new one.
+    terminal.paste(&publish.replace("21.5", "22.5"));
+    terminal.paste_until(receive_mqtt, r#""value":22.5"#).await;
+
+    terminal.paste(&[publish.replace("21.5", "23.5").as_str(), create_output].concat());
+    while endpoint.next().await.json()["temperature"]["temperature"]["value"] != 23.5 {}
+
+    terminal.paste(clean_up);
+    let leftovers = terminal.paste("tidegate subscriptions 2>&1\ntidegate consumers 2>&1");
+    assert_eq!(leftovers, "there are no subscriptions\nthere are no consumers\n");
 }
 
 #[tokio::test]
