@@ -74,7 +74,7 @@ async fn invalid_api_client_errors_name_the_field() {
         (0..400).map(|n| json!({"action": "publish", "stream": "s", "topic": format!("{n}/#")})).collect();
     gateway.put(&path, &json!({"acl": long})).await.expect_error(422, "use fewer, wider patterns");
     gateway.put(&format!("{CLIENTS}/A%20b"), &json!({"acl": []})).await.expect_error(422, "id: must have");
-    gateway.get(&path).await.expect_error(404, "");
+    gateway.get(&path).await.expect_error(404, "no such API client");
 
     gateway.put(&path, &json!({"acl": []})).await.expect(201);
     gateway.put(&format!("{CLIENTS}/other"), &json!({"acl": []})).await.expect_error(422, "dsh.api_clients");
@@ -200,7 +200,7 @@ async fn invalid_token_request_errors_name_the_field() {
         gateway.request_rest_token(&key, &request).await.expect_error(status, message);
     }
     let broken = gateway.call("POST", "/auth/v0/token").anonymous().header("apikey", &key);
-    broken.body("application/json", "{tenant: plant}").await.expect_error(400, "");
+    broken.body("application/json", "{tenant: plant}").await.expect_error(400, "key must be a string");
     gateway
         .request_rest_token(&key, &json!({"tenant": "plant", "x": "x".repeat(100_000)}))
         .await
@@ -242,7 +242,7 @@ async fn tokens_survive_restart_and_key_rotation_but_not_client_deletion() {
     let request_token = async |gateway: &Gateway| gateway.request_mqtt_token(&rest_token, &json!({"id": "x"})).await;
     request_token(&gateway).await.expect(200);
     let new = gateway.api_client("plant", &[], &["s/#"]).await;
-    gateway.request_rest_token(&key, &json!({"tenant": "plant"})).await.expect_error(401, "");
+    gateway.request_rest_token(&key, &json!({"tenant": "plant"})).await.expect_error(401, "API key is wrong");
     gateway.request_rest_token(&new, &json!({"tenant": "plant"})).await.expect(200);
     let token = request_token(&gateway).await.expect(200).text();
     assert_eq!(
@@ -279,7 +279,7 @@ async fn cli_manages_api_clients() {
     assert_eq!(gateway.get(&format!("{CLIENTS}/plant")).await.expect(200).json()["acl"], json!([]));
     let (succeeded, new, _) = run(&["key", "plant"]);
     assert!(succeeded && new != key);
-    gateway.request_rest_token(key.trim_end(), &json!({"tenant": "plant"})).await.expect_error(401, "");
+    gateway.request_rest_token(key.trim_end(), &json!({"tenant": "plant"})).await.expect_error(401, "API key is wrong");
     let (_, json, _) = run(&["list", "--json"]);
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["apiClients"][0]["id"], "plant");
     assert!(run(&["remove", "plant"]).0);

@@ -20,7 +20,7 @@ async fn invalid_credentials_get_401() {
     ] {
         let refused = gateway.get("/inventory/managedObjects/1").user(user, password).await;
         assert_eq!(refused.json()["error"], "security/Unauthorized", "{user}");
-        refused.expect_error(401, "");
+        refused.expect_error(401, "Bad credentials");
     }
     for (method, path) in [
         ("POST", "/inventory/managedObjects"),
@@ -43,10 +43,16 @@ async fn invalid_credentials_get_401() {
         ("POST", "/tidegate/v1/tenants"),
         ("DELETE", "/tidegate/v1/tenants/edge"),
     ] {
-        gateway.call(method, path).anonymous().await.expect_error(401, "");
+        gateway.call(method, path).anonymous().await.expect_error(401, "Bad credentials");
     }
-    for header in ["Basic", "Basic !", "Basic YWJj", "Bearer x", "Basic //79"] {
-        gateway.get("/notification2").anonymous().header("Authorization", header).await.expect_error(401, "");
+    for (header, reason) in [
+        ("Basic", "Bad credentials"),
+        ("Basic !", "Bad credentials"),
+        ("Basic YWJj", "Bad credentials"),
+        ("Bearer x", "not valid for the REST API"),
+        ("Basic //79", "Bad credentials"),
+    ] {
+        gateway.get("/notification2").anonymous().header("Authorization", header).await.expect_error(401, reason);
     }
 }
 
@@ -155,8 +161,10 @@ async fn notification_role_grants_only_the_notification_api() {
         listener(gateway.get(path)).await.expect(200);
     }
     listener(gateway.delete(&path)).await.expect(204);
-    listener(gateway.get(&format!("/inventory/managedObjects/{device}"))).await.expect_error(403, "");
-    listener(gateway.get("/measurement/measurements")).await.expect_error(403, "");
+    listener(gateway.get(&format!("/inventory/managedObjects/{device}")))
+        .await
+        .expect_error(403, "ROLE_INVENTORY_READ");
+    listener(gateway.get("/measurement/measurements")).await.expect_error(403, "ROLE_MEASUREMENT_READ");
 }
 
 #[tokio::test]
@@ -173,18 +181,22 @@ async fn tenants_are_isolated() {
         format!("/measurement/measurements/{}", stored["id"].as_str().unwrap()),
         format!("/notification2/subscriptions/{}", subscription["id"].as_str().unwrap()),
     ];
-    for path in &paths {
-        gateway.get(path).user(boss, PASSWORD).await.expect_error(404, "");
+    for (path, reason) in paths.iter().zip(["Finding device data", "Finding measurement", "Finding subscription"]) {
+        gateway.get(path).user(boss, PASSWORD).await.expect_error(404, reason);
     }
-    gateway.put(&paths[0], &json!({"name": "mine"})).user(boss, PASSWORD).await.expect_error(404, "");
-    gateway.delete(&paths[0]).user(boss, PASSWORD).await.expect_error(404, "");
-    gateway.delete(&paths[2]).user(boss, PASSWORD).await.expect_error(404, "");
+    gateway
+        .put(&paths[0], &json!({"name": "mine"}))
+        .user(boss, PASSWORD)
+        .await
+        .expect_error(404, "Finding device data");
+    gateway.delete(&paths[0]).user(boss, PASSWORD).await.expect_error(404, "Finding device data");
+    gateway.delete(&paths[2]).user(boss, PASSWORD).await.expect_error(404, "Finding subscription");
     gateway.post_measurement(&measurement(&device, "t", 2)).user(boss, PASSWORD).await.expect_error(422, "source");
     gateway
         .post("/notification2/subscriptions", &measurement_subscription("Sub1", &device))
         .user(boss, PASSWORD)
         .await
-        .expect_error(404, "");
+        .expect_error(404, "no managed object");
     for path in ["/measurement/measurements", "/notification2/subscriptions"] {
         let list = gateway.get(path).user(boss, PASSWORD).await.expect(200).json();
         assert_eq!(list[path.rsplit('/').next().unwrap()], json!([]));
@@ -215,8 +227,12 @@ async fn cross_origin_writes_are_refused() {
         .post("/inventory/managedObjects", &json!({}))
         .header("Origin", "http://evil.example")
         .await
-        .expect_error(403, "");
-    gateway.post("/inventory/managedObjects", &json!({})).header("Origin", "null").await.expect_error(403, "");
+        .expect_error(403, "from other sites");
+    gateway
+        .post("/inventory/managedObjects", &json!({}))
+        .header("Origin", "null")
+        .await
+        .expect_error(403, "from other sites");
     gateway.post("/inventory/managedObjects", &json!({})).header("Origin", &own_origin).await.expect(201);
     gateway.get("/notification2").header("Origin", "http://evil.example").await.expect(200);
 }

@@ -60,7 +60,7 @@ async fn each_message_updates_last_message_time() {
     let path = format!("/inventory/managedObjects/{device}");
     let availability = format!("{path}/availability");
     gateway.get(&availability).await.expect_error(404, "c8y_RequiredAvailability");
-    gateway.get("/inventory/managedObjects/1/availability").await.expect_error(404, "");
+    gateway.get("/inventory/managedObjects/1/availability").await.expect_error(404, "Finding device data");
     let monitored = json!({"c8y_RequiredAvailability": {"responseInterval": 60}, "c8y_Connection": {"status": "MINE"}});
     let mut last = gateway.put(&path, &monitored).await.expect(200).json();
     assert_eq!(availability_of(&last)[..2], [Some("AVAILABLE"), Some("DISCONNECTED")]);
@@ -103,7 +103,10 @@ async fn each_message_updates_last_message_time() {
         let response = gateway.post(path, &alarm(&device, "other", "MAJOR")).await.expect(201).json();
         let suppressed = response.get("alarm").unwrap_or(&response);
         assert_eq!(suppressed["type"], "other");
-        gateway.get(&format!("/alarm/alarms/{}", suppressed["id"].as_str().unwrap())).await.expect_error(404, "");
+        gateway
+            .get(&format!("/alarm/alarms/{}", suppressed["id"].as_str().unwrap()))
+            .await
+            .expect_error(404, "Finding alarm");
     }
     let wrong = json!({"c8y_RequiredAvailability": {"responseInterval": "soon"}});
     gateway.put(&path, &wrong).await.expect_error(400, "responseInterval: must be a number of minutes");

@@ -125,7 +125,7 @@ async fn an_event_has_one_attachment() {
     gateway.get(&path).await.expect_error(404, "no attachment");
     assert_eq!(gateway.get(&event_path).await.expect(200).json()["c8y_IsBinary"], Value::Null);
     for method in ["GET", "POST", "PUT", "DELETE"] {
-        gateway.call(method, "/event/events/7/binaries").await.expect_error(404, "");
+        gateway.call(method, "/event/events/7/binaries").await.expect_error(404, "Finding event");
     }
     wait_until_no_chunks(&gateway).await;
 }
@@ -191,14 +191,14 @@ async fn a_file_is_a_managed_object() {
 
     let plain = gateway.device("pump").await;
     for id in [&plain, "7"] {
-        gateway.get(&format!("{FILES}/{id}")).await.expect_error(404, "");
-        gateway.call("PUT", &format!("{FILES}/{id}")).body("a/b", "x").await.expect_error(404, "");
-        gateway.delete(&format!("{FILES}/{id}")).await.expect_error(404, "");
+        gateway.get(&format!("{FILES}/{id}")).await.expect_error(404, "Finding device data");
+        gateway.call("PUT", &format!("{FILES}/{id}")).body("a/b", "x").await.expect_error(404, "Finding device data");
+        gateway.delete(&format!("{FILES}/{id}")).await.expect_error(404, "Finding device data");
     }
     gateway.get(&format!("/inventory/managedObjects/{plain}")).await.expect(200);
     gateway.delete(&path).await.expect(204);
-    gateway.delete(&path).await.expect_error(404, "");
-    gateway.get(&object).await.expect_error(404, "");
+    gateway.delete(&path).await.expect_error(404, "Finding device data");
+    gateway.get(&object).await.expect_error(404, "Finding device data");
     wait_until_no_chunks(&gateway).await;
 }
 
@@ -316,7 +316,7 @@ async fn files_are_deleted_with_their_owner_and_free_space() {
     upload(&gateway, &json!({"name": "a", "type": "b"}), b"x").await;
     assert_eq!(chunk_count(&gateway).await, 2);
     gateway.delete(&format!("/inventory/managedObjects/{device}")).await.expect(204);
-    gateway.get(&format!("/event/events/{id}/binaries")).await.expect_error(404, "");
+    gateway.get(&format!("/event/events/{id}/binaries")).await.expect_error(404, "Finding event");
     eventually("only the other file is left", async || (chunk_count(&gateway).await == 1).then_some(())).await;
 }
 

@@ -149,7 +149,7 @@ async fn invalid_links_are_refused() {
     gateway.call("DELETE", &collection).json(&json!({})).await.expect_error(422, "references");
     gateway.call("PUT", &collection).json(&json!({})).await.expect_error(405, "GET, POST, DELETE");
     gateway.get(&format!("{collection}?query=size+is+1")).await.expect_error(422, "at character 6");
-    gateway.get(&format!("{OBJECTS}/{one}/childThings")).await.expect_error(404, "");
+    gateway.get(&format!("{OBJECTS}/{one}/childThings")).await.expect_error(404, "nothing at this path");
     assert_eq!(gateway.get(&collection).await.expect(200).json()["references"], json!([]));
 
     gateway.add_user("other", "boss", "*").await;
@@ -157,18 +157,22 @@ async fn invalid_links_are_refused() {
     let boss = "other/boss";
     let theirs = gateway.post(OBJECTS, &json!({})).user(boss, PASSWORD).await.expect(201).json();
     let theirs = theirs["id"].as_str().unwrap();
-    gateway.post(&collection, &reference(theirs)).await.expect_error(404, "");
-    gateway.post(&collection, &reference(theirs)).user(boss, PASSWORD).await.expect_error(404, "");
+    gateway.post(&collection, &reference(theirs)).await.expect_error(404, &format!("no managed object '{theirs}'"));
+    gateway.post(&collection, &reference(theirs)).user(boss, PASSWORD).await.expect_error(404, "Finding device data");
     gateway
         .post(&format!("{OBJECTS}/{theirs}/childDevices"), &reference(&one))
         .user(boss, PASSWORD)
         .await
-        .expect_error(404, "");
-    gateway.get(&collection).user(boss, PASSWORD).await.expect_error(404, "");
+        .expect_error(404, &format!("no managed object '{one}'"));
+    gateway.get(&collection).user(boss, PASSWORD).await.expect_error(404, "Finding device data");
     let reader = "edge/reader";
     gateway.get(&collection).user(reader, PASSWORD).await.expect(200);
-    gateway.post(&collection, &reference(&two)).user(reader, PASSWORD).await.expect_error(403, "");
-    gateway.delete(&format!("{collection}/{two}")).user(reader, PASSWORD).await.expect_error(403, "");
+    gateway.post(&collection, &reference(&two)).user(reader, PASSWORD).await.expect_error(403, "ROLE_INVENTORY_ADMIN");
+    gateway
+        .delete(&format!("{collection}/{two}"))
+        .user(reader, PASSWORD)
+        .await
+        .expect_error(403, "ROLE_INVENTORY_ADMIN");
 }
 
 #[tokio::test]
@@ -243,7 +247,7 @@ async fn cascading_deletion_notifies_each_object_once() {
         );
         link(&gateway, &room, "childAssets", &corner).await;
         gateway.delete(&format!("{OBJECTS}/{room}{query}")).await.expect(204);
-        gateway.get(&format!("{OBJECTS}/{room}")).await.expect_error(404, "");
+        gateway.get(&format!("{OBJECTS}/{room}")).await.expect_error(404, "Finding device data");
         let corner = gateway.get(&format!("{OBJECTS}/{corner}?withParents=true")).await;
         assert_eq!(corner.status == 404, corner_deleted, "{query}");
         if !corner_deleted {
@@ -253,7 +257,7 @@ async fn cascading_deletion_notifies_each_object_once() {
 
     gateway.delete(&format!("{OBJECTS}/{top}?cascade=true&withDeviceUser=true")).await.expect(204);
     for id in [&top, &child, &grandchild, &asset] {
-        gateway.get(&format!("{OBJECTS}/{id}")).await.expect_error(404, "");
+        gateway.get(&format!("{OBJECTS}/{id}")).await.expect_error(404, "Finding device data");
     }
     assert_eq!(get_object(&gateway, &outside).await["childAssets"]["references"], json!([]));
     gateway.delete(&format!("{OBJECTS}/{outside}")).await.expect(204);
@@ -284,7 +288,7 @@ async fn deleting_a_group_deletes_subgroups_but_not_devices() {
         if restarted {
             gateway.restart().await;
         }
-        gateway.get(&format!("{OBJECTS}/{sub}")).await.expect_error(404, "");
+        gateway.get(&format!("{OBJECTS}/{sub}")).await.expect_error(404, "Finding device data");
         for id in [&inner, &outer] {
             assert_eq!(get_object(&gateway, id).await["assetParents"]["references"], json!([]));
         }
@@ -386,7 +390,10 @@ async fn processing_modes_are_respected() {
     let quiet = |call: crate::harness::TestRequest| call.header("X-Cumulocity-Processing-Mode", "QUIESCENT");
     for path in [OBJECTS, &collection] {
         let unstored = transient(gateway.post(path, &json!({"name": "told"}))).await.expect(201);
-        gateway.get(&format!("{OBJECTS}/{}", unstored.json()["id"].as_str().unwrap())).await.expect_error(404, "");
+        gateway
+            .get(&format!("{OBJECTS}/{}", unstored.json()["id"].as_str().unwrap()))
+            .await
+            .expect_error(404, "Finding device data");
         assert_eq!(consumer.receive().await.json()["name"], "told");
         let stored = quiet(gateway.post(path, &json!({"name": "stored"}))).await.expect(201).json();
         gateway.get(&format!("{OBJECTS}/{}", stored["id"].as_str().unwrap())).await.expect(200);

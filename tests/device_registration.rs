@@ -77,22 +77,27 @@ async fn assert_owner_needs_no_role(gateway: &Gateway, own: &str, user: &str, pa
         }
         // The user never owns the child, so the link is forbidden in both cases.
         let foreign = json!({"managedObject": {"id": other}});
-        gateway.post(&children, &foreign).user(user, password).await.expect_error(403, "");
+        gateway.post(&children, &foreign).user(user, password).await.expect_error(403, "ROLE_INVENTORY_ADMIN");
         if !allowed {
-            gateway.delete(&object).user(user, password).await.expect_error(403, "");
+            gateway.delete(&object).user(user, password).await.expect_error(403, "ROLE_INVENTORY_ADMIN");
         }
     }
-    for path in ["/measurement/measurements", "/event/events", "/alarm/alarms", "/devicecontrol/operations"] {
-        gateway.get(path).user(user, password).await.expect_error(403, "");
+    for (path, reason) in [
+        ("/measurement/measurements", "ROLE_MEASUREMENT_READ"),
+        ("/event/events", "ROLE_EVENT_READ"),
+        ("/alarm/alarms", "ROLE_ALARM_READ"),
+        ("/devicecontrol/operations", "ROLE_DEVICE_CONTROL_READ"),
+    ] {
+        gateway.get(path).user(user, password).await.expect_error(403, reason);
     }
 }
 
 #[tokio::test]
 async fn accepted_device_gets_a_user() {
     let mut gateway = Gateway::start().await;
-    request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(401, "");
+    request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(401, "Bad credentials");
     gateway.add_user("edge", "devicebootstrap", "ROLE_DEVICE_BOOTSTRAP").await;
-    request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(404, "");
+    request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(404, "no credentials for this device");
 
     let new_request = json!({"id": "p-1", "type": "pump", "groupId": 7, "customProperties": {"a": [1]}});
     let response = gateway.post(REQUESTS, &new_request).await.expect(201);
@@ -115,7 +120,7 @@ async fn accepted_device_gets_a_user() {
     gateway.put(&path, &accept).await.expect_error(404, "WAITING_FOR_CONNECTION");
 
     for _ in 0..2 {
-        request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(404, "");
+        request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(404, "no credentials for this device");
         assert_eq!(status(&gateway, "p-1").await, "PENDING_ACCEPTANCE");
     }
     gateway.restart().await;
@@ -128,8 +133,8 @@ async fn accepted_device_gets_a_user() {
     let credentials = gateway.call("POST", "/devicecontrol/deviceCredentials").json(&json!({"id": "p-1"}));
     let credentials = credentials.user("devicebootstrap", PASSWORD).await.expect(201).json();
     assert_eq!((&credentials["tenantId"], &credentials["username"]), (&json!("edge"), &json!("device_p-1")));
-    request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(404, "");
-    gateway.get(&path).await.expect_error(404, "");
+    request_credentials(&gateway, &json!({"id": "p-1"})).await.expect_error(404, "no credentials for this device");
+    gateway.get(&path).await.expect_error(404, "no request for this device");
 
     // The device creates its managed object and sends data.
     let (user, password) = ("edge/device_p-1", credentials["password"].as_str().unwrap());
@@ -143,13 +148,13 @@ async fn accepted_device_gets_a_user() {
     gateway.get("/identity/externalIds/c8y_Serial/p-1").user(user, password).await.expect(200);
     gateway.post_measurement(&measurement(id, "t", 1)).user(user, password).await.expect(201);
     gateway.post("/event/events", &event(id, "t", "x")).user(user, password).await.expect(201);
-    gateway.get("/user/edge/users").user(user, password).await.expect_error(403, "");
+    gateway.get("/user/edge/users").user(user, password).await.expect_error(403, "ROLE_USER_MANAGEMENT_ADMIN");
     assert_owner_needs_no_role(&gateway, id, user, password).await;
 
     // A device that has lost its password registers again.
     let new_credentials = register(&gateway, "p-1").await;
     let object = format!("/inventory/managedObjects/{id}");
-    gateway.get(&object).user(user, password).await.expect_error(401, "");
+    gateway.get(&object).user(user, password).await.expect_error(401, "Bad credentials");
     gateway.get(&object).user(user, new_credentials["password"].as_str().unwrap()).await.expect(200);
 }
 
@@ -169,11 +174,11 @@ async fn device_requests_are_listed_validated_and_deleted() {
     assert_eq!(list["newDeviceRequests"].as_array().unwrap().len(), 2);
     assert_eq!(list["statistics"]["totalPages"], 2);
     gateway.delete(&format!("{REQUESTS}/%C3%BC")).await.expect(204);
-    gateway.delete(&format!("{REQUESTS}/%C3%BC")).await.expect_error(404, "");
+    gateway.delete(&format!("{REQUESTS}/%C3%BC")).await.expect_error(404, "no request for this device");
 
     // Accepting a device requires the security token that it sent.
     let request = json!({"id": "a", "securityToken": "1234"});
-    request_credentials(&gateway, &request).await.expect_error(404, "");
+    request_credentials(&gateway, &request).await.expect_error(404, "no credentials for this device");
     let accept =
         |token: Value| gateway.put(&format!("{REQUESTS}/a"), &json!({"status": "ACCEPTED", "securityToken": token}));
     let accept_all = async || gateway.post(&format!("{REQUESTS}/acceptAll"), &json!({})).await.expect(200).json();
@@ -181,11 +186,11 @@ async fn device_requests_are_listed_validated_and_deleted() {
     accept(Value::Null).await.expect_error(422, "securityToken");
     accept(json!("1235")).await.expect_error(422, "securityToken");
     accept(json!(1234)).await.expect(200);
-    request_credentials(&gateway, &json!({"id": "a"})).await.expect_error(404, "");
+    request_credentials(&gateway, &json!({"id": "a"})).await.expect_error(404, "no credentials for this device");
     request_credentials(&gateway, &request).await.expect(201);
 
     // The user limit applies too. The device can keep polling.
-    request_credentials(&gateway, &json!({"id": "5"})).await.expect_error(404, "");
+    request_credentials(&gateway, &json!({"id": "5"})).await.expect_error(404, "no credentials for this device");
     assert_eq!(accept_all().await, json!([{"id": "5", "successful": true}]));
     assert_eq!(accept_all().await, json!([]));
     request_credentials(&gateway, &json!({"id": "5"})).await.expect_error(422, "limits.users_per_tenant");
@@ -199,6 +204,6 @@ async fn device_requests_are_listed_validated_and_deleted() {
     gateway.add_user("plant1", "devicebootstrap", "ROLE_DEVICE_BOOTSTRAP").await;
     gateway.post(REQUESTS, &json!({"id": "z"})).await.expect(201);
     let elsewhere = request_credentials(&gateway, &json!({"id": "z"})).user("plant1/devicebootstrap", PASSWORD);
-    elsewhere.await.expect_error(404, "");
+    elsewhere.await.expect_error(404, "no credentials for this device");
     assert_eq!(status(&gateway, "z").await, "WAITING_FOR_CONNECTION");
 }

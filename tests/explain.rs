@@ -80,7 +80,7 @@ async fn explain_says_why_the_index_does_not_match() {
         assert_eq!(explained["frames"].as_array().unwrap().len(), types.as_array().unwrap().len());
     }
     explain(&gateway, &subscription, &json!({"body": {}, "api": "x"})).await.expect_error(422, "api: must be one of");
-    explain(&gateway, &json!({"id": "99"}), &sample_of_type("t")).await.expect_error(404, "");
+    explain(&gateway, &json!({"id": "99"}), &sample_of_type("t")).await.expect_error(404, "Finding subscription");
 }
 
 #[tokio::test]

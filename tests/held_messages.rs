@@ -293,7 +293,7 @@ async fn quota_error_mentions_held_messages() {
     };
     let held = fixture.held().await;
     assert_eq!(held, value);
-    let text = refused.expect_error(500, "");
+    let text = refused.expect_error(500, "backlog quota");
     let expected =
         format!("{held} messages are held because a plugin of subscription '{}' failed", fixture.subscription);
     assert!(text.contains(&expected), "{text}");

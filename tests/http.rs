@@ -39,7 +39,7 @@ async fn client_quirks_are_accepted() {
     let created = gateway.post(EVENTS, &event(&device, "t", "x")).await.expect(201).json();
     let event_path = format!("{EVENTS}/{}", created["id"].as_str().unwrap());
     gateway.call("POST", &event_path).header("X-HTTP-METHOD", "delete").await.expect(204);
-    gateway.get(&event_path).await.expect_error(404, "");
+    gateway.get(&event_path).await.expect_error(404, "Finding event");
 
     // Empty and `.` path segments.
     for path in [format!("/inventory//managedObjects/{device}/"), format!("/./inventory/managedObjects/./{device}")] {
@@ -48,7 +48,7 @@ async fn client_quirks_are_accepted() {
     for method in ["GET", "POST", "DELETE"] {
         let absent = gateway.call(method, "/service/reports/health").await;
         assert_eq!(absent.json()["error"], "microservice/Not Found");
-        absent.expect_error(404, "");
+        absent.expect_error(404, "nothing at this path");
     }
 }
 
@@ -99,8 +99,8 @@ async fn responses_use_cumulocity_media_types() {
         assert_eq!(response.header("content-type"), Some(&*expected), "{path}");
     }
     // Other collections have no `count` resource.
-    for path in [EVENTS, "/devicecontrol/operations"] {
-        gateway.get(&format!("{path}/count")).await.expect_error(404, "");
+    for (path, reason) in [(EVENTS, "Finding event"), ("/devicecontrol/operations", "Finding operation")] {
+        gateway.get(&format!("{path}/count")).await.expect_error(404, reason);
     }
 }
 
@@ -185,10 +185,17 @@ async fn malformed_bodies_and_dates_get_specific_errors() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for path in [OBJECTS, EVENTS, MEASUREMENTS, "/alarm/alarms", "/devicecontrol/operations"] {
-        for body in ["", "x", "[]", "1", "{\"a\":", "{\"a\":1}}"] {
+        for (body, reason) in [
+            ("", "must be a JSON object"),
+            ("x", "must be a JSON object"),
+            ("[]", "must be a JSON object"),
+            ("1", "must be a JSON object"),
+            ("{\"a\":", "EOF while parsing"),
+            ("{\"a\":1}}", "trailing characters"),
+        ] {
             let refused = gateway.call("POST", path).body("application/json", body.as_bytes().to_vec()).await;
             assert_eq!(refused.json()["error"], "Failed to parse JSON string", "{path} {body}");
-            refused.expect_error(400, "");
+            refused.expect_error(400, reason);
         }
     }
     for (field, value) in [("time", json!("yesterday")), ("time", json!({})), ("type", json!(["t"]))] {

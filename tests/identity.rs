@@ -101,7 +101,7 @@ async fn external_id_is_unique_within_a_tenant() {
         .post(&ids_path(&one), &json!({"type": "x", "externalId": "y"}))
         .user(boss, PASSWORD)
         .await
-        .expect_error(404, "");
+        .expect_error(404, "Global id not found");
     let theirs = gateway.post("/inventory/managedObjects", &json!({})).user(boss, PASSWORD).await.expect(201).json();
     gateway.post(&ids_path(theirs["id"].as_str().unwrap()), &id).user(boss, PASSWORD).await.expect(201);
     gateway.get("/identity/externalIds/c8y_Serial/4711").await.expect(200);
@@ -144,8 +144,16 @@ async fn invalid_external_id_errors_name_the_field() {
     gateway.add_user("edge", "reader", "ROLE_IDENTITY_READ").await;
     gateway.get(&ids_path(&device)).user("edge/reader", PASSWORD).await.expect(200);
     gateway.get("/identity/externalIds/t/1").user("edge/reader", PASSWORD).await.expect(200);
-    gateway.post(&ids_path(&device), &json!({})).user("edge/reader", PASSWORD).await.expect_error(403, "");
-    gateway.delete("/identity/externalIds/t/1").user("edge/reader", PASSWORD).await.expect_error(403, "");
+    gateway
+        .post(&ids_path(&device), &json!({}))
+        .user("edge/reader", PASSWORD)
+        .await
+        .expect_error(403, "ROLE_IDENTITY_ADMIN");
+    gateway
+        .delete("/identity/externalIds/t/1")
+        .user("edge/reader", PASSWORD)
+        .await
+        .expect_error(403, "ROLE_IDENTITY_ADMIN");
 }
 
 #[tokio::test]

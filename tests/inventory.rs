@@ -134,15 +134,15 @@ async fn invalid_object_errors_name_the_field() {
     let long = format!(r#"{{"type":"{}"}}"#, "x".repeat(1001));
     gateway.post("/inventory/managedObjects", &json!({"name": "x".repeat(1000)})).await.expect(201);
     for (body, status, text) in [
-        ("", 400, ""),
-        ("{", 400, ""),
+        ("", 400, "must be a JSON object"),
+        ("{", 400, "EOF while parsing"),
         ("[]", 400, "object"),
         ("7", 400, "object"),
         (r#"{"name":{}}"#, 400, "name: must be a string"),
         (r#"{"type":["a"]}"#, 400, "type: must be a string"),
-        (r#"{"a":1,}"#, 400, ""),
-        (r#"{"a":1} x"#, 400, ""),
-        (r#"{"a":NaN}"#, 400, ""),
+        (r#"{"a":1,}"#, 400, "comma before a closing bracket"),
+        (r#"{"a":1} x"#, 400, "trailing characters"),
+        (r#"{"a":NaN}"#, 400, "expected value"),
         (deep.as_str(), 422, "nested deeper"),
         (long.as_str(), 422, "type: is longer than 1000 characters"),
     ] {
@@ -207,9 +207,13 @@ async fn object_is_created_with_external_ids_owner_and_time() {
     }
     // Binding external ids needs a role, except on the caller's own objects.
     let body = json!({"owner": "admin", "externalIds": [id("3")]});
-    gateway.post("/inventory/managedObjects", &body).user("edge/maker", PASSWORD).await.expect_error(403, "");
+    gateway
+        .post("/inventory/managedObjects", &body)
+        .user("edge/maker", PASSWORD)
+        .await
+        .expect_error(403, "ROLE_IDENTITY_ADMIN");
     assert_eq!(count().await, before, "a refused request creates nothing");
-    gateway.get("/identity/externalIds/c8y_Serial/3").await.expect_error(404, "");
+    gateway.get("/identity/externalIds/c8y_Serial/3").await.expect_error(404, "External ID not found");
     let child = gateway.post(&format!("{path}/childAssets"), &body).await.expect(201).json();
     let found = gateway.get("/identity/externalIds/c8y_Serial/3").await.expect(200).json();
     assert_eq!(found["managedObject"]["id"], child["id"]);
@@ -394,7 +398,7 @@ async fn invalid_query_errors_give_the_position() {
     }
     gateway.add_user("edge", "maker", "ROLE_INVENTORY_CREATE").await;
     for path in ["/inventory/managedObjects", "/inventory/managedObjects/count"] {
-        gateway.get(path).user("edge/maker", PASSWORD).await.expect_error(403, "");
+        gateway.get(path).user("edge/maker", PASSWORD).await.expect_error(403, "ROLE_INVENTORY_READ");
     }
 }
 
@@ -556,7 +560,7 @@ async fn empty_path_segments_are_ignored_except_in_external_ids() {
     assert_eq!(list["managedObjects"][0]["name"], "pump 2");
     gateway.call("PATCH", "/inventory/managedObjects/").await.expect_error(405, "GET, POST");
     gateway.get("/inventory/").await.expect(200);
-    gateway.get("/nothing//here/").await.expect_error(404, "");
+    gateway.get("/nothing//here/").await.expect_error(404, "nothing at this path");
 
     for value in ["http://a//b", "a/"] {
         let external = json!({"type": "url", "externalId": value});
@@ -564,7 +568,7 @@ async fn empty_path_segments_are_ignored_except_in_external_ids() {
         let found = gateway.get(&format!("/identity/externalIds/url/{value}")).await.expect(200).json();
         assert_eq!((&found["externalId"], &found["managedObject"]["id"]), (&json!(value), &json!(id)));
     }
-    gateway.get("/identity/externalIds/url/http://a/b").await.expect_error(404, "");
+    gateway.get("/identity/externalIds/url/http://a/b").await.expect_error(404, "External ID not found");
 }
 
 #[tokio::test]

@@ -85,7 +85,7 @@ async fn script_errors_are_reported_with_their_location() {
             upload(&gateway, "mine&world=filter", text).await.expect_error(422, "The plugin cannot be used: ");
         assert!(message.contains(found), "{found:?} is not in {message:?}");
     }
-    gateway.get(&format!("{PATH}/mine")).await.expect_error(404, "");
+    gateway.get(&format!("{PATH}/mine")).await.expect_error(404, "no plugin 'mine'");
 }
 
 #[tokio::test]
@@ -296,7 +296,7 @@ async fn plugin_usage_is_reported_per_subscription() {
     assert_eq!((&total_usage["messages"], &total_usage["dropped"]), (&json!(15), &json!(8)), "{total_usage}");
     let total_time = total_usage["processorMicroseconds"].as_u64().unwrap();
     assert!((cpu_time..cpu_time + 3).contains(&total_time), "{cpu_time} of {total_time}");
-    gateway.get("/tidegate/v1/subscriptions/1/usage").await.expect_error(404, "");
+    gateway.get("/tidegate/v1/subscriptions/1/usage").await.expect_error(404, "Finding subscription");
 }
 
 // Subscriptions with the same type filter share one evaluation.

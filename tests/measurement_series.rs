@@ -205,7 +205,7 @@ async fn supported_series_follow_the_stored_measurements() {
     gateway.delete(&format!("/inventory/managedObjects/{pump}")).await.expect(204);
     for id in [pump.as_str(), "1", "pump"] {
         let path = format!("/inventory/managedObjects/{id}/supportedSeries");
-        gateway.get(&path).await.expect_error(404, "");
+        gateway.get(&path).await.expect_error(404, "Finding device data");
     }
 }
 

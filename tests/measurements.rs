@@ -375,13 +375,13 @@ async fn invalid_measurement_errors_name_the_field() {
         (with("c8y_Reading", json!({"R": {"value": 1}, "S": {"value": "x"}})), 422, "c8y_Reading.S.value"),
         (with("", json!({"R": {"value": 1}})), 422, "name"),
         (nested(100), 422, "deep"),
-        (nested(100_000), 422, ""),
-        (b"".to_vec(), 400, ""),
+        (nested(100_000), 422, "nested deeper"),
+        (b"".to_vec(), 400, "must be a JSON object"),
         (b"{}".to_vec(), 422, "source"),
-        (b"[]".to_vec(), 400, ""),
-        (b"null".to_vec(), 400, ""),
-        (b"{\"source\":{\"id\":".to_vec(), 400, ""),
-        ([valid.to_string().as_bytes(), b"x"].concat(), 400, ""),
+        (b"[]".to_vec(), 400, "must be a JSON object"),
+        (b"null".to_vec(), 400, "must be a JSON object"),
+        (b"{\"source\":{\"id\":".to_vec(), 400, "EOF while parsing"),
+        ([valid.to_string().as_bytes(), b"x"].concat(), 400, "trailing characters"),
         (
             valid
                 .to_string()
@@ -391,11 +391,11 @@ async fn invalid_measurement_errors_name_the_field() {
                 .map(|byte| if byte == 0xbf { 0xff } else { byte })
                 .collect(),
             400,
-            "",
+            "invalid UTF-8",
         ),
-        (valid.to_string().replace("\"C\"", r#""\ud800""#).into_bytes(), 422, ""),
-        (valid.to_string().replace("\"C\"", "\"a\nb\"").into_bytes(), 400, ""),
-        (valid.to_string().replace(":1}", ":01}").into_bytes(), 400, ""),
+        (valid.to_string().replace("\"C\"", r#""\ud800""#).into_bytes(), 422, "unpaired surrogate"),
+        (valid.to_string().replace("\"C\"", "\"a\nb\"").into_bytes(), 400, "control character"),
+        (valid.to_string().replace(":1}", ":01}").into_bytes(), 400, "invalid number"),
         (b"{\"measurements\":{}}".to_vec(), 422, "measurements"),
         (b"{\"measurements\":[7]}".to_vec(), 422, "measurements"),
     ] {
@@ -540,12 +540,12 @@ async fn unsupported_methods_get_405_with_allow() {
     ] {
         let refused = gateway.call(method, path).await;
         let shown = refused.header("allow").map(str::to_owned);
-        refused.expect_error(405, "");
+        refused.expect_error(405, "not allowed here");
         let has = |name: &str| shown.as_deref().is_some_and(|shown| shown.split(", ").any(|one| one == name));
         assert!(allowed.split(", ").all(has), "{method} {path}: {shown:?}");
     }
     for path in ["/", "/measurements", "/measurement/measurements/1/2", "/inventory/managedobjects"] {
-        gateway.get(path).await.expect_error(404, "");
+        gateway.get(path).await.expect_error(404, "nothing at this path");
     }
 }
 

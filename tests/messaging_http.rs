@@ -183,7 +183,7 @@ async fn invalid_requests_get_the_right_status() {
         (json!({"content-type": "application/json", "topic-filters": []}), "content-type: must be"),
         (json!({"topic-filters": vec!["/tt/weather/a"; 101]}), "more than 100"),
         (json!({"topic-filters": ["/tt/weather/#/a"]}), "#"),
-        (json!([]), ""),
+        (json!([]), "must be a JSON object"),
     ] {
         fixture.multi(&body).await.expect_error(400, message);
     }
@@ -201,7 +201,11 @@ async fn token_grants_only_its_claims() {
     let rest_token = gateway.request_rest_token(key, &json!({"tenant": "plant"})).await.expect(200).text();
     gateway.get(path).bearer(&rest_token).await.expect_error(401, "This is a REST token");
     // The token is not valid for other APIs.
-    gateway.get("/inventory/managedObjects").bearer(&fixture.token).await.expect_error(401, "");
+    gateway
+        .get("/inventory/managedObjects")
+        .bearer(&fixture.token)
+        .await
+        .expect_error(401, "not valid for the REST API");
 
     let claim =
         |action: &str, topic: &str| json!({"action": action, "resource": {"stream": "weather", "topic": topic}});
@@ -241,7 +245,7 @@ async fn payload_is_limited_to_128_kib() {
     fixture.publish_as("base64", "b", format!("{}AAA=", text(43_690))).await.expect(200);
     fixture.publish_as("base64", "b", text(43_691)).await.expect_error(413, "131072 bytes");
     let chunked = Body::chunked(vec![largest, vec![b'x']]);
-    fixture.publish("a", chunked).await.expect_error(413, "");
+    fixture.publish("a", chunked).await.expect_error(413, "131072 bytes");
 }
 
 #[tokio::test]

@@ -220,7 +220,7 @@ async fn operation_lifecycle() {
     assert_eq!(refused.json()["error"], "devicecontrol/Not Found");
     refused.expect_error(404, "Finding device data from database failed : No operation for gid '1'!");
     gateway.delete(&format!("{OPERATIONS}?deviceId={device}&status=FAILED")).await.expect(204);
-    gateway.get(&path).await.expect_error(404, "");
+    gateway.get(&path).await.expect_error(404, "No operation for gid");
     assert_eq!(consumer.drain().await, [], "a bulk delete sends no notification");
 }
 
@@ -345,7 +345,7 @@ async fn processing_mode_decides_whether_an_object_is_stored() {
     gateway.get(&path).await.expect(200);
     gateway.delete(&path).header(MODE, "QUIESCENT").await.expect(204);
     assert_notification(&next_notification(&mut consumer).await, "events", &device, "DELETE");
-    gateway.get(&path).await.expect_error(404, "");
+    gateway.get(&path).await.expect_error(404, "Finding event");
 
     for (field, mode) in [("a", "TRANSIENT"), ("b", "QUIESCENT"), ("c", "CEP")] {
         gateway.put(&object, &json!({field: 1})).header(MODE, mode).await.expect(200);
@@ -443,21 +443,27 @@ async fn objects_are_protected_by_role_and_tenant() {
     gateway.add_user("edge", "reader", "ROLE_EVENT_READ,ROLE_ALARM_READ,ROLE_DEVICE_CONTROL_READ").await;
     gateway.add_user("other", "admin", "*").await;
     let (reader, other) = (("edge/reader", PASSWORD), ("other/admin", PASSWORD));
-    for (path, new, patch) in [
-        (EVENTS, event(&device, "t", "x"), json!({"text": "y"})),
-        (ALARMS, alarm(&device, "t", "MAJOR"), json!({"text": "y"})),
-        (OPERATIONS, operation(&device), json!({"status": "EXECUTING"})),
+    for (path, new, patch, role, not_found) in [
+        (EVENTS, event(&device, "t", "x"), json!({"text": "y"}), "ROLE_EVENT_ADMIN", "Finding event"),
+        (ALARMS, alarm(&device, "t", "MAJOR"), json!({"text": "y"}), "ROLE_ALARM_ADMIN", "Finding alarm"),
+        (
+            OPERATIONS,
+            operation(&device),
+            json!({"status": "EXECUTING"}),
+            "ROLE_DEVICE_CONTROL_ADMIN",
+            "No operation for gid",
+        ),
     ] {
         let collection = path.rsplit('/').next().unwrap();
         let created = gateway.post(path, &new).await.expect(201).json();
         let object_path = format!("{path}/{}", id(&created));
         gateway.get(&object_path).user(reader.0, reader.1).await.expect(200);
-        gateway.post(path, &new).user(reader.0, reader.1).await.expect_error(403, "");
-        gateway.put(&object_path, &patch).user(reader.0, reader.1).await.expect_error(403, "");
-        gateway.delete(path).user(reader.0, reader.1).await.expect_error(403, "");
-        gateway.get(path).anonymous().await.expect_error(401, "");
-        gateway.get(&object_path).user(other.0, other.1).await.expect_error(404, "");
-        gateway.put(&object_path, &patch).user(other.0, other.1).await.expect_error(404, "");
+        gateway.post(path, &new).user(reader.0, reader.1).await.expect_error(403, role);
+        gateway.put(&object_path, &patch).user(reader.0, reader.1).await.expect_error(403, role);
+        gateway.delete(path).user(reader.0, reader.1).await.expect_error(403, role);
+        gateway.get(path).anonymous().await.expect_error(401, "Bad credentials");
+        gateway.get(&object_path).user(other.0, other.1).await.expect_error(404, not_found);
+        gateway.put(&object_path, &patch).user(other.0, other.1).await.expect_error(404, not_found);
         let status = if path == ALARMS { 404 } else { 422 };
         gateway.post(path, &new).user(other.0, other.1).await.expect_error(status, "there is no managed object");
         assert_eq!(gateway.get(path).user(other.0, other.1).await.expect(200).json()[collection], json!([]));

@@ -81,9 +81,9 @@ impl Operation {
         self.value["requestBody"]["content"].as_object().unwrap().keys().next().unwrap()
     }
 
-    /// Asserts that the response status is documented and, for an error, that its code is too. Returns the status.
+    /// Asserts that the response status is documented and, for an error, that its code is too.
     #[track_caller]
-    fn check(&self, document: &Value, response: TestResponse) -> u16 {
+    fn check(&self, document: &Value, response: &TestResponse) {
         let status = response.status;
         assert!(
             self.documents_status(status),
@@ -101,9 +101,8 @@ impl Operation {
             };
             let error = response.json()[field].clone();
             assert!(known_errors.as_array().unwrap().contains(&error), "{} {}: {error}", self.method, self.path);
-            response.expect_error(status, "");
+            response.assert_error_format();
         }
-        status
     }
 }
 
@@ -159,10 +158,10 @@ async fn responses_are_documented_for_callers_with_and_without_roles() {
     let document = document(&gateway).await;
     gateway.add_user("edge", "norole", "").await;
     for operation in operations(&document) {
-        operation.check(&document, operation.call(&gateway, "token=x").anonymous().await);
+        operation.check(&document, &operation.call(&gateway, "token=x").anonymous().await);
         if operation.roles().is_some() {
-            operation.check(&document, operation.call(&gateway, "").user("norole", PASSWORD).await);
-            operation.check(&document, operation.call(&gateway, "").await);
+            operation.check(&document, &operation.call(&gateway, "").user("norole", PASSWORD).await);
+            operation.check(&document, &operation.call(&gateway, "").await);
         }
     }
 }
@@ -174,31 +173,35 @@ async fn documented_errors_can_be_provoked() {
     let document = document(&gateway).await;
     let large = format!("{{\"x\":\"{}\"}}", "x".repeat(70_000));
     let mut provoked = 0;
-    let mut expect = async |operation: &Operation, call: TestRequest, status: u16| {
-        assert_eq!(operation.check(&document, call.await), status, "{} {}", operation.method, operation.path);
+    let mut provoke = async |operation: &Operation, call: TestRequest| {
+        let response = call.await;
+        operation.check(&document, &response);
         provoked += 1;
+        response
     };
     for operation in operations(&document).iter().filter(|operation| operation.roles().is_some()) {
         if operation.value.get("requestBody").is_some() {
             // Parameters are validated before the body.
             let query = if operation.has_parameter("name") { "name=x" } else { "" };
             let call = operation.call(&gateway, query).body(operation.media_type(), large.clone());
-            expect(operation, call, 413).await;
+            provoke(operation, call).await.expect_error(413, "The body must have at most");
             let call = operation.call(&gateway, query).header("Content-Encoding", "gzip");
-            expect(operation, call, 415).await;
+            provoke(operation, call).await.expect_error(415, "must be sent uncompressed");
         } else if operation.path.contains("999") && operation.documents_status(404) {
-            expect(operation, operation.call(&gateway, ""), 404).await;
+            // Each resource has its own message, but the 404 must not be the one for an unknown route.
+            let body = provoke(operation, operation.call(&gateway, "")).await.expect(404).text();
+            assert!(!body.contains("nothing at this path"), "{} {}: {body}", operation.method, operation.path);
         }
         if operation.has_parameter("pageSize") && !operation.path.contains("999") {
-            expect(operation, operation.call(&gateway, "pageSize=x"), 422).await;
+            provoke(operation, operation.call(&gateway, "pageSize=x")).await.expect_error(422, "pageSize: must be");
         }
         if operation.has_parameter("X-Cumulocity-Processing-Mode") {
             let call = operation.call(&gateway, "").header("X-Cumulocity-Processing-Mode", "EAGER");
-            expect(operation, call, 422).await;
+            provoke(operation, call).await.expect_error(422, "X-Cumulocity-Processing-Mode: must be");
         }
         if operation.method != "GET" {
             let call = operation.call(&gateway, "").header("Origin", "https://elsewhere.example");
-            expect(operation, call, 403).await;
+            provoke(operation, call).await.expect_error(403, "from other sites");
         }
     }
     assert!(provoked > 100, "{provoked}");

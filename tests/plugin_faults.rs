@@ -149,7 +149,7 @@ async fn interpreter_filters_and_transforms() {
     }
     assert_eq!(gateway.metric("tidegate_plugin_faults_total").await, 0.0);
     let refused = gateway.post("/notification2/subscriptions", &typed_subscription("Sub2", &device, "'wanted")).await;
-    assert!(refused.expect_error(422, "").contains("never closed"));
+    refused.expect_error(422, "never closed");
 }
 
 #[tokio::test]

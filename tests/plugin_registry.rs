@@ -73,8 +73,14 @@ async fn versions_are_immutable_and_their_numbers_never_reused() {
     gateway.get(&format!("{PATH}/by-type/versions/2")).await.expect_error(404, "no plugin 'by-type' in version 2");
     assert_eq!(upload(&gateway, "by-type", &wasm).await.expect(201).json()["version"], 3);
     gateway.delete(&format!("{PATH}/by-type")).await.expect(204);
-    for path in ["by-type", "by-type/versions/1", "by-type/versions/x", "by-type/versions/3/wasm", "other"] {
-        gateway.get(&format!("{PATH}/{path}")).await.expect_error(404, "");
+    for (path, reason) in [
+        ("by-type", "no plugin 'by-type'."),
+        ("by-type/versions/1", "no plugin 'by-type' in version 1"),
+        ("by-type/versions/x", "version must be a number"),
+        ("by-type/versions/3/wasm", "no plugin 'by-type' in version 3"),
+        ("other", "no plugin 'other'"),
+    ] {
+        gateway.get(&format!("{PATH}/{path}")).await.expect_error(404, reason);
     }
     gateway.delete(&format!("{PATH}/by-type")).await.expect_error(404, "no plugin 'by-type'");
     assert_eq!(upload(&gateway, "by-type", &wasm).await.expect(201).json()["version"], 4);
@@ -269,7 +275,7 @@ async fn plugins_are_per_tenant_and_deleted_with_it() {
     for path in ["by-type", "by-type/versions/1", "by-type/versions/1/wasm"] {
         gateway.get(&format!("{PATH}/{path}")).await.expect_error(404, "no plugin 'by-type'");
     }
-    gateway.delete(&format!("{PATH}/by-type/versions/1")).await.expect_error(404, "");
+    gateway.delete(&format!("{PATH}/by-type/versions/1")).await.expect_error(404, "no plugin 'by-type' in version 1");
     let device = gateway.device("pump").await;
     let foreign = subscription_with("Sub1", &device, json!({"filters": [{"plugin": "by-type"}]}));
     gateway.post("/notification2/subscriptions", &foreign).await.expect_error(422, "There is no plugin 'by-type'.");

@@ -192,10 +192,15 @@ async fn invalid_request_error_names_the_field() {
     let large = json!({"messages": [{"body": {"a": "x".repeat(50_000)}}]});
     try_plugin(&gateway, "by-type", &large).await.expect_error(413, "at most 50000 bytes");
     let path = |plugin: &str, version: &str| format!("{PATH}/{plugin}/versions/{version}/try");
-    for (plugin, version) in [("by-type", "2"), ("by-type", "x"), ("other", "latest"), ("type-filter", "1")] {
-        gateway.post(&path(plugin, version), &json!({"messages": []})).await.expect_error(404, "");
+    for (plugin, version, reason) in [
+        ("by-type", "2", "no plugin 'by-type' in version 2"),
+        ("by-type", "x", "version must be a number"),
+        ("other", "latest", "no plugin 'other'"),
+        ("type-filter", "1", "no plugin 'type-filter' in version 1"),
+    ] {
+        gateway.post(&path(plugin, version), &json!({"messages": []})).await.expect_error(404, reason);
     }
-    try_plugin(&gateway, "by-type", &json!({"subscription": "1"})).await.expect_error(404, "");
+    try_plugin(&gateway, "by-type", &json!({"subscription": "1"})).await.expect_error(404, "Finding subscription");
 }
 
 /// A request to try the type filter on the last `last` stored objects that the subscription selects.

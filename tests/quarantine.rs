@@ -241,9 +241,14 @@ async fn release_is_per_tenant_and_requires_a_role() {
     assert_eq!((&released["lifted"], &released["subscriptions"]), (&json!(false), &json!(0)), "{released}");
     assert!(get_plugin(&gateway, "type-filter").await.get("quarantine").is_some());
     gateway.add_user("edge", "subscriber", "ROLE_NOTIFICATION_2_ADMIN").await;
-    gateway.call("POST", &path).user("edge/subscriber", PASSWORD).await.expect_error(403, "");
-    for path in ["none", "type-filter/versions/1", "none/versions/1", "type-filter/versions/x"] {
-        gateway.call("POST", &format!("{PATH}/{path}/release")).await.expect_error(404, "");
+    gateway.call("POST", &path).user("edge/subscriber", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_PLUGIN_ADMIN");
+    for (path, reason) in [
+        ("none", "no plugin 'none'."),
+        ("type-filter/versions/1", "no plugin 'type-filter' in version 1"),
+        ("none/versions/1", "no plugin 'none' in version 1"),
+        ("type-filter/versions/x", "version must be a number"),
+    ] {
+        gateway.call("POST", &format!("{PATH}/{path}/release")).await.expect_error(404, reason);
     }
     drop(components);
 }

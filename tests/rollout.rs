@@ -441,7 +441,7 @@ async fn invalid_canary_requests_change_nothing() {
         call.user(&tenant_admin, PASSWORD).await.expect_error(404, "Finding subscription from database failed");
     }
     for call in calls(&fixture.canary_path()) {
-        call.user("edge/reader", PASSWORD).await.expect_error(403, "");
+        call.user("edge/reader", PASSWORD).await.expect_error(403, "ROLE_NOTIFICATION_2_ADMIN");
     }
     for call in ["4711", "x"].into_iter().flat_map(|id| calls(&format!("/tidegate/v1/subscriptions/{id}/canary"))) {
         call.await.expect_error(404, "Finding subscription from database failed");

@@ -171,7 +171,7 @@ async fn health_is_public_and_metrics_are_not() {
     let gateway = Gateway::start().await;
     gateway.get("/health/live").anonymous().await.expect(200);
     gateway.get("/health/ready").anonymous().await.expect(200);
-    gateway.get("/metrics").anonymous().await.expect_error(401, "");
+    gateway.get("/metrics").anonymous().await.expect_error(401, "Bad credentials");
 }
 
 // Compiled components are cached by digest and engine.

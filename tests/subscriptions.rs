@@ -167,8 +167,14 @@ async fn bulk_delete_requires_a_source_or_the_tenant_context() {
     gateway.subscribe(&measurement_subscription("Pump2", &pump)).await;
     gateway.subscribe(&measurement_subscription("Valve1", &valve)).await;
     gateway.subscribe(&json!({"context": "tenant", "subscription": "Tenant1"})).await;
-    for query in ["", "?context=mo", "?context=other", "?source=", &format!("?context=tenant&source={pump}")] {
-        gateway.delete(&format!("{PATH}{query}")).await.expect_error(422, "");
+    for (query, reason) in [
+        ("", "source: is required"),
+        ("?context=mo", "source: is required"),
+        ("?context=other", "context: must be"),
+        ("?source=", "source: is required"),
+        (&*format!("?context=tenant&source={pump}"), "source: is only for the context 'mo'"),
+    ] {
+        gateway.delete(&format!("{PATH}{query}")).await.expect_error(422, reason);
     }
     assert_eq!(all().await, "Pump1 Pump2 Valve1 Tenant1");
     gateway.delete(&format!("{PATH}?source={pump}")).await.expect(204);
@@ -290,8 +296,8 @@ async fn validation_errors_return_422_and_name_the_field() {
     let unknown = gateway.post(PATH, &measurement_subscription("S", "1")).await;
     assert_eq!(unknown.json()["error"], "reliable-notification/Not Found");
     unknown.expect_error(404, "There is no managed object '1'.");
-    for body in ["[]", r#"{"context":"#] {
-        gateway.call("POST", PATH).body("application/json", body).await.expect_error(400, "");
+    for (body, reason) in [("[]", "must be a JSON object"), (r#"{"context":"#, "EOF while parsing")] {
+        gateway.call("POST", PATH).body("application/json", body).await.expect_error(400, reason);
     }
     for (body, field) in [
         (r#"{"context":"tenant","subscription":"S","filter":{"apis":["events"]},"filter":null}"#, "filter"),
@@ -329,7 +335,7 @@ async fn subscriptions_are_deleted_with_their_object_and_consumers_remain() {
     gateway.delete(&format!("{PATH}/{}", subscription["id"].as_str().unwrap())).await.expect(204);
     gateway.measure(&pump, "t", 2).await;
     gateway.delete(&format!("/inventory/managedObjects/{valve}")).await.expect(204);
-    gateway.get(&format!("{PATH}/{}", other["id"].as_str().unwrap())).await.expect_error(404, "");
+    gateway.get(&format!("{PATH}/{}", other["id"].as_str().unwrap())).await.expect_error(404, "Finding subscription");
     gateway.post_measurement(&measurement(&valve, "t", 3)).await.expect_error(422, "source");
 
     gateway.restart().await;

@@ -83,7 +83,7 @@ async fn only_gateway_operators_manage_tenants() {
             gateway.post(TENANTS, &json!({"id": "plant2"})),
             gateway.delete(&format!("{TENANTS}/plant1")),
         ] {
-            call.user(user, PASSWORD).await.expect_error(403, "");
+            call.user(user, PASSWORD).await.expect_error(403, "ROLE_TENANT_MANAGEMENT_ADMIN");
         }
     }
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge", "plant1"]);
@@ -120,9 +120,13 @@ async fn removed_tenant_rejects_requests_and_its_topics_drain() {
     consumer.receive().await;
 
     gateway.delete(&format!("{TENANTS}/plant1")).await.expect(204);
-    measure(3).await.expect_error(401, "");
-    token("subA").await.expect_error(401, "");
-    gateway.get("/notification2/subscriptions").user(&tenant_admin, PASSWORD).await.expect_error(401, "");
+    measure(3).await.expect_error(401, "Bad credentials");
+    token("subA").await.expect_error(401, "Bad credentials");
+    gateway
+        .get("/notification2/subscriptions")
+        .user(&tenant_admin, PASSWORD)
+        .await
+        .expect_error(401, "Bad credentials");
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge"]);
     assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], 2, "an open connection keeps receiving");
     consumer.close().await;
@@ -130,7 +134,7 @@ async fn removed_tenant_rejects_requests_and_its_topics_drain() {
     assert_eq!(refused, Some(401), "a new consumer cannot be created");
 
     gateway.restart().await;
-    gateway.get("/user/currentUser").user(&tenant_admin, PASSWORD).await.expect_error(401, "");
+    gateway.get("/user/currentUser").user(&tenant_admin, PASSWORD).await.expect_error(401, "Bad credentials");
     let mut consumer = gateway.consumer_with_token(offline).await.unwrap();
     for value in [1, 2] {
         assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], value);
@@ -263,11 +267,11 @@ async fn tenant_command_works_offline_and_over_rest() {
     assert!(!succeeded && stderr.contains("cannot be removed"), "{stderr}");
     gateway.start_process().await;
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect(200);
-    gateway.get("/user/currentUser").user("plant1/admin", password).await.expect_error(401, "");
+    gateway.get("/user/currentUser").user("plant1/admin", password).await.expect_error(401, "Bad credentials");
     let (_, list, _) = run_tenant_command(&gateway, &["list"], &rest_env, "list").await;
     assert_eq!(list, "edge\nplant2\n");
     assert!(run_tenant_command(&gateway, &["remove", "plant2"], &rest_env, "remove_rest").await.0);
-    gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect_error(401, "");
+    gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect_error(401, "Bad credentials");
 }
 
 // Upgrading a database from before the tenant table creates a tenant for each one that its users name.

@@ -145,7 +145,7 @@ async fn verifying_a_token_returns_its_claims() {
     let token = gateway.shared_token("Sub1", "subA").await;
     let path = |token: &str| format!("{PATH}?token={token}");
     assert_eq!(gateway.get(&path(&token)).await.expect(200).json(), decode_claims(&token));
-    gateway.get(&path(&token)).anonymous().await.expect_error(401, "");
+    gateway.get(&path(&token)).anonymous().await.expect_error(401, "Bad credentials");
     gateway.get(PATH).await.expect_error(422, "token");
     gateway.get(&path("x")).await.expect_error(401, "malformed");
     gateway.get(&path(&sign_token(&[7; 32], now(), now() + 60))).await.expect_error(401, "signature");
@@ -220,7 +220,7 @@ async fn invalid_tokens_get_401_on_the_upgrade() {
     }
     assert_eq!(upgrade_status(gateway.addr, "/notification2/consumer/").await, "HTTP/1.1 401 Unauthorized");
     // The error body is JSON, like every other.
-    gateway.get("/notification2/consumer/?token=x").anonymous().await.expect_error(401, "");
+    gateway.get("/notification2/consumer/?token=x").anonymous().await.expect_error(401, "token is malformed");
     assert!(handshake(&gateway, &genuine).await.starts_with("HTTP/1.1 101 "));
 }
 
@@ -310,8 +310,8 @@ async fn expired_token_can_unsubscribe_but_a_forged_one_cannot() {
     let gateway = Gateway::start().await;
     let genuine = gateway.token("Sub1", "subA").await;
     let mut consumer = gateway.consumer_with_token(&genuine).await.unwrap();
-    gateway.unsubscribe(&sign_token(&[7; 32], now(), now() + 60)).await.expect_error(401, "");
-    gateway.unsubscribe(&sign_token(&[7; 32], now() - 120, now() - 60)).await.expect_error(401, "");
+    gateway.unsubscribe(&sign_token(&[7; 32], now(), now() + 60)).await.expect_error(401, "signature");
+    gateway.unsubscribe(&sign_token(&[7; 32], now() - 120, now() - 60)).await.expect_error(401, "signature");
     gateway.unsubscribe("").await.expect_error(422, "token");
     gateway.call("POST", "/notification2/unsubscribe").await.expect_error(422, "token");
     assert_eq!(consumer.drain().await, [], "still connected");

@@ -138,16 +138,16 @@ async fn topic_access_requires_roles() {
             gateway.get(path).user(user, PASSWORD).await.expect(200);
         }
         for user in ["plant1/ann", "edge/boss"] {
-            gateway.get(path).user(user, PASSWORD).await.expect_error(403, "");
+            gateway.get(path).user(user, PASSWORD).await.expect_error(403, "ROLE_TENANT_STATISTICS_READ");
         }
         let own = path.replace("plant1", "edge");
-        gateway.get(&own).user("plant1/reader", PASSWORD).await.expect_error(403, "");
+        gateway.get(&own).user("plant1/reader", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_OPERATOR");
     }
     let quota = json!({"quotaBytes": 10_000});
     let topic = format!("{TOPICS}/persistent/Sub1");
     for (path, user) in [(&*topic, &*tenant_admin), (&topic, "edge/boss"), (defaults, &tenant_admin)] {
-        gateway.put(path, &quota).user(user, PASSWORD).await.expect_error(403, "");
-        gateway.delete(path).user(user, PASSWORD).await.expect_error(403, "");
+        gateway.put(path, &quota).user(user, PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_OPERATOR");
+        gateway.delete(path).user(user, PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_OPERATOR");
     }
     let theirs =
         gateway.put(&format!("{topic}?tenant=plant1"), &quota).user("edge/ops", PASSWORD).await.expect(200).json();
@@ -167,8 +167,8 @@ async fn topic_access_requires_roles() {
     };
     for user in ["plant1/ann", "edge/boss"] {
         let mut consumer = connect().await;
-        gateway.delete(&path).user("plant1/reader", PASSWORD).await.expect_error(403, "");
-        gateway.delete(&path).user("edge/ops", PASSWORD).await.expect_error(403, "");
+        gateway.delete(&path).user("plant1/reader", PASSWORD).await.expect_error(403, "ROLE_NOTIFICATION_2_ADMIN");
+        gateway.delete(&path).user("edge/ops", PASSWORD).await.expect_error(403, "ROLE_NOTIFICATION_2_ADMIN");
         gateway.delete(&path).user(user, PASSWORD).await.expect(204);
         assert!(consumer.try_next().await.is_none(), "its connection ends");
         gateway.delete(&path).user(user, PASSWORD).await.expect_error(404, "no subscriber 'subA'");
@@ -322,7 +322,7 @@ async fn topics_are_deleted_with_their_last_consumer_and_subscription() {
     let namespace = get(&gateway, &management_path("edge", "")).await;
     assert_eq!((&namespace["topics"]["count"], &namespace["publishers"]["count"]), (&json!(500), &json!(0)));
     let one = management_path("edge", "/topics/Once000/types/persistent");
-    gateway.delete(&one).await.expect_error(405, "");
+    gateway.delete(&one).await.expect_error(405, "allowed: GET.");
     for token in tokens {
         gateway.unsubscribe(&token).await.expect(200);
     }

@@ -37,7 +37,11 @@ async fn user_is_created_read_updated_and_deleted() {
     let path = "/user/edge/users/ann%40plant";
     assert_eq!(gateway.get(path).await.expect(200).json(), created);
     assert_eq!(gateway.get("/user/edge/userByName/ann%40plant").await.expect(200).json(), created);
-    gateway.get("/inventory/managedObjects/1").user("edge/ann@plant", "correct horse").await.expect_error(404, "");
+    gateway
+        .get("/inventory/managedObjects/1")
+        .user("edge/ann@plant", "correct horse")
+        .await
+        .expect_error(404, "Finding device data");
 
     // A response body can be modified and sent back.
     let mut changed = created.clone();
@@ -51,7 +55,7 @@ async fn user_is_created_read_updated_and_deleted() {
     for call in [gateway.get(path), gateway.delete(path), gateway.put(path, &json!({"phone": "2"}))] {
         call.await.expect_error(404, "no such user");
     }
-    gateway.get("/notification2").user("edge/ann@plant", "correct horse").await.expect_error(401, "");
+    gateway.get("/notification2").user("edge/ann@plant", "correct horse").await.expect_error(401, "Bad credentials");
 }
 
 #[tokio::test]
@@ -59,16 +63,16 @@ async fn changes_apply_immediately_and_survive_a_restart() {
     let mut gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "ROLE_INVENTORY_READ").await;
     let get_as_ann = |password: &'static str| gateway.get("/inventory/managedObjects/1").user("edge/ann", password);
-    get_as_ann(PASSWORD).await.expect_error(404, "");
-    get_as_ann("another horse").await.expect_error(401, "");
+    get_as_ann(PASSWORD).await.expect_error(404, "Finding device data");
+    get_as_ann("another horse").await.expect_error(401, "Bad credentials");
 
     gateway.put("/user/edge/users/ann", &json!({"roles": []})).await.expect(200);
-    get_as_ann(PASSWORD).await.expect_error(403, "");
+    get_as_ann(PASSWORD).await.expect_error(403, "ROLE_INVENTORY_READ");
     gateway.put("/user/edge/users/ann", &json!({"roles": ["ROLE_INVENTORY_READ"]})).await.expect(200);
-    get_as_ann(PASSWORD).await.expect_error(404, "");
+    get_as_ann(PASSWORD).await.expect_error(404, "Finding device data");
     gateway.put("/user/edge/users/ann", &json!({"password": "another horse"})).await.expect(200);
-    get_as_ann(PASSWORD).await.expect_error(401, "");
-    get_as_ann("another horse").await.expect_error(404, "");
+    get_as_ann(PASSWORD).await.expect_error(401, "Bad credentials");
+    get_as_ann("another horse").await.expect_error(404, "Finding device data");
 
     // Every user may change their own password and profile, and nothing else.
     let update_self = |body: Value| gateway.put("/user/currentUser", &body).user("edge/ann", "another horse");
@@ -76,8 +80,8 @@ async fn changes_apply_immediately_and_survive_a_restart() {
     update_self(json!({"userName": "bob"})).await.expect_error(422, "userName");
     let changed = update_self(json!({"password": "a third horse", "email": "a@b"})).await.expect(200).json();
     assert_eq!(changed["email"], "a@b");
-    get_as_ann("another horse").await.expect_error(401, "");
-    get_as_ann("a third horse").await.expect_error(404, "");
+    get_as_ann("another horse").await.expect_error(401, "Bad credentials");
+    get_as_ann("a third horse").await.expect_error(404, "Finding device data");
     let change = async |current: &str, new: &str| {
         let body = json!({"currentUserPassword": current, "newPassword": new});
         gateway.put("/user/currentUser/password", &body).user("edge/ann", "a third horse").await
@@ -85,20 +89,20 @@ async fn changes_apply_immediately_and_survive_a_restart() {
     change("another horse", "a fourth horse").await.expect_error(422, "currentUserPassword");
     change("a third horse", "horse").await.expect_error(422, "at least 8 characters");
     change("a third horse", "a fourth horse").await.expect(204);
-    get_as_ann("a third horse").await.expect_error(401, "");
-    get_as_ann("a fourth horse").await.expect_error(404, "");
+    get_as_ann("a third horse").await.expect_error(401, "Bad credentials");
+    get_as_ann("a fourth horse").await.expect_error(404, "Finding device data");
     let change = async |current: &str| {
         let body = json!({"currentUserPassword": current, "newPassword": "a fifth horse"});
         gateway.put("/user/edge/users/ann/password", &body).await
     };
     change("a fourth horse").await.expect_error(422, "currentUserPassword");
     change(PASSWORD).await.expect(204);
-    get_as_ann("a fifth horse").await.expect_error(404, "");
+    get_as_ann("a fifth horse").await.expect_error(404, "Finding device data");
 
     gateway.restart().await;
     let get_as_ann = |password: &'static str| gateway.get("/user/currentUser").user("edge/ann", password);
     assert_eq!(get_as_ann("a fifth horse").await.expect(200).json()["email"], "a@b");
-    get_as_ann(PASSWORD).await.expect_error(401, "");
+    get_as_ann(PASSWORD).await.expect_error(401, "Bad credentials");
 }
 
 #[tokio::test]
@@ -127,7 +131,7 @@ async fn validation_errors_name_the_field() {
     gateway.post(USERS, &good).await.expect(201);
     gateway.post(USERS, &good).await.expect_error(409, "already exists");
     gateway.put("/user/edge/users/ann", &json!({"userName": "bob"})).await.expect_error(422, "userName");
-    gateway.call("POST", USERS).body("application/json", "{").await.expect_error(400, "");
+    gateway.call("POST", USERS).body("application/json", "{").await.expect_error(400, "EOF while parsing");
     gateway.call("PATCH", USERS).await.expect_error(405, "GET, POST");
     // Bad UTF-8 in a path.
     gateway.get("/user/edge/users/%ff").await.expect_error(400, "path");
@@ -168,7 +172,7 @@ async fn last_administrator_cannot_be_removed() {
     gateway.put(admin, &json!({"email": "still@there"})).await.expect(200);
     gateway.add_user("edge", "ann", "ROLE_USER_MANAGEMENT_ADMIN").await;
     gateway.delete(admin).await.expect(204);
-    gateway.get(USERS).await.expect_error(401, "");
+    gateway.get(USERS).await.expect_error(401, "Bad credentials");
     gateway
         .delete("/user/edge/users/ann")
         .user("edge/ann", PASSWORD)
@@ -194,15 +198,19 @@ async fn two_administrators_cannot_remove_each_other_concurrently() {
 async fn users_of_other_tenants_are_inaccessible() {
     let gateway = Gateway::start().await;
     let tenant_admin = gateway.tenant("plant1").await;
-    gateway.get("/user/plant1/users").await.expect_error(403, "");
-    gateway.get(USERS).user(&tenant_admin, PASSWORD).await.expect_error(403, "");
+    gateway.get("/user/plant1/users").await.expect_error(403, "Only administrators of a tenant");
+    gateway.get(USERS).user(&tenant_admin, PASSWORD).await.expect_error(403, "Only administrators of a tenant");
     gateway
         .post(USERS, &json!({"userName": "x", "password": PASSWORD}))
         .user(&tenant_admin, PASSWORD)
         .await
-        .expect_error(403, "");
-    gateway.delete("/user/edge/users/admin").user(&tenant_admin, PASSWORD).await.expect_error(403, "");
-    gateway.get("/user/elsewhere/users").await.expect_error(403, "");
+        .expect_error(403, "Only administrators of a tenant");
+    gateway
+        .delete("/user/edge/users/admin")
+        .user(&tenant_admin, PASSWORD)
+        .await
+        .expect_error(403, "Only administrators of a tenant");
+    gateway.get("/user/elsewhere/users").await.expect_error(403, "Only administrators of a tenant");
     // Gateway-wide roles exist only in the gateway's own tenant.
     for role in ["ROLE_TENANT_MANAGEMENT_ADMIN", "ROLE_TIDEGATE_OPERATOR", "ROLE_TIDEGATE_STREAM_ADMIN"] {
         let boss = json!({"userName": "boss", "password": PASSWORD, "roles": [role]});
@@ -210,7 +218,7 @@ async fn users_of_other_tenants_are_inaccessible() {
         let roles = gateway.get("/user/roles").user(&tenant_admin, PASSWORD).await.expect(200).text();
         assert!(!roles.contains(role), "{roles}");
     }
-    gateway.get("/metrics").user(&tenant_admin, PASSWORD).await.expect_error(403, "");
+    gateway.get("/metrics").user(&tenant_admin, PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_METRICS_READ");
 }
 
 /// Runs `tidegate user`. Returns whether it succeeded, and its standard output and error.
@@ -291,7 +299,7 @@ async fn user_command_works_offline_and_over_rest() {
 
     gateway.start_process().await;
     gateway.get("/metrics").user("edge/bob", "correct horse").await.expect(200);
-    gateway.get("/user/currentUser").user("edge/ann", "correct horse").await.expect_error(401, "");
+    gateway.get("/user/currentUser").user("edge/ann", "correct horse").await.expect_error(401, "Bad credentials");
     let (_, over_rest, _) = run_user_command(&gateway, &["list"], &rest_env, "list_rest").await;
     assert_eq!(over_rest, list);
 }
@@ -307,5 +315,5 @@ async fn lost_password_is_reset_offline() {
     let password = out.split_once(" is ").unwrap().1.split(' ').next().unwrap();
     gateway.start_process().await;
     gateway.get("/metrics").user(USER, password).await.expect(200);
-    gateway.get("/metrics").await.expect_error(401, "");
+    gateway.get("/metrics").await.expect_error(401, "Bad credentials");
 }

@@ -102,17 +102,28 @@ impl TestResponse {
         self
     }
 
-    /// Asserts that the response is an error object with `status`, whose message contains `text`. Returns the message.
+    /// Asserts that the response is an error object with `status`, whose message contains `reason`. Returns the
+    /// message.
     #[track_caller]
-    pub(crate) fn expect_error(self, status: u16, text: &str) -> String {
+    pub(crate) fn expect_error(self, status: u16, reason: &str) -> String {
+        assert!(!reason.is_empty(), "{}: an empty reason would match any error", self.request_name);
         let response = self.expect(status);
-        let content_type = response.header("content-type").unwrap_or_default();
+        let message = response.assert_error_format();
+        assert!(message.contains(reason), "{}: {reason:?} is not in {message:?}", response.request_name);
+        message
+    }
+
+    /// Asserts that the body is a JSON error object with all its fields. Returns the message. To test why a request
+    /// fails, use [`Self::expect_error`].
+    #[track_caller]
+    pub(crate) fn assert_error_format(&self) -> String {
+        let content_type = self.header("content-type").unwrap_or_default();
         assert!(
             content_type.contains("application") && content_type.contains("json"),
             "{}: {content_type}",
-            response.request_name
+            self.request_name
         );
-        let body = response.json();
+        let body = self.json();
         // NGSI-LD has its own error format.
         let fields =
             if body.get("title").is_some() { ["type", "detail", "title"] } else { ["error", "message", "info"] };
@@ -120,12 +131,10 @@ impl TestResponse {
             assert!(
                 body[field].as_str().is_some_and(|text| !text.is_empty()),
                 "{}: no {field} in {body}",
-                response.request_name
+                self.request_name
             );
         }
-        let message = body[fields[1]].as_str().unwrap().to_owned();
-        assert!(message.contains(text), "{}: {text:?} is not in {message:?}", response.request_name);
-        message
+        body[fields[1]].as_str().unwrap().to_owned()
     }
 
     pub(crate) fn text(&self) -> String {

@@ -100,8 +100,9 @@ async fn deleting_a_device_silently_deletes_its_objects() {
         gateway.post(path, of_other).await.expect(201);
     }
     gateway.delete(&format!("/inventory/managedObjects/{device}")).await.expect(204);
-    for path in &paths {
-        gateway.get(path).await.expect_error(404, "");
+    let reasons = ["Finding measurement", "Finding event", "Finding alarm", "No operation for gid"];
+    for (path, reason) in paths.iter().zip(reasons) {
+        gateway.get(path).await.expect_error(404, reason);
     }
     for (path, of_device, _) in &objects {
         let collection = path.rsplit('/').next().unwrap();

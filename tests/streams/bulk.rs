@@ -141,7 +141,7 @@ async fn request_is_atomic_across_a_crash() {
 #[tokio::test]
 async fn full_store_rejects_the_whole_request() {
     let gateway = start_with_stream("[store]\nmax_bytes = 8388608\n").await;
-    gateway.post(RECORDS, &numbered_records(3_000, &"x".repeat(3_000))).await.expect_error(507, "");
+    gateway.post(RECORDS, &numbered_records(3_000, &"x".repeat(3_000))).await.expect_error(507, "the store is full");
     assert_eq!(read_log(&gateway).await, [Value::Null; 0]);
     gateway.post(RECORDS, &numbered_records(2, "x")).await.expect(201);
 }

@@ -55,7 +55,7 @@ async fn invalid_definition_error_names_the_field() {
     }
     let path = format!("{STREAMS}/{}", "a".repeat(143));
     gateway.put(&path, &json!({"partitions": 0})).await.expect_error(422, "partitions: must be");
-    gateway.get(&path).await.expect_error(404, "");
+    gateway.get(&path).await.expect_error(404, "no such stream");
     gateway.put(&path, &json!({})).await.expect(201);
     for (body, error) in [
         (json!({"partitions": 5}), "partitions: cannot change"),
