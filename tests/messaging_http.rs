@@ -176,15 +176,9 @@ async fn invalid_requests_get_the_right_status() {
     }
     fixture.call("PUT", "single/tt/weather/a").await.expect_error(405, "GET, POST, DELETE");
     fixture.call("DELETE", "multi").await.expect_error(405, "POST");
-    for (body, message) in [
-        (json!({}), "topic-filters: is required"),
-        (json!({"topic-filters": "/tt/weather/#"}), "topic-filters: must be an array"),
-        (json!({"topic-filters": [1]}), "topic-filters: must be a string"),
-        (json!({"content-type": "application/json", "topic-filters": []}), "content-type: must be"),
-        (json!({"topic-filters": vec!["/tt/weather/a"; 101]}), "more than 100"),
-        (json!({"topic-filters": ["/tt/weather/#/a"]}), "#"),
-        (json!([]), "must be a JSON object"),
-    ] {
+    for (body, message) in
+        [(json!({}), "topic-filters: is required"), (json!({"topic-filters": ["/tt/weather/#/a"]}), "#")]
+    {
         fixture.multi(&body).await.expect_error(400, message);
     }
     fixture.multi(&json!({"topic-filters": ["/tt/nothing/#"]})).await.expect_error(404, "no stream 'nothing'");

@@ -568,4 +568,28 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn unreadable_bodies_are_distinguished_from_invalid_ones() {
+        let deep = format!(r#"{{"a":{}1{}}}"#, "[".repeat(500), "]".repeat(500));
+        let long = format!(r#"{{"type":"{}"}}"#, "x".repeat(1001));
+        for (text, is_unreadable, reason) in [
+            ("", true, "must be a JSON object"),
+            ("{", true, "EOF while parsing"),
+            ("[]", true, "object"),
+            ("7", true, "object"),
+            (r#"{"name":{}}"#, true, "name: must be a string"),
+            (r#"{"type":["a"]}"#, true, "type: must be a string"),
+            (r#"{"a":1,}"#, true, "comma before a closing bracket"),
+            (r#"{"a":1} x"#, true, "trailing characters"),
+            (r#"{"a":NaN}"#, true, "expected value"),
+            (deep.as_str(), false, "nested deeper"),
+            (long.as_str(), false, "type: is longer than 1000 characters"),
+        ] {
+            for error in [new(text).unwrap_err(), merged("{}", text).unwrap_err()] {
+                assert!(error.to_string().contains(reason), "{text}: {error}");
+                assert_eq!(error.is_unreadable, is_unreadable, "{text}: {error}");
+            }
+        }
+    }
 }

@@ -235,6 +235,8 @@ mod tests {
             ("source", json!("7"), true, "source: must be a JSON object"),
             ("text", json!({}), true, "text: must be a string"),
             ("time", json!("noon"), true, "time: must be a date"),
+            ("time", json!(1_730_000_000_000_u64), true, "time: "),
+            ("time", json!(1.5), true, "time: "),
             ("time", json!(""), false, "time: must not be empty"),
             ("", json!(1), false, "the name of a fragment"),
         ] {
@@ -243,6 +245,25 @@ mod tests {
             let error = new(&body.to_string()).unwrap_err();
             assert!(error.to_string().starts_with(start), "{body}: {error}");
             assert_eq!(error.is_unreadable, is_unreadable, "{body}: {error}");
+        }
+    }
+
+    #[test]
+    fn partial_times_are_completed() {
+        for (time, normalized) in [
+            (json!("2026-05-01"), "2026-05-01T00:00:00.000Z"),
+            (json!("2026-05-01T10:05"), "2026-05-01T10:05:00.000Z"),
+            (json!("2026-05-01T10:05:01+01:00"), "2026-05-01T10:05:01.000+01:00"),
+            (json!("2026-05-01T10:05:01"), "2026-05-01T10:05:01.000Z"),
+            (json!("2026-05-01 10:05:01"), "2026-05-01T10:05:01.000Z"),
+            (json!("2026-05-01T10"), "2026-05-01T10:00:00.000Z"),
+            (json!("2026-05"), "2026-05-01T00:00:00.000Z"),
+            (json!("2026"), "2026-01-01T00:00:00.000Z"),
+            (json!(2027), "2027-01-01T00:00:00.000Z"),
+        ] {
+            let body = json!({"source": {"id": "7"}, "type": "t", "text": "x", "time": time});
+            let event = Event::new(12, new(&body.to_string()).unwrap(), 1000);
+            assert_eq!(&*event.time(), normalized, "{time}");
         }
     }
 }

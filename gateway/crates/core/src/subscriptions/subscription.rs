@@ -416,6 +416,7 @@ fn take_bool(object: &mut Map<String, Value>, name: &str, field: &str) -> Result
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use serde_json::json;
     use tidegate_engine::subscription_extension::{
         CanarySpec, MAX_PLUGINS_PER_LIST, OnFault, PluginPosition, PluginRef, PluginSettings,
     };
@@ -622,6 +623,44 @@ mod tests {
         ] {
             let error = subscription.parse_update(body.as_bytes(), "edge").unwrap_err();
             assert!(!error.is_unreadable && error.to_string().contains(reason), "{body}: {error}");
+        }
+    }
+
+    #[test]
+    fn mistakes_are_validation_errors() {
+        let filter = |filter: Value| json!({"context": "tenant", "subscription": "S", "subscriptionFilter": filter});
+        for (body, field) in [
+            (json!({}), "context"),
+            (json!({"context": "tenant"}), "subscription"),
+            (json!({"context": "group", "subscription": "S"}), "context"),
+            (json!({"context": "", "subscription": "S"}), "context"),
+            (json!({"context": "tenant", "subscription": ""}), "subscription"),
+            (json!({"context": "tenant", "subscription": "a-b"}), "subscription"),
+            (json!({"context": "tenant", "subscription": "ä"}), "subscription"),
+            (json!({"context": "tenant", "subscription": 7}), "subscription"),
+            (json!({"context": "mo", "subscription": "S"}), "source"),
+            (json!({"context": "mo", "subscription": "S", "source": {}}), "source.id"),
+            (json!({"context": "tenant", "subscription": "S", "source": {"id": "7"}}), "source"),
+            (json!({"context": "tenant", "subscription": "S", "colour": "red"}), "colour"),
+            (json!({"context": "tenant", "subscription": "S", "nonPersistent": "no"}), "nonPersistent"),
+            (json!({"context": "tenant", "subscription": "S", "fragmentsToCopy": "a"}), "fragmentsToCopy"),
+            (json!({"context": "tenant", "subscription": "S", "fragmentsToCopy": [7]}), "fragmentsToCopy"),
+            (filter(json!([])), "subscriptionFilter"),
+            (filter(json!({"colour": 1})), "colour"),
+            (filter(json!({"apis": "measurements"})), "apis"),
+            (filter(json!({"apis": ["*", "measurements"]})), "apis"),
+            (filter(json!({"apis": ["audits"]})), "audits"),
+            (filter(json!({"apis": ["alarmsWithChildren"]})), "alarmsWithChildren"),
+            (filter(json!({"typeFilter": 7})), "typeFilter"),
+            (filter(json!({"typeFilter": "‘a’ or ‘b’"})), "typeFilter: has typographic quotes"),
+            (filter(json!({"typeFilter": "'a' or ’b’"})), "typeFilter: has typographic quotes"),
+            (filter(json!({"typeFilter": "type eq “a”"})), "typeFilter: has typographic quotes"),
+            (filter(json!({"typeFilter": "\"a\""})), "typeFilter: has double quotes"),
+            (json!({"context": "tenant", "subscription": "a".repeat(256)}), "subscription"),
+            (json!({"context": "mo", "subscription": "S", "source": {"id": "+7"}}), "source.id"),
+        ] {
+            let error = Subscription::parse(body.to_string().as_bytes()).unwrap_err();
+            assert!(!error.is_unreadable && error.to_string().contains(field), "{body}: {error}");
         }
     }
 }

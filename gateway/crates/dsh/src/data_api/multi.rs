@@ -119,3 +119,27 @@ fn latest_values_response(
     body.push(b']');
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn invalid_bodies_are_explained() {
+        for (body, reason) in [
+            (json!({}), "topic-filters: is required"),
+            (json!({"topic-filters": "/tt/weather/#"}), "topic-filters: must be an array"),
+            (json!({"topic-filters": [1]}), "topic-filters: must be a string"),
+            (json!({"content-type": "application/json", "topic-filters": []}), "content-type: must be"),
+            (json!({"topic-filters": vec!["/tt/weather/a"; 101]}), "more than 100"),
+            (json!([]), "must be a JSON object"),
+        ] {
+            let error = parse_body(body.to_string().as_bytes()).err().unwrap();
+            assert!(error.to_string().contains(reason), "{body}: {error}");
+        }
+    }
+}

@@ -125,11 +125,36 @@ mod tests {
             ("type=", "type: must not be empty"),
             ("text=", "text: must not be empty"),
             ("childAssetId=x", "childAssetId: must be an id of decimal digits"),
+            ("childDeviceId=x", "childDeviceId: must be an id of decimal digits"),
             ("query=name", "query: 'eq', 'gt', 'ge', 'lt' or 'le' is expected at character 5"),
         ] {
             let pairs: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
             let error = InventoryFilter::parse(&pairs, &InventoryIndex::default()).unwrap_err();
             assert_eq!(error.to_string(), reason, "{query}");
+        }
+    }
+
+    #[test]
+    fn invalid_query_errors_give_the_position() {
+        for (query, reason) in [
+            ("query=name+like+'x'", "'le' is expected at character 6"),
+            ("query=name+ne+'x'", "at character 6"),
+            ("query=name+eq+a+AND+name+eq+b", "at character 11"),
+            ("query=c8y_Position/lng+gt+10", "at character 1"),
+            ("query=c8y_Position[0]+gt+10", "at character 1"),
+            ("query=a=b+eq+10", "at character 1"),
+            ("query=name+EQ+'x'", "at character 6"),
+            ("query=has()", "at character 5"),
+            ("query=has(%22name%22)", "at character 5"),
+            ("query=has(*)", "at character 5"),
+            ("query=has(a+b)", "at character 7"),
+            ("query=$orderby=name,", "at character 15"),
+            ("query=$orderby=name+$orderby=type", "at character 15"),
+            ("query=lastUpdated.date+gt+'2026-02-30T00:00:00Z'", "2026-02-30T00:00:00Z: "),
+        ] {
+            let pairs: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
+            let error = InventoryFilter::parse(&pairs, &InventoryIndex::default()).unwrap_err();
+            assert!(error.to_string().contains(reason), "{query}: {error}");
         }
     }
 }
