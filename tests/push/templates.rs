@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{PATH, create_output, describe, start_gateway};
 use crate::harness::{Gateway, MockEndpoint, MockReply, ReceivedPush, alarm};
