@@ -73,6 +73,7 @@ fn max_of(setting: &str) -> u64 {
 }
 
 impl OutputQueueSpec {
+    /// The names of the fields in JSON.
     pub fn field_names() -> Vec<&'static str> {
         static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(spec::schema::<OutputQueueSpec>);
         spec::field_names(&SCHEMA)
