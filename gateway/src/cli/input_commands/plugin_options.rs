@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use tidegate_admin::api::plugins::plugin_json::VersionSummary;
 use tidegate_base::json::{JsonFields, JsonLimits, is_null, write_field};
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text};
 use tidegate_engine::plugin_registry::PluginLanguage;
@@ -13,10 +14,10 @@ use tidegate_input::{InputSpec, sources};
 use tidegate_plugin::World;
 
 use super::options::{DecoderChoice, InputOptions};
-use crate::cli::client::GatewayClient;
+use crate::cli::client::{GatewayClient, decode};
 use crate::cli::plugin::arguments::detect_language;
 use crate::cli::plugin::upload;
-use crate::cli::terminal::{cell, eprint, text};
+use crate::cli::terminal::eprint;
 
 /// Applies the options to the `current` plugin of an input, or else to the default for its `fields`.
 pub(super) async fn resolve_plugin(
@@ -88,9 +89,9 @@ async fn resolve_choice(
     let settings = (world != World::Driver).then(|| RawValue::from_string(settings.as_str().to_owned())).transpose()?;
     let world = (detect_language(file) == PluginLanguage::JavaScript).then_some(world);
     let uploaded = upload(client, file, None, world, settings).await?;
-    let (name, version) = (text(&uploaded["name"]), cell(&uploaded["version"]));
+    let VersionSummary { name, version, .. } = decode(&uploaded)?;
     eprint(&format!("uploaded {} as {name} {version}", file.display()));
-    Ok((name.to_owned(), Some(version.parse().context("the gateway's response has no version")?)))
+    Ok((name, Some(version)))
 }
 
 #[cfg(test)]

@@ -16,17 +16,11 @@ pub(crate) fn visible_json(viewer: &Principal, admin_role: Role, item: &impl Ser
     }
     // Plugin settings can contain a number that a tree cannot hold.
     let mut item = serde_json::to_value(item).unwrap_or_else(|_| json!({}));
-    hide_secrets(viewer, admin_role, &mut item);
+    hide_fields(&mut item);
     item.to_string()
 }
 
-/// Blanks the fields that may contain a secret, unless the viewer administers the item.
-pub(crate) fn hide_secrets(viewer: &Principal, admin_role: Role, item: &mut Value) {
-    if !viewer.allows(admin_role) {
-        hide_fields(item);
-    }
-}
-
+/// Blanks the fields that may contain a secret.
 fn hide_fields(item: &mut Value) {
     match item {
         Value::Array(items) => items.iter_mut().for_each(hide_fields),
