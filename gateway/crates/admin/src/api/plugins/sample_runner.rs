@@ -28,6 +28,7 @@ pub fn check_takes_samples(world: World) -> Result<(), InvalidInput> {
 
 /// A message to try.
 pub enum Sample {
+    /// For a filter, transform, metadata plugin or processor.
     Message(Arc<Message>),
     /// For a decoder.
     Raw(Arc<RawMessage>),
@@ -47,6 +48,7 @@ impl Default for DecoderOptions {
 }
 
 impl DecoderOptions {
+    /// Checks an input's `topic` and `sourceKey`. The filter defaults to `#`.
     pub fn new(filter: Option<&str>, source_key: Option<&str>) -> Result<Self, InvalidInput> {
         let mut options = Self::default();
         if let Some(filter) = filter {
@@ -99,6 +101,7 @@ pub struct SampleRunner<'a> {
 }
 
 impl<'a> SampleRunner<'a> {
+    /// `trials` runs a plugin of this world. `decoder` only applies to raw messages.
     pub fn new(trials: TrialRunner, world: World, decoder: &'a DecoderOptions, config: &'a Config) -> Self {
         Self { trials, world, decoder, config }
     }
