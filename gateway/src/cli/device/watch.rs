@@ -70,7 +70,7 @@ impl ValuePrinter<'_> {
                 eprint("waiting for values; press Ctrl-C to stop");
             }
             ValueStreamLine::Skipped { count } => {
-                eprint(&format!("skipped {count} messages that arrived too fast to show"))
+                eprint(&format!("skipped {count} messages that arrived too fast to show"));
             }
             ValueStreamLine::Values(report) => {
                 let rows = if self.args.json { vec![line.to_string()] } else { describe(&report) };

@@ -181,7 +181,7 @@ impl SettableValue {
     fn new(route: &CommandRoute) -> Self {
         let of_kind = |kind: SettableValueKind| Self {
             kind: kind.into(),
-            input: route.input_name().to_owned(),
+            input: route.input_name().to_string(),
             min: None,
             max: None,
             step: None,

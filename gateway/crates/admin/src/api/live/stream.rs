@@ -18,7 +18,7 @@ use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
 use hyper::{HeaderMap, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_broker::{LastMessage, RecentCursor};
 use tidegate_core::error::ApiError;
@@ -34,10 +34,11 @@ use tidegate_server::mqtt::topics::check_filter;
 use tokio::time::{Instant, sleep};
 
 use super::device_values::WatchedDevices;
-use super::mqtt_topics::{self, render_message};
+use super::mqtt_topics::{self, MqttLastMessage, render_message};
 use super::topic_messages::{self, RenderedMessage};
 use crate::api::devices::ValueReport;
-use crate::api::overview;
+use crate::api::mqtt;
+use crate::api::overview::{self, Overview};
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
@@ -74,9 +75,9 @@ enum Line<'a> {
         count: u64,
     },
     /// The overview, as in the response to `GET /tidegate/v1/overview`.
-    Overview { overview: Value },
+    Overview { overview: Box<Overview> },
     /// The last message of an ordinary MQTT topic.
-    Mqtt(Value),
+    Mqtt(MqttLastMessage),
     /// The values that a device has reported together.
     Values(ValueReport),
     /// A new message of the watched topic.
@@ -177,7 +178,7 @@ async fn open(
     let permit = app.live_streams.acquire(user, &LIMITS)?;
     let mut first_lines = Line::Ready.render();
     if wants_overview {
-        first_lines += &Line::Overview { overview: overview::render(&app, user).await? }.render();
+        first_lines += &Line::Overview { overview: overview::render(&app, user).await?.into() }.render();
     }
     let live = LiveStream {
         token: bearer_token(&headers).map(Box::from),
@@ -206,7 +207,7 @@ async fn open(
 /// The overview needs no role, because it contains only the parts that the user may see.
 fn authorize(user: &Principal, reads_mqtt: bool, reads_topic: bool) -> Result<(), AuthError> {
     if reads_mqtt {
-        user.require(mqtt_topics::ROLE)?;
+        user.require(mqtt::ROLE)?;
     }
     if reads_topic { topic_messages::authorize(user) } else { Ok(()) }
 }
@@ -237,7 +238,7 @@ impl LiveStream {
             lines += &self.value_lines(&user).await.ok()?;
             if self.next_overview.is_some_and(|due| due <= Instant::now()) {
                 self.next_overview = Some(Instant::now() + OVERVIEW_INTERVAL);
-                lines += &Line::Overview { overview: overview::render(&self.app, &user).await.ok()? }.render();
+                lines += &Line::Overview { overview: overview::render(&self.app, &user).await.ok()?.into() }.render();
             }
             if !lines.is_empty() {
                 return Some(lines);

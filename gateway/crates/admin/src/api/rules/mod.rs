@@ -11,10 +11,10 @@ pub(crate) mod validation;
 use serde_json::Value;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::Role;
-use tidegate_server::http::openapi::{Operation, component};
 
 pub use self::handlers::{RuleResponse, RuleWarnings, SiteTimeZone};
 pub use self::trials::{NewRuleTrial, RuleTrial, TrialProgress};
+use crate::site::field_errors::with_field_errors;
 
 /// The path of the list of rules.
 pub const RULES_PATH: &str = "/tidegate/v1/rules";
@@ -38,11 +38,4 @@ pub fn spec_fields(mut rule: Value) -> Value {
 
 fn no_such_rule() -> ApiError {
     ApiError::not_found("rule", "There is no such rule. `tidegate rule list` lists the rules.")
-}
-
-/// Adds the response that lists the invalid fields of a request.
-fn with_field_errors(operation: Operation) -> Operation {
-    operation
-        .empty_response(422, "The request is invalid. If the error has `errors`, nothing was changed.")
-        .content("application/vnd.com.nsn.cumulocity.error+json", component("SiteErrors"))
 }
