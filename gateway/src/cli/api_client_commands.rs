@@ -5,14 +5,16 @@ use std::collections::BTreeSet;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
+use tidegate_dsh::access::api_client_handlers::{
+    API_CLIENTS_PATH, ApiClientBody, ApiClientList, ApiClientSettings, ApiKey,
+};
+use tidegate_dsh::access::{AclAction, AclEntry};
+use tidegate_dsh::streams::handlers::STREAMS_PATH;
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{cell, eprint, print, table, text};
-
-pub(super) const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";
-pub(super) const STREAMS_PATH: &str = "/tidegate/v1/streams";
+use super::client::{ClientArgs, GatewayClient, decode};
+use super::terminal::{eprint, print, print_table, table};
 
 /// `tidegate api-client`
 #[derive(Args, Debug)]
@@ -90,17 +92,15 @@ fn parse_topic(text: &str) -> Result<TopicPattern, &'static str> {
 }
 
 impl PermissionArgs {
-    fn to_json(&self) -> Value {
-        let publish = self.publish.iter().map(|topic| ("publish", topic));
-        let subscribe = self.subscribe.iter().map(|topic| ("subscribe", topic));
-        let to_entry = |(action, topic): (&str, &TopicPattern)| {
-            json!({
-                "action": action,
-                "stream": topic.stream,
-                "topic": topic.pattern,
-            })
+    fn to_settings(&self) -> ApiClientSettings {
+        let publish = self.publish.iter().map(|topic| (AclAction::Publish, topic));
+        let subscribe = self.subscribe.iter().map(|topic| (AclAction::Subscribe, topic));
+        let to_entry = |(action, topic): (AclAction, &TopicPattern)| AclEntry {
+            action: action.into(),
+            stream: topic.stream.clone(),
+            topic: topic.pattern.clone(),
         };
-        json!({"acl": publish.chain(subscribe).map(to_entry).collect::<Value>()})
+        ApiClientSettings::with_acl(publish.chain(subscribe).map(to_entry).collect())
     }
 }
 
@@ -140,7 +140,7 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
 /// Replaces the client's permissions. Warns about unknown streams: they can be created later, but a typo is more
 /// likely.
 async fn set_permissions(client: &GatewayClient, id: &str, topics: &PermissionArgs) -> anyhow::Result<()> {
-    client.put(&client_path(id), &topics.to_json()).await?;
+    client.put(&client_path(id), &topics.to_settings()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
     for stream in streams {
         let path = stream_path(stream);
@@ -162,32 +162,28 @@ async fn exists(client: &GatewayClient, path: &str) -> anyhow::Result<bool> {
 /// Generates a new API key. Only the key goes to standard output, so that scripts can capture it.
 async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
     let response = client.post(&format!("{}/key", client_path(id)), &json!({})).await?;
+    let ApiKey { apikey } = decode(&response)?;
     eprint(&format!("{id} has a new API key (it is not shown again)"));
-    print(&[text(&response["apikey"])])
+    print(&[apikey])
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     // With many permissions, the list can exceed the size limit of `GatewayClient::get`.
     let response = client.get_unlimited(API_CLIENTS_PATH).await?;
-    if json {
-        return print(&[response]);
-    }
-    let clients = response["apiClients"].as_array().map_or(&[][..], Vec::as_slice);
-    if clients.is_empty() {
-        eprint("there are no API clients; create one with `api-client add`");
-        return Ok(());
-    }
-    let rows = clients.iter().map(|client| {
-        let topics = |action: &str| {
-            let entries = client["acl"].as_array().into_iter().flatten().filter(|entry| entry["action"] == action);
-            let topics: Vec<_> =
-                entries.map(|entry| format!("{}/{}", text(&entry["stream"]), text(&entry["topic"]))).collect();
+    print_table(json, response, client_table, "there are no API clients; create one with `api-client add`")
+}
+
+fn client_table(list: &ApiClientList) -> Vec<String> {
+    let row = |client: &ApiClientBody| {
+        let topics = |action: AclAction| {
+            let entries = client.acl.iter().filter(|entry| entry.action == action);
+            let topics: Vec<_> = entries.map(|entry| format!("{}/{}", entry.stream, entry.topic)).collect();
             if topics.is_empty() { "-".to_owned() } else { topics.join(" ") }
         };
-        let key = if client["hasKey"] == true { "yes" } else { "no" };
-        vec![cell(&client["id"]), key.to_owned(), topics("publish"), topics("subscribe")]
-    });
-    print(&table(&["ID", "KEY", "PUBLISH", "SUBSCRIBE"], 4, rows))
+        let key = if client.has_key { "yes" } else { "no" };
+        vec![client.id.clone(), key.to_owned(), topics(AclAction::Publish), topics(AclAction::Subscribe)]
+    };
+    table(&["ID", "KEY", "PUBLISH", "SUBSCRIBE"], 4, list.api_clients.iter().map(row))
 }
 
 pub(super) fn stream_path(name: &str) -> String {

@@ -7,8 +7,10 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::Value;
+use tidegate_dsh::access::api_client_handlers::API_CLIENTS_PATH;
+use tidegate_dsh::streams::handlers::STREAMS_PATH;
 
-use super::api_client_commands::{API_CLIENTS_PATH, STREAMS_PATH, client_path, stream_path};
+use super::api_client_commands::{client_path, stream_path};
 use super::client::{self, ClientArgs, GatewayClient};
 use super::terminal::{StdoutClosed, eprint, print, text};
 
@@ -50,7 +52,8 @@ struct CopyArgs {
     delete: bool,
 }
 
-/// A gateway's streams and API clients as its API returns them, by name.
+/// A gateway's streams and API clients as its API returns them, by name. They are plain JSON, so that a copy keeps
+/// the parts that only newer gateways know.
 struct MessagingSetup {
     streams: BTreeMap<String, Value>,
     clients: BTreeMap<String, Value>,

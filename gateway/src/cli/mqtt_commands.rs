@@ -3,15 +3,17 @@
 use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use hyper::StatusCode;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
+use tidegate_admin::api::mqtt::MQTT_PATH;
+use tidegate_admin::api::mqtt::broker::{MqttClient, MqttRetainedMessage, MqttSession};
+use tidegate_admin::api::mqtt::permissions::{MqttPermissionList, MqttPermissions};
+use tidegate_admin::api::mqtt::publish::{NewMqttMessage, PublishReceipt};
 use tidegate_broker::TopicPermissions;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{cell, eprint, print, print_result, table, text};
+use super::terminal::{eprint, optional_cell, print, print_pages, print_response, print_table, table};
 
-const PATH: &str = "/tidegate/v1/mqtt";
 /// Longer topics, payloads and lists of filters are shortened in tables.
 const MAX_CELL_CHARS: usize = 80;
 
@@ -54,7 +56,7 @@ enum MqttCommand {
     Revoke(PermissionArgs),
 }
 
-#[derive(Args, Debug, Serialize)]
+#[derive(Args, Debug)]
 struct PublishArgs {
     /// Topic, such as cmnd/fan/POWER
     topic: String,
@@ -112,22 +114,29 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
     let client = gateway.client()?;
     match command {
         MqttCommand::Clients => {
-            let clients = client.get_all_pages(&format!("{PATH}/clients"), "clients").await?;
-            print_result(json, json!({"clients": clients}), &client_table(&clients), "no clients are connected")
+            let clients = client.get_all_pages(&format!("{MQTT_PATH}/clients"), "clients").await?;
+            print_pages(json, "clients", clients, client_table, "no clients are connected")
         }
         MqttCommand::Sessions => {
-            let sessions = client.get_all_pages(&format!("{PATH}/sessions"), "sessions").await?;
-            let table = session_table(&sessions);
-            print_result(json, json!({"sessions": sessions}), &table, "there are no persistent sessions")
+            let sessions = client.get_all_pages(&format!("{MQTT_PATH}/sessions"), "sessions").await?;
+            print_pages(json, "sessions", sessions, session_table, "there are no persistent sessions")
         }
         MqttCommand::Retained { filter } => {
             let messages = fetch_retained(&client, &filter).await?;
-            let table = retained_table(&messages);
-            print_result(json, json!({"messages": messages}), &table, "no retained messages match")
+            print_pages(json, "messages", messages, retained_table, "no retained messages match")
         }
-        MqttCommand::Publish(message) => {
-            let result = client.post(&format!("{PATH}/messages"), &message).await?;
-            if json { print(&[result]) } else { print(&[format!("published; receivers: {}", result["receivers"])]) }
+        MqttCommand::Publish(PublishArgs { topic, payload, qos, retain }) => {
+            let message = NewMqttMessage {
+                topic,
+                payload: Some(payload.into()),
+                payload_base64: None,
+                qos: Some(qos.into()),
+                retain: Some(retain),
+            };
+            let response = client.post(&format!("{MQTT_PATH}/messages"), &message).await?;
+            print_response(json, &response, |PublishReceipt { receivers }| {
+                vec![format!("published; receivers: {receivers}")]
+            })
         }
         MqttCommand::Disconnect(selection) => {
             selection.delete(&client, "clients").await?;
@@ -138,9 +147,9 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
             print(&[format!("removed the session of {}", selection.client)])
         }
         MqttCommand::Permissions => {
-            let users = take_array(&mut client.get_unlimited(&format!("{PATH}/permissions")).await?, "permissions")?;
+            let response = client.get_unlimited(&format!("{MQTT_PATH}/permissions")).await?;
             let notice = "no user has topic permissions; grant some with `tidegate mqtt allow`";
-            print_result(json, json!({"permissions": users}), &permission_table(&users), notice)
+            print_table(json, response, |list: &MqttPermissionList| permission_table(&list.permissions), notice)
         }
         MqttCommand::Revoke(args) if args.lists().iter().all(|list| list.is_empty()) => {
             client
@@ -175,6 +184,7 @@ async fn update_permissions(
     if let Some(fields) = current.as_object_mut() {
         fields.remove("user");
     }
+    // This fails on a list that only a newer gateway knows, which the update would otherwise delete.
     let mut permissions: TopicPermissions = serde_json::from_value(current)?;
     let TopicPermissions { publish, subscribe, deny, acl } = &mut permissions;
     for (list, given) in [publish, subscribe, deny, acl].into_iter().zip(args.lists()) {
@@ -188,7 +198,7 @@ async fn update_permissions(
             args.name
         ));
     }
-    if json { print(&[stored]) } else { print(&permission_table(&[stored])) }
+    print_response(json, &stored, |user| permission_table(std::slice::from_ref(user)))
 }
 
 fn add_filters(filters: &mut Vec<String>, added: &[String]) -> anyhow::Result<()> {
@@ -210,7 +220,7 @@ fn remove_filters(filters: &mut Vec<String>, removed: &[String]) -> anyhow::Resu
 
 impl ClientSelection {
     async fn delete(&self, client: &GatewayClient, collection: &str) -> anyhow::Result<()> {
-        let mut path = format!("{PATH}/{collection}/{}", encode_path_segment(&self.client));
+        let mut path = format!("{MQTT_PATH}/{collection}/{}", encode_path_segment(&self.client));
         if let Some(user) = &self.client_user {
             path += &format!("?user={}", encode_path_segment(user));
         }
@@ -226,79 +236,90 @@ impl ClientSelection {
 }
 
 fn permissions_path(user: &str) -> String {
-    format!("{PATH}/permissions/{}", encode_path_segment(user))
+    format!("{MQTT_PATH}/permissions/{}", encode_path_segment(user))
 }
 
+/// Returns the messages of all pages as plain JSON, which `--json` prints.
 async fn fetch_retained(client: &GatewayClient, filter: &str) -> anyhow::Result<Vec<Value>> {
-    let first_page = format!("{PATH}/retained?limit=1000&filter={}", encode_path_segment(filter));
+    let first_page = format!("{MQTT_PATH}/retained?limit=1000&filter={}", encode_path_segment(filter));
     let (mut messages, mut path) = (Vec::new(), first_page.clone());
     loop {
         let mut page = client.get_unlimited(&path).await?;
-        messages.extend(take_array(&mut page, "messages")?);
+        let listed = page.get_mut("messages").and_then(Value::as_array_mut);
+        messages.append(listed.context("the response has no list of messages: check TIDEGATE_URL")?);
         let Some(after) = page["next"].as_str() else { return Ok(messages) };
         path = format!("{first_page}&after={}", encode_path_segment(after));
     }
 }
 
-fn take_array(response: &mut Value, name: &str) -> anyhow::Result<Vec<Value>> {
-    let array = response.get_mut(name).and_then(Value::as_array_mut).map(std::mem::take);
-    array.with_context(|| format!("the response has no list of {name}: check TIDEGATE_URL"))
-}
-
-fn client_table(clients: &[Value]) -> Vec<String> {
-    let rows = clients.iter().map(|client| {
-        let field = |name: &str| cell(&client[name]);
-        let session = if client["persistent"] == true { "persistent" } else { "clean" };
-        let identity = ["clientId", "user", "address", "protocol", "connectedSince"].map(field);
-        [&identity[..], &[session.to_owned()], &["subscriptions", "queued", "inFlight"].map(field)].concat()
-    });
+fn client_table(clients: &[MqttClient]) -> Vec<String> {
+    let row = |client: &MqttClient| {
+        let session = if client.persistent { "persistent" } else { "clean" };
+        vec![
+            client.client_id.clone(),
+            client.user.clone(),
+            client.address.clone(),
+            client.protocol.clone(),
+            client.connected_since.clone(),
+            session.to_owned(),
+            client.subscriptions.to_string(),
+            client.queued.to_string(),
+            client.in_flight.to_string(),
+        ]
+    };
     let headers = ["CLIENT", "USER", "ADDRESS", "MQTT", "SINCE", "SESSION", "SUBSCRIPTIONS", "QUEUED", "IN FLIGHT"];
-    table(&headers, 6, rows)
+    table(&headers, 6, clients.iter().map(row))
 }
 
-fn session_table(sessions: &[Value]) -> Vec<String> {
-    let rows = sessions.iter().map(|session| {
-        let field = |name: &str| cell(&session[name]);
-        let connected = if session["connected"] == true { "yes" } else { "no" };
-        let filters = shorten(&join_filters(&session["filters"], " "));
-        let mut row = vec![field("clientId"), field("user"), connected.to_owned(), field("expiresAt"), filters];
-        row.extend(["subscriptions", "queued", "queuedBytes", "dropped"].map(field));
-        row
-    });
-    table(
-        &["CLIENT", "USER", "CONNECTED", "EXPIRES", "FILTERS", "SUBSCRIPTIONS", "QUEUED", "BYTES", "DROPPED"],
-        5,
-        rows,
-    )
+fn session_table(sessions: &[MqttSession]) -> Vec<String> {
+    let row = |session: &MqttSession| {
+        let connected = if session.connected { "yes" } else { "no" };
+        vec![
+            session.client_id.clone(),
+            session.user.clone(),
+            connected.to_owned(),
+            optional_cell(session.expires_at.as_ref()),
+            shorten(&join_filters(&session.filters, " ")),
+            session.subscriptions.to_string(),
+            session.queued.to_string(),
+            session.queued_bytes.to_string(),
+            session.dropped.to_string(),
+        ]
+    };
+    let headers = ["CLIENT", "USER", "CONNECTED", "EXPIRES", "FILTERS", "SUBSCRIPTIONS", "QUEUED", "BYTES", "DROPPED"];
+    table(&headers, 5, sessions.iter().map(row))
 }
 
-fn retained_table(messages: &[Value]) -> Vec<String> {
-    let rows = messages.iter().map(|message| {
-        let payload = message["payload"].as_str().map_or_else(|| "(binary)".to_owned(), shorten);
-        let mut row = Vec::from(["topic", "time", "qos", "bytes"].map(|name| shorten(&cell(&message[name]))));
-        row.push(payload.replace(['\n', '\r', '\t'], " "));
-        row
-    });
-    table(&["TOPIC", "TIME", "QOS", "BYTES", "PAYLOAD"], 5, rows)
+fn retained_table(messages: &[MqttRetainedMessage]) -> Vec<String> {
+    let row = |message: &MqttRetainedMessage| {
+        let payload = message.payload.as_deref().map_or_else(|| "(binary)".to_owned(), shorten);
+        vec![
+            shorten(&message.topic),
+            message.time.clone(),
+            message.qos.to_string(),
+            message.bytes.to_string(),
+            payload.replace(['\n', '\r', '\t'], " "),
+        ]
+    };
+    table(&["TOPIC", "TIME", "QOS", "BYTES", "PAYLOAD"], 5, messages.iter().map(row))
 }
 
-fn permission_table(users: &[Value]) -> Vec<String> {
+fn permission_table(users: &[MqttPermissions]) -> Vec<String> {
     let mut headers = vec!["USER", "PUBLISH", "SUBSCRIBE"];
-    if users.iter().any(|user| user["deny"].is_array() || user["acl"].is_array()) {
+    if users.iter().any(|user| !user.deny.is_empty() || !user.acl.is_empty()) {
         headers.extend(["DENY", "ACL"]);
     }
-    let rows = users.iter().map(|user| {
-        let mut row = vec![cell(&user["user"])];
-        row.extend(["publish", "subscribe", "deny"].map(|list| join_filters(&user[list], " ")));
-        row.push(join_filters(&user["acl"], "; "));
+    let rows = users.iter().map(|MqttPermissions { user, publish, subscribe, deny, acl }| {
+        let mut row = vec![user.clone()];
+        row.extend([publish, subscribe, deny].map(|filters| join_filters(filters, " ")));
+        row.push(join_filters(acl, "; "));
         row.truncate(headers.len());
         row
     });
     table(&headers, headers.len(), rows)
 }
 
-fn join_filters(filters: &Value, separator: &str) -> String {
-    let filters: Vec<_> = filters.as_array().into_iter().flatten().map(text).collect();
+fn join_filters(filters: &[String], separator: &str) -> String {
     if filters.is_empty() { "-".to_owned() } else { filters.join(separator) }
 }
 

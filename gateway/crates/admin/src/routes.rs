@@ -95,6 +95,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::login::routes(),
         api::mqtt::bridges::routes(),
         api::mqtt::broker::routes(),
+        api::mqtt::permissions::routes(),
         api::outputs::dead_letters::routes(),
         api::outputs::handlers::routes(),
         api::overview::routes(),

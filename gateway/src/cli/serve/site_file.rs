@@ -7,7 +7,7 @@ use anyhow::bail;
 use tidegate_admin::AdminState;
 use tidegate_admin::site::{SiteError, apply_at_startup};
 
-use crate::cli::site::apply::{change_lines, warnings};
+use crate::cli::site::apply::change_lines;
 use crate::cli::site::reader::SiteFile;
 
 /// The file that the option or else `TIDEGATE_SITE` names. The variable is not left to clap, because it also applies to
@@ -26,12 +26,12 @@ pub(super) fn read(path: Option<&Path>) -> anyhow::Result<Option<SiteFile>> {
 
 pub(super) async fn apply(app: &Arc<AdminState>, mut file: SiteFile) -> anyhow::Result<()> {
     match apply_at_startup(app, file.site.take()).await {
-        Ok(result) => {
-            let changes = change_lines(&result);
+        Ok(report) => {
+            let changes = change_lines(&report);
             for change in &changes {
                 tracing::info!(change, "the site file changed the gateway");
             }
-            for warning in file.warning_lines(warnings(&result)) {
+            for warning in file.warning_lines(report.warnings) {
                 tracing::warn!(warning, "the site file may have a mistake");
             }
             tracing::info!(changes = changes.len(), "applied the site file");

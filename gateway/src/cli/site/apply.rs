@@ -4,15 +4,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use hyper::Method;
-use serde::Deserialize;
 use serde_json::Value;
-use tidegate_admin::site::FieldError;
+use tidegate_admin::site::{FieldError, ItemKind, ReportedChange, SITE_PATH, SiteErrors, SiteReport};
+use tidegate_server::http::open_enum::OpenEnum;
 
-use super::SITE_PATH;
 use super::reader::SiteFile;
-use crate::cli::client::{self, ClientArgs};
+use crate::cli::client::{self, ClientArgs, decode};
 use crate::cli::input_commands::warn_of_shared_filters;
-use crate::cli::terminal::{eprint, print, text};
+use crate::cli::terminal::{eprint, print};
 
 /// `tidegate apply`
 #[derive(Args, Debug)]
@@ -52,39 +51,31 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
         return Err(file.report_errors(gateway_errors));
     }
     let response = response?;
-    for line in file.warning_lines(warnings(&response)) {
+    let report: SiteReport = decode(&response)?;
+    for line in file.warning_lines(report.warnings.clone()) {
         eprint(&line);
     }
     if !dry_run {
         warn_of_shared_filters(&gateway.client()?).await;
     }
-    if json { print(&[response]) } else { print(&result_lines(&response, dry_run, prune)) }
+    if json { print(&[response]) } else { print(&result_lines(&report, dry_run, prune)) }
 }
 
 /// The `errors` of the gateway's response to an invalid site.
 pub(in crate::cli) fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldError>> {
-    #[derive(Deserialize)]
-    struct InvalidSite {
-        errors: Vec<FieldError>,
-    }
-
     let client::Error::Refused { body, .. } = error.downcast_ref()? else { return None };
-    serde_json::from_slice(body).ok().map(|InvalidSite { errors }| errors)
+    serde_json::from_slice::<SiteErrors>(body).ok()?.errors
 }
 
-pub(in crate::cli) fn warnings(response: &Value) -> Vec<FieldError> {
-    Vec::deserialize(&response["warnings"]).unwrap_or_default()
-}
-
-fn result_lines(response: &Value, dry_run: bool, prune: bool) -> Vec<String> {
-    let mut lines = change_lines(response);
+fn result_lines(report: &SiteReport, dry_run: bool, prune: bool) -> Vec<String> {
+    let mut lines = change_lines(report);
     let mut summary = match lines.len() {
         0 => "no changes".to_owned(),
         1 => "1 change".to_owned(),
         count => format!("{count} changes"),
     };
-    summary.push_str(&format!(", {} unchanged", response["unchanged"]));
-    let kept: Vec<_> = items(&response["notInFile"]).map(describe_item).collect();
+    summary.push_str(&format!(", {} unchanged", report.unchanged));
+    let kept: Vec<_> = report.not_in_file.iter().map(|item| describe_item(&item.kind, &item.name)).collect();
     if !kept.is_empty() {
         let reason = if prune { "because they are in use or shared" } else { "without --prune" };
         lines.push(format!("not in the file, and kept {reason}: {}", kept.join(", ")));
@@ -94,24 +85,15 @@ fn result_lines(response: &Value, dry_run: bool, prune: bool) -> Vec<String> {
 }
 
 /// One line for each change, such as `update output uplink: uri, password`.
-pub(in crate::cli) fn change_lines(response: &Value) -> Vec<String> {
-    let describe = |change: &Value| {
-        let fields: Vec<_> = items(&change["fields"]).map(text).collect();
+pub(in crate::cli) fn change_lines(report: &SiteReport) -> Vec<String> {
+    let describe = |ReportedChange { action, kind, name, fields, note }: &ReportedChange| {
         let fields = if fields.is_empty() { String::new() } else { format!(": {}", fields.join(", ")) };
-        let note = change["note"].as_str().map(|note| format!(" ({note})")).unwrap_or_default();
-        format!("{} {}{fields}{note}", text(&change["action"]), describe_item(change))
+        let note = note.as_ref().map(|note| format!(" ({note})")).unwrap_or_default();
+        format!("{action} {}{fields}{note}", describe_item(kind, name))
     };
-    items(&response["changes"]).map(describe).collect()
+    report.changes.iter().map(describe).collect()
 }
 
-fn describe_item(item: &Value) -> String {
-    let kind = match text(&item["kind"]) {
-        "mqttPermissions" => "MQTT permissions of",
-        kind => kind,
-    };
-    format!("{kind} {}", text(&item["name"]))
-}
-
-pub(in crate::cli) fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
+fn describe_item(kind: &OpenEnum<ItemKind>, name: &str) -> String {
+    if *kind == ItemKind::MqttPermissions { format!("MQTT permissions of {name}") } else { format!("{kind} {name}") }
 }

@@ -8,11 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use serde_json::Value;
-use tidegate_admin::site::PLUGIN_CONTENT;
 use tidegate_admin::site::toml_writer::{format_site, secret_variables};
+use tidegate_admin::site::{PLUGIN_CONTENT, SITE_PATH};
 use tidegate_base::telemetry::escape_controls;
 
-use super::SITE_PATH;
 use crate::cli::client::ClientArgs;
 use crate::cli::terminal::{eprint, print, text};
 

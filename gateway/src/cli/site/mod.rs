@@ -4,5 +4,3 @@
 pub(super) mod apply;
 pub(super) mod export;
 pub(super) mod reader;
-
-const SITE_PATH: &str = "/tidegate/v1/site";

@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 use super::document::{self, ItemKind, SiteItem};
 use super::field_errors::{DocumentError, FieldErrors};
-use super::plan::{ChangeAction, PlannedStep, Planner, SiteChange};
+use super::plan::{PlannedStep, Planner};
+use super::report::{ChangeAction, ReportedChange, SiteReport};
 use super::{
     bridges, charts, destinations, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
     subscriptions, topics,
@@ -31,7 +32,7 @@ pub(super) async fn apply(
     caller: &Caller,
     site: Value,
     options: ApplyOptions,
-) -> Result<Value, DocumentError> {
+) -> Result<SiteReport, DocumentError> {
     let mut errors = FieldErrors::default();
     let items = document::split(site, &mut errors);
     for kind in items.keys() {
@@ -56,7 +57,7 @@ async fn plan_and_run(
     items: BTreeMap<ItemKind, Vec<SiteItem>>,
     dry_run: bool,
     compiled_digests: &mut Vec<String>,
-) -> Result<Value, DocumentError> {
+) -> Result<SiteReport, DocumentError> {
     plan(&mut planner, items, compiled_digests).await?;
     let Planner { errors, warnings, steps, unchanged, undescribed, caller, .. } = planner;
     errors.into_result()?;
@@ -67,6 +68,7 @@ async fn plan_and_run(
     steps.extend(deletions);
     let (total, mut changes) = (steps.len(), Vec::new());
     for PlannedStep { change, work } in steps {
+        let change = ReportedChange::from(change);
         if !dry_run {
             work.await.map_err(|error| explain_failure(error, &change, &changes, total))?;
             let (tenant, user) = (&caller.principal.tenant, &*caller.principal.user);
@@ -74,12 +76,7 @@ async fn plan_and_run(
         }
         changes.push(change);
     }
-    let mut report = json!({"changes": changes, "unchanged": unchanged, "notInFile": undescribed});
-    let warnings = warnings.into_vec();
-    if !warnings.is_empty() {
-        report["warnings"] = json!(warnings);
-    }
-    Ok(report)
+    Ok(SiteReport { changes, unchanged, not_in_file: undescribed, warnings: warnings.into_vec() })
 }
 
 /// The order of the calls matters: an item is planned after those that it can refer to, and pruned after those that can
@@ -112,7 +109,7 @@ async fn plan(
     Ok(())
 }
 
-fn explain_failure(error: ApiError, failed: &SiteChange, done: &[SiteChange], total: usize) -> ApiError {
+fn explain_failure(error: ApiError, failed: &ReportedChange, done: &[ReportedChange], total: usize) -> ApiError {
     let mut listed: Vec<_> = done.iter().take(MAX_LISTED_CHANGES).map(describe).collect();
     if done.len() > listed.len() {
         listed.push(format!("and {} more", done.len() - listed.len()));
@@ -130,8 +127,6 @@ fn explain_failure(error: ApiError, failed: &SiteChange, done: &[SiteChange], to
 }
 
 /// For example, `create input 'plugs'`.
-fn describe(change: &SiteChange) -> String {
-    let words = [json!(change.action), json!(change.kind)];
-    let [action, kind] = words.each_ref().map(|word| word.as_str().unwrap_or_default());
-    format!("{action} {kind} '{}'", change.name)
+fn describe(change: &ReportedChange) -> String {
+    format!("{} {} '{}'", change.action, change.kind, change.name)
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::json::{MAX_NAME_CHARS, is_too_long};
 use tidegate_server::access::Role;
@@ -15,9 +16,11 @@ pub(super) const SETTINGS_NAME: &str = "settings";
 /// The kinds of items, in the order in which they are created and updated. Whatever receives messages comes before
 /// what sends them, so that no message gets past. Rules come last, because they need the inputs for their commands.
 /// Deletions run in the reverse order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum ItemKind {
+#[schemars(inline)]
+#[expect(missing_docs, reason = "each variant is named after its section")]
+pub enum ItemKind {
     Destination,
     Plugin,
     Stream,

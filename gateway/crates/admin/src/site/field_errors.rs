@@ -3,11 +3,13 @@
 use std::fmt;
 
 use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
 use tidegate_input::sources;
+use tidegate_server::http::openapi::{Operation, component, schema};
 
 /// Further errors are not reported.
 const MAX_ERRORS: usize = 200;
@@ -17,7 +19,8 @@ const DECISIVE_FIELDS: [&str; 5] = ["format", "batch", "user", "password", "sasK
 pub(crate) type Fields = Map<String, Value>;
 
 /// An error or a warning.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "FieldMessage")]
 pub struct FieldError {
     /// The names and array indices that lead to the field. It may be a missing field.
     pub path: Vec<String>,
@@ -29,6 +32,23 @@ impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         InvalidInput::new(&self.path.join("."), self.message.as_str()).fmt(f)
     }
+}
+
+/// An error that can list the invalid fields of a site or a rule.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(extend("allOf" = [component("Error")]))]
+pub struct SiteErrors {
+    /// Absent if the request failed for another reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = MAX_ERRORS))]
+    pub errors: Option<Vec<FieldError>>,
+}
+
+/// Adds the response that lists the invalid fields of a request.
+pub(crate) fn with_field_errors(operation: Operation) -> Operation {
+    operation
+        .empty_response(422, "The request is invalid. If the error has `errors`, nothing was changed.")
+        .content("application/vnd.com.nsn.cumulocity.error+json", schema::<SiteErrors>())
 }
 
 /// Why a site or a rule was refused.

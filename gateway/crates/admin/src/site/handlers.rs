@@ -1,43 +1,120 @@
 //! The handlers for `/tidegate/v1/site`.
 
+use std::borrow::Cow;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing;
 use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
-use serde_json::Value;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::{Value, json};
 use tidegate_base::json;
 use tidegate_base::json::{JsonFields, for_each_field};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
+use tidegate_plugin::World;
 use tidegate_server::access::{AuthError, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{BodyLimit, accepts, json_limits, query, read_body, too_large};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use super::PLUGIN_CONTENT;
 use super::apply::{ApplyOptions, apply};
 use super::document::ItemKind;
 use super::export::export;
+use super::field_errors::with_field_errors;
+use super::report::SiteReport;
 use super::toml_writer::format_site;
+use super::{PLUGIN_CONTENT, SITE_PATH};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 const TOML: &str = "application/toml";
 
-pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route("/tidegate/v1/site", "GET, PUT", routing::get(get).put(put))]
+/// The outline of a site, for the OpenAPI document. The handlers keep a site as plain JSON, so that planning can report
+/// all of its errors at once.
+struct Site;
+
+impl JsonSchema for Site {
+    fn schema_name() -> Cow<'static, str> {
+        "Site".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut site = json!({});
+        for kind in ItemKind::ALL {
+            let section = kind.section().iter().fold(&mut site, |table, name| {
+                table["type"] = "object".into();
+                &mut table["properties"][name]
+            });
+            *section = section_schema(kind, generator);
+        }
+        json_schema!({
+            "type": "object",
+            "description": "A site file as JSON. Each section maps names to items, whose fields \
+                            `docs/reference/site-file.md` describes.",
+            "additionalProperties": false,
+            "properties": site["properties"],
+        })
+    }
 }
 
-/// GET: returns the current state as a site, with references to environment variables in place of secrets. As TOML, it
-/// is the file that `tidegate export` writes, which only names the plugins' files.
-pub(crate) async fn get(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
+fn section_schema(kind: ItemKind, generator: &mut SchemaGenerator) -> Value {
+    let named_items = |item: Value| json!({"type": "object", "additionalProperties": item});
+    match kind {
+        ItemKind::Site => component("SiteSettings"),
+        ItemKind::Retention => component("RetentionSettings"),
+        ItemKind::MqttPermissions => named_items(component("NewMqttPermissions")),
+        ItemKind::Plugin => named_items(json!({
+            "type": "object",
+            "required": ["file", PLUGIN_CONTENT],
+            "properties": {
+                "file": {"type": "string", "description": "A name that ends in `.js` or `.wasm`."},
+                PLUGIN_CONTENT: {"type": "string"},
+                "world": generator.subschema_for::<World>(),
+            },
+        })),
+        ItemKind::Destination => {
+            let mut section = named_items(json!({"type": "object", "additionalProperties": false}));
+            section["description"] = "The allowed private destinations, by `HOST:PORT`.".into();
+            section
+        }
+        _ if kind.allows_arrays() => named_items(json!({"type": ["object", "array"]})),
+        _ => named_items(json!({"type": "object"})),
+    }
+}
+
+pub(crate) fn routes() -> Vec<AdminRoute> {
+    vec![HttpRoute::new(SITE_PATH).get(get, describe_get).put(put, describe_put)]
+}
+
+fn site_operation(summary: &str) -> Operation {
+    let roles = [
+        Role::TidegatePluginAdmin,
+        Role::TidegateInputAdmin,
+        Role::Notification2Admin,
+        Role::TidegateOperator,
+        Role::TidegateStreamAdmin,
+        Role::TidegateMqttAdmin,
+        Role::TidegateRuleAdmin,
+    ];
+    roles.into_iter().fold(Operation::new("Operation of the gateway", summary), Operation::role)
+}
+
+fn describe_get() -> Operation {
+    site_operation("Export the tenant's site")
+        .description(
+            "Needs the role of each section that has items. Each secret is replaced by `{\"env\": NAME}`. With \
+             `Accept: application/toml`, the response is the site file that `tidegate export` prints, which names the \
+             plugins' files but does not contain them.",
+        )
+        .response(200, "The current state, without ids and defaults.", schema::<Site>())
+        .content(TOML, json!({"type": "string"}))
+}
+
+async fn get(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     require_any_site_role(&caller)?;
     let mut site = export(&app, &caller).await?;
     if !accepts(&headers, &ACCEPT, TOML) {
@@ -51,12 +128,22 @@ pub(crate) async fn get(
     Ok(([(CONTENT_TYPE, TOML)], toml).into_response())
 }
 
-/// PUT: applies a site, and lists the changes.
-pub(crate) async fn put(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+fn describe_put() -> Operation {
+    let operation = site_operation("Apply a site")
+        .description(
+            "Needs the role of each section in the body. The site is validated before anything is changed. If a change \
+             then fails, the response has its status and lists the changes that were made; repeating the request makes \
+             the rest.",
+        )
+        .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
+        .parameter(Parameter::flag("prune", "Deletes the items that the site does not describe."))
+        .body(schema::<Site>())
+        .response(200, "The changes, in the order in which they are made.", schema::<SiteReport>())
+        .errors(&[404, 409, 507]);
+    with_field_errors(operation)
+}
+
+async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     require_any_site_role(&caller)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);

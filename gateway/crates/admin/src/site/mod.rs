@@ -28,6 +28,7 @@ mod plugins;
 pub(crate) mod queue_policy;
 #[cfg(test)]
 mod reference_page;
+mod report;
 mod retention;
 mod rules;
 pub mod schema;
@@ -47,10 +48,14 @@ use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
 use self::apply::ApplyOptions;
+pub use self::document::ItemKind;
 use self::field_errors::DocumentError;
-pub use self::field_errors::FieldError;
+pub use self::field_errors::{FieldError, SiteErrors};
+pub use self::report::{ChangeAction, ReportedChange, SiteReport, UndescribedItem};
 use crate::AdminState;
 
+/// The path of the tenant's site.
+pub const SITE_PATH: &str = "/tidegate/v1/site";
 /// The field that carries a plugin's file in the JSON form.
 pub const PLUGIN_CONTENT: &str = "contentBase64";
 
@@ -63,8 +68,8 @@ pub enum SiteError {
     Failed(String),
 }
 
-/// Applies a site to the default tenant, with all roles and without pruning. Returns the body of the PUT response.
-pub async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<Value, SiteError> {
+/// Applies a site to the default tenant, with all roles and without pruning.
+pub async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<SiteReport, SiteError> {
     let tenant = Tenant::from(DEFAULT_TENANT);
     let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
     caller.principal.roles = Roles::all_for_tenant(&tenant);

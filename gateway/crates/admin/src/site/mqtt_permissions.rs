@@ -14,7 +14,7 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::Planner;
 use crate::AdminState;
-use crate::api::mqtt::broker::{parse_permissions, store_permissions};
+use crate::api::mqtt::permissions::{parse_permissions, store_permissions};
 use crate::cumulocity_api::users::{add_users, check_guest_right, user_table};
 
 const KIND: ItemKind = ItemKind::MqttPermissions;

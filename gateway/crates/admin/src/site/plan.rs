@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use serde::Serialize;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::net::allowed_destinations::Destination;
@@ -15,26 +14,17 @@ use tidegate_server::http::caller::Caller;
 
 use super::document::ItemKind;
 use super::field_errors::{FieldErrors, Fields, SitePath};
+use super::report::{ChangeAction, ReportedChange, UndescribedItem};
 use crate::AdminState;
 use crate::api::rules::validation::PlannedCommands;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ChangeAction {
-    Create,
-    Update,
-    Delete,
-}
-
-/// A change, as the response shows it.
-#[derive(Serialize)]
+/// A planned change to one item.
 pub(super) struct SiteChange {
     pub(super) action: ChangeAction,
     pub(super) kind: ItemKind,
     pub(super) name: String,
     /// The fields that an update changes.
     pub(super) fields: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
 }
 
@@ -55,17 +45,16 @@ impl SiteChange {
     }
 }
 
+impl From<SiteChange> for ReportedChange {
+    fn from(SiteChange { action, kind, name, fields, note }: SiteChange) -> Self {
+        Self { action: action.into(), kind: kind.into(), name, fields, note }
+    }
+}
+
 pub(super) struct PlannedStep<'a> {
     pub(super) change: SiteChange,
     /// Does nothing until it is awaited.
     pub(super) work: BoxFuture<'a, Result<(), ApiError>>,
-}
-
-/// An item that the gateway has and keeps, although the site does not describe it.
-#[derive(Serialize)]
-pub(super) struct UndescribedItem {
-    kind: ItemKind,
-    name: String,
 }
 
 /// A plan under construction.
@@ -151,7 +140,7 @@ impl<'a> Planner<'a> {
         if self.prune && !must_stay {
             return Some(SiteChange::new(ChangeAction::Delete, kind, name));
         }
-        self.undescribed.push(UndescribedItem { kind, name: name.to_owned() });
+        self.undescribed.push(UndescribedItem { kind: kind.into(), name: name.to_owned() });
         None
     }
 

@@ -13,8 +13,9 @@ use tidegate_server::http::caller::Caller;
 
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields};
-use super::plan::{ChangeAction, Planner, SiteChange};
+use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
+use super::report::ChangeAction;
 use crate::AdminState;
 use crate::api::plugins::handlers::{delete_versions, parse_world};
 

@@ -11,8 +11,9 @@ use tidegate_server::http::request::json_limits;
 
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
-use super::plan::{ChangeAction, Planner, SiteChange};
+use super::plan::{Planner, SiteChange};
 use super::queue_policy::{policy_of, protect_backlog, site_defaults};
+use super::report::ChangeAction;
 use crate::AdminState;
 use crate::api::topics::{EffectiveSettings, apply_settings, store_settings};
 

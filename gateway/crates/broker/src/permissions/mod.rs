@@ -6,6 +6,7 @@ pub(crate) mod acl;
 pub(crate) mod refusing_session;
 pub(crate) mod reserved_topics;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_server::mqtt::topics::{check_filter, filter_covers, filters_overlap};
@@ -21,8 +22,9 @@ const USER: &str = "{user}";
 const CLIENT: &str = "{client}";
 
 /// The filters that an administrator has allowed a user. They can contain `{user}` and `{client}`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(inline)]
 pub struct TopicPermissions {
     /// The topics that the user may publish to.
     pub publish: Vec<String>,

@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use sqlx::{Row as _, SqlitePool};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
@@ -44,10 +46,24 @@ pub(crate) struct ApiClient {
 impl ApiClient {
     /// Serializes the credentials to the format that [`ApiClientCredentials::parse`] accepts.
     #[must_use]
-    pub(crate) fn credentials_json(&self) -> serde_json::Value {
+    pub(crate) fn credentials_body(&self) -> CredentialsBody {
         let key_hash = self.key_hash.as_deref().map(|hash| STANDARD.encode(hash));
-        serde_json::json!({"generation": self.generation, "keyHash": key_hash})
+        CredentialsBody { generation: self.generation, key_hash }
     }
+}
+
+/// For copying the API client to another gateway. Returned only with `?credentials=true`. A request without this field
+/// keeps the current credentials.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline, deny_unknown_fields)]
+pub(crate) struct CredentialsBody {
+    /// Tokens are valid only for the generation that they were issued for, so changing it revokes them.
+    #[schemars(range(max = MAX_GENERATION))]
+    generation: u32,
+    /// The SHA-256 hash of the API key in Base64, or null for no key.
+    #[schemars(regex(pattern = "^[A-Za-z0-9+/]{43}=$"))]
+    key_hash: Option<String>,
 }
 
 /// What another gateway needs, besides the signing keys, to accept an API client's tokens and API key.
@@ -223,7 +239,7 @@ impl ApiClients {
         let values = vec![
             Value::Text(client.id.to_string()),
             Value::Int(client.generation.into()),
-            Value::Text(client.acl.to_entries().to_string()),
+            Value::Text(serde_json::json!(client.acl.to_entries()).to_string()),
             client.key_hash.as_deref().map_or(Value::Null, |hash| Value::Blob(Bytes::copy_from_slice(hash))),
             Value::Int(client.created_ms),
         ];

@@ -1,6 +1,6 @@
 //! Access control for the Messaging API: API clients, tokens, topic permissions and rate limits.
 
-pub(crate) mod api_client_handlers;
+pub mod api_client_handlers;
 pub(crate) mod api_clients;
 pub mod endpoint;
 pub(crate) mod permissions;
@@ -20,6 +20,7 @@ use tidegate_server::access::SigningKey;
 
 use self::api_clients::ApiClients;
 use self::endpoint::{Endpoint, TlsPorts};
+pub use self::permissions::{AclAction, AclEntry};
 use self::rate_limiter::PublishRateLimiter;
 use self::tokens::TokenIssuer;
 

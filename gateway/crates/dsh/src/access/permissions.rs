@@ -1,9 +1,11 @@
 //! Topic permissions of API clients and their tokens.
 
-use serde::ser::{Serialize, Serializer};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element};
+use tidegate_server::http::open_enum::OpenEnum;
 
 use super::topic_pattern::AclTopicPattern;
 
@@ -12,8 +14,10 @@ pub(crate) const TOPIC_PREFIX: &str = "/tt";
 const MAX_STREAM_NAME_BYTES: usize = 143;
 
 /// An operation on a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AclAction {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum AclAction {
     /// Write to a topic.
     Publish,
     /// Read from a topic.
@@ -29,6 +33,20 @@ pub(crate) struct Permission {
     pub(crate) stream: Box<str>,
     /// The permitted topics, relative to the stream.
     pub(crate) pattern: AclTopicPattern,
+}
+
+/// One permission of an API client.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct AclEntry {
+    /// The permitted operation.
+    pub action: OpenEnum<AclAction>,
+    /// The name of the stream.
+    pub stream: String,
+    /// A topic pattern, relative to the stream. `+` stands for one level, for which clients must give a specific value.
+    /// A trailing `#` matches all remaining levels.
+    #[schemars(extend("examples" = ["z/+/#"]))]
+    pub topic: String,
 }
 
 /// An allowlist: an operation is permitted if any entry permits it.
@@ -146,13 +164,11 @@ impl Permissions {
 
     /// Serializes to the format that [`Permissions::parse_entries`] accepts.
     #[must_use]
-    pub(crate) fn to_entries(&self) -> Value {
-        let entry = |permission: &Permission| {
-            json!({
-                "action": permission.action.as_str(),
-                "stream": permission.stream,
-                "topic": permission.pattern.as_str(),
-            })
+    pub(crate) fn to_entries(&self) -> Vec<AclEntry> {
+        let entry = |permission: &Permission| AclEntry {
+            action: permission.action.into(),
+            stream: permission.stream.to_string(),
+            topic: permission.pattern.as_str().to_owned(),
         };
         self.0.iter().map(entry).collect()
     }
@@ -214,6 +230,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use tidegate_base::generated_docs::repository_root;
 
+    use serde_json::Value;
+
     use super::*;
 
     fn permissions(claims: &Value) -> Result<Permissions, InvalidInput> {
@@ -255,7 +273,7 @@ mod tests {
             {"action": "publish", "stream": "s", "topic": "a/+"},
             {"action": "subscribe", "stream": "s", "topic": "a/#"},
         ]);
-        assert_eq!(parsed.to_entries(), entries);
+        assert_eq!(json!(parsed.to_entries()), entries);
         assert_eq!(Permissions::parse_entries(&entries.to_string(), "acl").unwrap(), parsed);
     }
 

@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_base::telemetry::messages_dropped;
 use tidegate_server::mqtt::codec::publish_packet;
 use tidegate_server::mqtt::topics::{TopicFilter, TopicTree, compare_keys};
@@ -35,14 +37,16 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 /// A latest value and the full topic on which it is delivered.
 pub(crate) type TopicValue = (String, Arc<LatestValue>);
 
-/// Memory usage of a stream's latest values.
-#[derive(Clone, Copy, Debug)]
+/// The memory usage of the stream's latest values.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
 pub struct LatestUsage {
     /// The number of values.
     pub values: usize,
-    /// The memory they use.
+    /// The memory that the latest values use.
     pub bytes: usize,
-    /// `dsh.latest_bytes`
+    /// The limit set by `dsh.latest_bytes`.
     pub(crate) limit_bytes: usize,
 }
 

@@ -7,10 +7,12 @@ use base64::alphabet::STANDARD;
 use base64::engine::general_purpose::GeneralPurpose;
 use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use bytes::Bytes;
+use schemars::JsonSchema;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 
 use super::key_validation;
+use super::rendering::{PayloadEncoding, StreamEnvelopes};
 use crate::log::{Envelopes, Qos};
 use crate::streams::{NewPublication, NewRecord};
 
@@ -20,6 +22,38 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 const MAX_PUBLISHER_BYTES: usize = 1024;
+
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+#[expect(dead_code, reason = "only describes what `parse` accepts")]
+pub(super) enum RecordBody {
+    Plain(NewStreamRecord),
+    Enveloped(StreamEnvelopes),
+}
+
+/// A record whose envelopes the gateway creates.
+#[derive(JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "only describes what `parse_plain` accepts")]
+pub(super) struct NewStreamRecord {
+    /// The topic, relative to the stream. Records with the key `a/#` or `a/#/b` reach all clients that subscribe to a
+    /// topic under `a`.
+    key: String,
+    /// If absent, the record deletes the topic's latest value.
+    payload: Option<String>,
+    #[schemars(extend("default" = "text"))]
+    encoding: Option<PayloadEncoding>,
+    /// Whether the payload becomes the topic's latest value.
+    #[schemars(extend("default" = false))]
+    retained: Option<bool>,
+    /// The quality of service. A record with QoS 0 may be dropped for slow clients.
+    #[schemars(extend("enum" = [0, 1, null], "default" = 0))]
+    qos: Option<u32>,
+    /// Defaults to the user name.
+    publisher: Option<String>,
+    tracing: Option<BTreeMap<String, String>>,
+}
 
 /// Parses one JSON object.
 pub(super) fn parse(body: &[u8], limits: &JsonLimits) -> Result<NewRecord, InvalidInput> {

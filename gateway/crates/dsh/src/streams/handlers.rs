@@ -4,45 +4,105 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::{created, ok};
+use tidegate_server::http::json_response::{created_at, ok};
+use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
-use tidegate_server::http::routes::{HttpRoute, route};
+use tidegate_server::http::routes::HttpRoute;
 
+use super::settings::SettingsBody;
 use super::{Stream, StreamSettings};
 use crate::error::Error;
 use crate::live::LatestUsage;
 use crate::{DshState, DshStateExtractor};
 
-const PATH: &str = "/tidegate/v1/streams";
+/// The path of the list of streams.
+pub const STREAMS_PATH: &str = "/tidegate/v1/streams";
+pub(crate) const TAG: &str = "Streams";
 const ROLE: Role = Role::TidegateStreamAdmin;
 /// Matches DSH's limit for streams with several owners.
 const MAX_NAME_BYTES: usize = 143;
 
+/// The name of a stream.
+#[derive(Serialize, JsonSchema)]
+struct StreamName(#[schemars(regex(pattern = "^[a-z0-9][a-z0-9_-]{0,142}$"))] String);
+
+/// A stream with its settings.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "Stream")]
+#[schemars(extend("allOf" = [
+    component("StreamSettings"),
+    {"required": ["canRetain", "partitions", "partitioner", "retention"]},
+]))]
+struct StreamBody {
+    name: StreamName,
+    #[serde(rename = "self")]
+    #[schemars(url)]
+    self_url: String,
+    #[schemars(extend("format" = "date-time"))]
+    creation_time: String,
+    latest: LatestUsage,
+    #[serde(flatten)]
+    #[schemars(skip)]
+    settings: SettingsBody,
+}
+
+/// All streams.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Streams")]
+struct StreamList {
+    #[serde(rename = "self")]
+    #[schemars(url)]
+    self_url: String,
+    streams: Vec<StreamBody>,
+}
+
 pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
     vec![
-        route("/tidegate/v1/streams", "GET", routing::get(list)).stateless(),
-        route("/tidegate/v1/streams/{name}", "GET, PUT, DELETE", routing::get(get).put(put).delete(delete)),
+        HttpRoute::new(STREAMS_PATH).get(list, describe_list).stateless(),
+        HttpRoute::new(format!("{STREAMS_PATH}/{{name}}"))
+            .parameter(stream_name)
+            .get(get, describe_get)
+            .put(put, describe_put)
+            .delete(delete, describe_delete),
     ]
 }
 
-/// GET: lists all streams.
-pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {
-    caller.require(ROLE)?;
-    let streams: Vec<_> = app.streams.list().iter().map(|stream| render(&caller, stream)).collect();
-    Ok(ok(&json!({"self": format!("{}{PATH}", caller.base_url), "streams": streams})))
+pub(crate) fn stream_name() -> Parameter {
+    Parameter::path("name", "The stream name.").schema(schema::<StreamName>())
 }
 
-/// GET: returns one stream.
-pub(crate) async fn get(
+fn describe_list() -> Operation {
+    Operation::new(TAG, "List all streams, sorted by name").role(ROLE).response(
+        200,
+        "The streams.",
+        schema::<StreamList>(),
+    )
+}
+
+async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {
+    caller.require(ROLE)?;
+    let streams = app.streams.list().iter().map(|stream| render(&caller, stream)).collect();
+    Ok(ok(&StreamList { self_url: format!("{}{STREAMS_PATH}", caller.base_url), streams }))
+}
+
+fn describe_get() -> Operation {
+    Operation::new(TAG, "Get a stream's settings")
+        .role(ROLE)
+        .response(200, "The stream.", schema::<StreamBody>())
+        .errors(&[404])
+}
+
+async fn get(
     State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -52,8 +112,21 @@ pub(crate) async fn get(
     Ok(ok(&render(&caller, &stream)))
 }
 
-/// PUT: creates a stream, or changes its retention and tenants. Omitted fields keep their current or default values.
-pub(crate) async fn put(
+fn describe_put() -> Operation {
+    Operation::new(TAG, "Create a stream or update its retention")
+        .description(
+            "Omitted fields get their defaults in a new stream, and are unchanged in an existing one. `canRetain`, \
+             `partitions` and `partitioner` cannot be changed after creation.",
+        )
+        .role(ROLE)
+        .body(schema::<SettingsBody>())
+        .response(200, "The resource was updated.", schema::<StreamBody>())
+        .response(201, "The stream was created.", schema::<StreamBody>())
+        .location_header()
+        .errors(&[507])
+}
+
+async fn put(
     State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -64,7 +137,7 @@ pub(crate) async fn put(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let (stream, is_new) = store(&app, &name, |current| current.merge_json(&body, &json_limits(&app.config))).await?;
     let rendered = render(&caller, &stream);
-    Ok(if is_new { created(&rendered) } else { ok(&rendered) })
+    Ok(if is_new { created_at(&rendered.self_url, &rendered) } else { ok(&rendered) })
 }
 
 /// Creates or changes a stream, and returns whether it is new. `update` gets its current settings, or the defaults.
@@ -102,8 +175,14 @@ pub async fn remove_if_exists(app: &DshState, name: &str) -> Result<(), Problem>
     Ok(app.streams.remove(&stream).await?)
 }
 
-/// DELETE: removes the stream with all its records and latest values.
-pub(crate) async fn delete(
+fn describe_delete() -> Operation {
+    Operation::new(TAG, "Delete a stream with its records and latest values")
+        .role(ROLE)
+        .empty_response(204, "The resource was deleted.")
+        .errors(&[404, 507])
+}
+
+async fn delete(
     State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
@@ -144,16 +223,12 @@ pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     Err(InvalidInput::new("name", rule))
 }
 
-fn render(caller: &Caller, stream: &Stream) -> Value {
-    let LatestUsage { values, bytes, limit_bytes } = stream.live.latest_usage();
-    let mut body = json!({
-        "name": &*stream.name,
-        "self": format!("{}{PATH}/{}", caller.base_url, stream.name),
-        "creationTime": timestamps::format_ms(stream.created_ms),
-        "latest": {"values": values, "bytes": bytes, "limitBytes": limit_bytes},
-    });
-    if let (Value::Object(body), Value::Object(settings)) = (&mut body, stream.settings().to_json()) {
-        body.extend(settings);
+fn render(caller: &Caller, stream: &Stream) -> StreamBody {
+    StreamBody {
+        name: StreamName(stream.name.to_string()),
+        self_url: format!("{}{STREAMS_PATH}/{}", caller.base_url, stream.name),
+        creation_time: timestamps::format_ms(stream.created_ms),
+        latest: stream.live.latest_usage(),
+        settings: stream.settings().to_body(),
     }
-    body
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
@@ -42,6 +44,57 @@ pub(crate) struct StreamRetention {
     pub(crate) seconds: u64,
     /// The oldest records are deleted while the total size exceeds this.
     pub(crate) bytes: u64,
+}
+
+/// The settings of a stream.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "StreamSettings")]
+pub(super) struct SettingsBody {
+    /// Whether the stream keeps the latest value of each topic.
+    #[schemars(extend("default" = StreamSettings::default().can_retain))]
+    can_retain: Option<bool>,
+    /// The number of partitions for external clients. The services of each tenant get the same number of partitions of
+    /// their own.
+    #[schemars(range(min = *PARTITIONS.start(), max = *PARTITIONS.end()))]
+    #[schemars(extend("default" = StreamSettings::default().partitions))]
+    partitions: Option<u32>,
+    partitioner: Option<PartitionerBody>,
+    retention: Option<RetentionBody>,
+    /// The tenants whose services can read and write records. If there is no list, all tenants have access. Null
+    /// removes the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = MAX_TENANTS), inner(regex(pattern = "^[a-z][a-z0-9]{1,31}$")))]
+    tenants: Option<Vec<String>>,
+}
+
+/// Which part of a record's key determines its partition.
+#[derive(Serialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "StreamPartitioner")]
+enum PartitionerBody {
+    #[serde(rename_all = "camelCase")]
+    TopicLevel {
+        /// The number of leading topic levels to use.
+        #[schemars(range(min = *TOPIC_LEVELS.start(), max = *TOPIC_LEVELS.end()), extend("default" = 1))]
+        topic_level: Option<u32>,
+    },
+    /// Uses the whole key.
+    KafkaDefault,
+}
+
+/// How long records are kept.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StreamRetention")]
+struct RetentionBody {
+    /// Records older than this are deleted.
+    #[schemars(range(min = *RETENTION_SECONDS.start(), max = *RETENTION_SECONDS.end()))]
+    #[schemars(extend("default" = StreamSettings::default().retention.seconds))]
+    seconds: Option<u64>,
+    /// The oldest records are deleted while the total size exceeds this limit.
+    #[schemars(range(min = *RETENTION_BYTES.start(), max = *RETENTION_BYTES.end()))]
+    #[schemars(extend("default" = StreamSettings::default().retention.bytes))]
+    bytes: Option<u64>,
 }
 
 impl Default for StreamSettings {
@@ -96,20 +149,22 @@ impl StreamSettings {
     /// Serializes to the format that [`StreamSettings::merge_json`] accepts.
     #[must_use]
     pub fn to_json(&self) -> Value {
+        json!(self.to_body())
+    }
+
+    pub(super) fn to_body(&self) -> SettingsBody {
         let partitioner = match self.partitioner {
-            Partitioner::WholeKey => json!({"kind": "kafkaDefault"}),
-            Partitioner::TopicLevel(levels) => json!({"kind": "topicLevel", "topicLevel": levels}),
+            Partitioner::WholeKey => PartitionerBody::KafkaDefault,
+            Partitioner::TopicLevel(levels) => PartitionerBody::TopicLevel { topic_level: Some(levels) },
         };
-        let mut json = json!({
-            "canRetain": self.can_retain,
-            "partitions": self.partitions,
-            "partitioner": partitioner,
-            "retention": {"seconds": self.retention.seconds, "bytes": self.retention.bytes},
-        });
-        if let Some(tenants) = &self.tenants {
-            json["tenants"] = json!(**tenants);
+        let StreamRetention { seconds, bytes } = self.retention;
+        SettingsBody {
+            can_retain: Some(self.can_retain),
+            partitions: Some(self.partitions),
+            partitioner: Some(partitioner),
+            retention: Some(RetentionBody { seconds: Some(seconds), bytes: Some(bytes) }),
+            tenants: self.tenants.as_ref().map(|tenants| tenants.iter().cloned().collect()),
         }
-        json
     }
 }
 

@@ -4,7 +4,6 @@ use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, LOCATION};
 use serde::Serialize;
-use serde_json::Value;
 
 /// A 200 response with a JSON body.
 pub fn ok(body: &impl Serialize) -> Response {
@@ -14,11 +13,6 @@ pub fn ok(body: &impl Serialize) -> Response {
 /// A 200 response with a body that is JSON already.
 pub fn ok_serialized(body: Vec<u8>) -> Response {
     ([(CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-/// A 201 response whose `Location` header is the body's `self` link.
-pub fn created(body: &Value) -> Response {
-    created_at(body["self"].as_str().unwrap_or_default(), body)
 }
 
 /// A 201 response with a `Location` header and a JSON body.

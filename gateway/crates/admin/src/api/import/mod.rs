@@ -11,35 +11,45 @@ mod users;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use axum::routing;
 use hyper::http::request::Parts;
-use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::{Caller, require_password_login};
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{json_limits, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 
-use self::document::{ImportRequest, MAX_ITEMS};
+use self::document::{ImportRequest, ImportResponse, MAX_ITEMS};
+use super::mqtt::{ROLE, TAG};
 use crate::AdminStateExtractor;
 use crate::routes::AdminRoute;
 
+/// The path that takes imports.
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![route(IMPORT_PATH, "POST", routing::post(create))]
+    vec![HttpRoute::new(IMPORT_PATH).post(create, describe_create)]
 }
 
-/// POST: adds what does not exist yet, and returns the result for each item.
-pub(crate) async fn create(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let tenant = &caller.require(Role::TidegateMqttAdmin)?.tenant;
+fn describe_create() -> Operation {
+    Operation::new(TAG, "Import retained messages, users and bridges")
+        .description(
+            "Adds up to 1,000 items, and changes nothing that exists. An invalid item does not affect the others. \
+             Users also need `ROLE_USER_MANAGEMENT_ADMIN` and a login with a password. Guests, and allowing a bridge's \
+             private address, need `ROLE_TIDEGATE_OPERATOR`.",
+        )
+        .role(ROLE)
+        .parameter(Parameter::flag("dryRun", "Lists the changes without making them."))
+        .body(schema::<ImportRequest>())
+        .response(200, "A result for each item, in the order of the request.", schema::<ImportResponse>())
+        .errors(&[404, 409, 507])
+}
+
+async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["dryRun"])?;
@@ -60,7 +70,7 @@ pub(crate) async fn create(
     for bridge in request.bridges {
         bridges.push(bridges::import(&app, &caller, bridge, is_dry_run).await?);
     }
-    Ok(ok(&json!({"retained": retained, "users": users, "bridges": bridges})))
+    Ok(ok(&ImportResponse { retained, users, bridges }))
 }
 
 fn parse_request(body: &[u8], limits: &JsonLimits) -> Result<ImportRequest, InvalidInput> {

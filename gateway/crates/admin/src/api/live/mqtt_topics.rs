@@ -2,48 +2,115 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing;
 use hyper::Uri;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_broker::{LastMessage, MAX_PREVIEW_BYTES, TopicNode};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::check_name;
 
 use crate::AdminStateExtractor;
-use crate::api::inputs::raw_json::add_payload;
-use crate::api::support::pagination::parse_limit;
+use crate::api::inputs::raw_json::render_payload;
+use crate::api::mqtt::publish::{describe_publish, publish};
+use crate::api::mqtt::{MQTT_PATH, ROLE, TAG, after_parameter, filter_parameter};
+use crate::api::support::pagination::{limit_parameter, parse_limit};
 use crate::routes::AdminRoute;
 
-pub(super) const ROLE: Role = Role::TidegateMqttAdmin;
 const MAX_SEARCH_BYTES: usize = 256;
 /// A list ends once its topics and payloads reach this size.
 const MAX_PAGE_BYTES: usize = 2 << 20;
 
+/// The last message of a topic.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct MqttLastMessage {
+    topic: String,
+    /// When the message was published.
+    #[schemars(extend("format" = "date-time"))]
+    time: String,
+    /// The publisher. Absent for a retained message whose topic was not used recently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_id: Option<String>,
+    #[schemars(extend("enum" = [0, 1, 2]))]
+    qos: u32,
+    /// Whether it was published with the retain flag.
+    retained: bool,
+    /// The size of the whole payload.
+    bytes: usize,
+    /// Whether only the first 4 KiB of the payload are included.
+    truncated: bool,
+    /// The payload, if it is UTF-8 without control characters other than tabs and line breaks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<String>,
+    /// Any other payload, in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+}
+
+/// The last message of each matching topic.
+#[derive(Serialize, JsonSchema)]
+struct MqttLastMessages {
+    messages: Vec<MqttLastMessage>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+struct MqttTopic {
+    /// The whole topic, including the prefix.
+    topic: String,
+    /// Whether there are topics below this one. Always false in the results of a search.
+    has_children: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<MqttLastMessage>,
+}
+
+/// A page of the topic tree.
+#[derive(Serialize, JsonSchema)]
+struct MqttTopicPage {
+    topics: Vec<MqttTopic>,
+    /// The value of `after` for the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/mqtt/topics", "GET", routing::get(list_topics)),
-        route(
-            "/tidegate/v1/mqtt/messages",
-            "GET, POST",
-            routing::get(list_messages).post(crate::api::mqtt::publish::publish),
-        ),
+        HttpRoute::new(format!("{MQTT_PATH}/topics")).get(list_topics, describe_list_topics),
+        HttpRoute::new(format!("{MQTT_PATH}/messages"))
+            .get(list_messages, describe_list_messages)
+            .post(publish, describe_publish),
     ]
 }
 
-/// GET `/topics`: lists the nodes directly below `prefix`, or with `search` all matching topics below it.
-pub(super) async fn list_topics(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    uri: Uri,
-) -> Result<Response, ApiError> {
+fn describe_list_topics() -> Operation {
+    let prefix = "The parent topic followed by a slash, such as `hall/`. Without it, the first level is listed.";
+    let search = "Lists all topics below `prefix` that contain this text, ignoring case, instead of one level. At most \
+                  256 bytes.";
+    Operation::new(TAG, "List one level of the tree of ordinary topics, or search the tree")
+        .description(
+            "The tree has the topics that have a retained message or were used recently. A page ends once it holds 2 \
+             MiB. Continue until `next` is absent.",
+        )
+        .role(ROLE)
+        .parameter(Parameter::query("prefix", prefix))
+        .parameter(Parameter::query("search", search).schema(json!({"type": "string", "maxLength": MAX_SEARCH_BYTES})))
+        .parameter(after_parameter())
+        .parameter(limit_parameter("The maximum number of topics."))
+        .response(200, "One page of results.", schema::<MqttTopicPage>())
+        .errors(&[422])
+}
+
+async fn list_topics(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["prefix", "search", "after", "limit"])?;
@@ -73,20 +140,24 @@ pub(super) async fn list_topics(
     };
     let sizes = nodes.iter().map(|(topic, node)| topic.len() + node.message.as_ref().map_or(0, preview_bytes));
     let page = &nodes[..page_length(sizes).min(limit)];
-    let mut body = json!({});
-    body["topics"] = page.iter().map(|(topic, node)| render_node(topic, node)).collect();
-    if let Some((last, _)) = page.last().filter(|_| page.len() < nodes.len()) {
-        body["next"] = last.as_str().into();
-    }
-    Ok(ok(&body))
+    let topics = page.iter().map(|(topic, node)| render_node(topic, node)).collect();
+    let next = page.last().filter(|_| page.len() < nodes.len()).map(|(last, _)| last.clone());
+    Ok(ok(&MqttTopicPage { topics, next }))
 }
 
-/// GET `/messages`: lists the last messages of the topics that match `filter`, newest first.
-pub(super) async fn list_messages(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    uri: Uri,
-) -> Result<Response, ApiError> {
+fn describe_list_messages() -> Operation {
+    Operation::new(TAG, "List the last message of each matching ordinary topic, newest first")
+        .description(
+            "Covers the topics that have a retained message or were used recently. The list ends once it holds 2 MiB.",
+        )
+        .role(ROLE)
+        .parameter(filter_parameter())
+        .parameter(limit_parameter("The maximum number of messages."))
+        .response(200, "The messages.", schema::<MqttLastMessages>())
+        .errors(&[422])
+}
+
+async fn list_messages(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["filter", "limit"])?;
@@ -94,9 +165,7 @@ pub(super) async fn list_messages(
     let messages = app.broker.last_messages(tenant, filter, limit as usize).await;
     let messages = messages.map_err(|reason| invalid_filter("filter", reason))?;
     let page = &messages[..page_length(messages.iter().map(preview_bytes))];
-    let mut body = json!({});
-    body["messages"] = page.iter().map(render_message).collect();
-    Ok(ok(&body))
+    Ok(ok(&MqttLastMessages { messages: page.iter().map(render_message).collect() }))
 }
 
 pub(super) fn invalid_filter(parameter: &str, reason: &str) -> InvalidInput {
@@ -113,32 +182,30 @@ fn preview_bytes(LastMessage { message, .. }: &LastMessage) -> usize {
     message.topic.len() + message.payload.len().min(MAX_PREVIEW_BYTES)
 }
 
-fn render_node(topic: &str, node: &TopicNode) -> Value {
-    let mut rendered = json!({"topic": topic, "hasChildren": node.has_children});
-    if let Some(message) = &node.message {
-        rendered["message"] = render_message(message);
-    }
-    rendered
+fn render_node(topic: &str, node: &TopicNode) -> MqttTopic {
+    let message = node.message.as_ref().map(render_message);
+    MqttTopic { topic: topic.to_owned(), has_children: node.has_children, message }
 }
 
-pub(super) fn render_message(LastMessage { message, payload_bytes, client_id, time_ms }: &LastMessage) -> Value {
+pub(super) fn render_message(
+    LastMessage { message, payload_bytes, client_id, time_ms }: &LastMessage,
+) -> MqttLastMessage {
     let mut payload = &message.payload[..message.payload.len().min(MAX_PREVIEW_BYTES)];
     let truncated = payload.len() < *payload_bytes;
     // Text that was cut within a character is still text.
     if let Some(error) = str::from_utf8(payload).err().filter(|error| truncated && error.error_len().is_none()) {
         payload = &payload[..error.valid_up_to()];
     }
-    let mut rendered = json!({
-        "topic": message.topic,
-        "time": format_ms(*time_ms),
-        "qos": message.qos,
-        "retained": message.retain,
-        "bytes": payload_bytes,
-        "truncated": truncated,
-    });
-    if let Some(client_id) = client_id {
-        rendered["clientId"] = (**client_id).into();
+    let (payload, payload_base64) = render_payload(payload);
+    MqttLastMessage {
+        topic: message.topic.clone(),
+        time: format_ms(*time_ms),
+        client_id: client_id.as_deref().map(str::to_owned),
+        qos: message.qos,
+        retained: message.retain,
+        bytes: *payload_bytes,
+        truncated,
+        payload,
+        payload_base64,
     }
-    add_payload(&mut rendered, payload);
-    rendered
 }

@@ -13,7 +13,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::bridge::{BridgeDefinition, BridgeState, BridgeStatus, BridgeSummary, Bridges};
 use tidegate_core::error::ApiError;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
@@ -21,14 +21,13 @@ use tidegate_server::http::request::PathParams;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::StoreError;
 
+use super::{ROLE, TAG};
 use crate::api::support::request_body::read_object;
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
 /// The path of the list of bridges.
 pub const BRIDGES_PATH: &str = "/tidegate/v1/bridges";
-const TAG: &str = "MQTT broker";
-const ROLE: Role = Role::TidegateMqttAdmin;
 /// A request can have these fields, so that a response can be edited and sent back.
 const RESPONSE_FIELDS: [&str; 2] = ["name", "status"];
 

@@ -1,66 +1,162 @@
-//! `/tidegate/v1/mqtt`: the broker's clients, sessions, retained messages and topic permissions in the caller's tenant.
+//! `/tidegate/v1/mqtt`: the broker's clients, sessions and retained messages in the caller's tenant.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use axum::routing;
-use hyper::header::CONTENT_TYPE;
-use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
-use serde_json::{Value, json};
-use tidegate_base::json;
-use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
-use tidegate_base::message::Tenant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps::format_ms;
-use tidegate_broker::{RetainedSummary, SessionId, SessionSummary, TopicPermissions};
+use tidegate_broker::{RetainedSummary, SessionId, SessionSummary};
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::{PageRequest, render_json_page};
+use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
-use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
-use tidegate_server::http::routes::route;
+use tidegate_server::http::openapi::{Operation, Parameter, schema};
+use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::codec::ProtocolVersion;
 use tidegate_server::mqtt::topics::TopicFilter;
 
-use crate::api::inputs::raw_json::add_payload;
-use crate::api::support::pagination::{paginate, parse_limit};
-use crate::cumulocity_api::users::user_table;
+use super::{MQTT_PATH, ROLE, TAG, after_parameter, filter_parameter};
+use crate::api::inputs::raw_json::render_payload;
+use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
-const ROLE: Role = Role::TidegateMqttAdmin;
-const PATH: &str = "/tidegate/v1/mqtt";
+/// A connected client.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MqttClient {
+    /// The client id.
+    pub client_id: String,
+    /// The user that the client logged in as.
+    pub user: String,
+    /// The number of subscriptions.
+    pub subscriptions: usize,
+    /// The number of messages that have not been sent yet.
+    pub queued: usize,
+    /// The number of messages that were sent but not acknowledged.
+    pub in_flight: usize,
+    /// The client's network address.
+    pub address: String,
+    /// The version of MQTT.
+    #[schemars(extend("enum" = ["3.1", "3.1.1", "5"]))]
+    pub protocol: String,
+    /// When the connection was opened.
+    #[schemars(extend("format" = "date-time"))]
+    pub connected_since: String,
+    /// Whether the client has a persistent session.
+    pub persistent: bool,
+}
+
+/// A persistent session.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MqttSession {
+    /// The client id.
+    pub client_id: String,
+    /// The user that the session belongs to.
+    pub user: String,
+    /// The number of subscriptions.
+    pub subscriptions: usize,
+    /// The number of messages that have not been sent yet.
+    pub queued: usize,
+    /// The number of messages that were sent but not acknowledged.
+    in_flight: usize,
+    /// Whether the client is connected.
+    pub connected: bool,
+    /// When the session is deleted. Null while the client is connected.
+    #[schemars(extend("format" = "date-time"))]
+    pub expires_at: Option<String>,
+    /// The filters of the first 20 subscriptions.
+    pub filters: Vec<String>,
+    /// The size of the queue. `mqtt.queue_bytes` applies to this value.
+    pub queued_bytes: usize,
+    /// The number of messages dropped from this MQTT session since the gateway started.
+    pub dropped: u64,
+}
+
+/// The retained message of a topic.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MqttRetainedMessage {
+    /// The topic.
+    pub topic: String,
+    /// The quality of service.
+    #[schemars(extend("enum" = [0, 1, 2]))]
+    pub qos: u32,
+    /// When the message was published.
+    #[schemars(extend("format" = "date-time"))]
+    pub time: String,
+    /// The size of the payload.
+    pub bytes: usize,
+    /// The payload, if it is UTF-8 without control characters other than tabs and line breaks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<String>,
+    /// Any other payload, in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+}
+
+/// A page of retained messages.
+#[derive(Serialize, JsonSchema)]
+struct MqttRetainedPage {
+    messages: Vec<MqttRetainedMessage>,
+    /// The value of `after` for the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
-        route("/tidegate/v1/mqtt/clients", "GET", routing::get(list_clients)),
-        route("/tidegate/v1/mqtt/clients/{clientId}", "DELETE", routing::delete(disconnect)),
-        route("/tidegate/v1/mqtt/sessions", "GET", routing::get(list_sessions)),
-        route("/tidegate/v1/mqtt/sessions/{clientId}", "DELETE", routing::delete(delete_session)),
-        route("/tidegate/v1/mqtt/retained", "GET", routing::get(list_retained)),
-        route("/tidegate/v1/mqtt/permissions", "GET", routing::get(list_permissions)),
-        route(
-            "/tidegate/v1/mqtt/permissions/{user}",
-            "GET, PUT, DELETE",
-            routing::get(get_permissions).put(update_permissions).delete(delete_permissions),
-        ),
+        HttpRoute::new(format!("{MQTT_PATH}/clients")).get(list_clients, describe_list_clients),
+        HttpRoute::new(format!("{MQTT_PATH}/clients/{{clientId}}"))
+            .parameter(client_id_parameter)
+            .delete(disconnect, describe_disconnect),
+        HttpRoute::new(format!("{MQTT_PATH}/sessions")).get(list_sessions, describe_list_sessions),
+        HttpRoute::new(format!("{MQTT_PATH}/sessions/{{clientId}}"))
+            .parameter(client_id_parameter)
+            .delete(delete_session, describe_delete_session),
+        HttpRoute::new(format!("{MQTT_PATH}/retained")).get(list_retained, describe_list_retained),
     ]
 }
 
-/// GET `/clients`: lists a page of connected clients.
-pub(crate) async fn list_clients(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    uri: Uri,
-) -> Result<Response, ApiError> {
-    let mut sessions = app.broker.sessions(&caller.require(ROLE)?.tenant);
-    sessions.retain(is_connected);
-    page_response(&caller, &uri, "clients", &sessions, render_client)
+fn client_id_parameter() -> Parameter {
+    Parameter::path("clientId", "The client id.")
 }
 
-/// DELETE `/clients/{clientId}`: closes the client's connection.
-pub(crate) async fn disconnect(
+fn user_parameter() -> Parameter {
+    Parameter::query("user", "The client's user. Without it, a client id that several users have gets 409.")
+}
+
+fn describe_list_clients() -> Operation {
+    Operation::new(TAG, "List the connected MQTT clients, sorted by client id and user")
+        .description("Clients that log in with a token are not listed.")
+        .role(ROLE)
+        .page("One page of results.", "MqttClientPage", "clients", schema::<MqttClient>())
+}
+
+async fn list_clients(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+    let sessions = app.broker.sessions(&caller.require(ROLE)?.tenant);
+    let clients: Vec<_> = sessions.into_iter().filter_map(render_client).collect();
+    let query = query(&uri);
+    let page = PageRequest::parse(&query)?;
+    let url = format!("{}{MQTT_PATH}/clients", caller.base_url);
+    Ok(page_response(&url, &query, "clients", page, clients.len(), paginate(clients, page)))
+}
+
+fn describe_disconnect() -> Operation {
+    Operation::new(TAG, "Disconnect an MQTT client")
+        .description("The client's will is published, and it can connect again.")
+        .role(ROLE)
+        .parameter(user_parameter())
+        .empty_response(204, "The connection is being closed.")
+        .errors(&[404, 409, 422])
+}
+
+async fn disconnect(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(client_id): PathParams<String>,
@@ -71,19 +167,34 @@ pub(crate) async fn disconnect(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// GET `/sessions`: lists a page of persistent sessions.
-pub(crate) async fn list_sessions(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    uri: Uri,
-) -> Result<Response, ApiError> {
-    let mut sessions = app.broker.sessions(&caller.require(ROLE)?.tenant);
-    sessions.retain(|session| session.is_persistent);
-    page_response(&caller, &uri, "sessions", &sessions, render_session)
+fn describe_list_sessions() -> Operation {
+    Operation::new(TAG, "List the persistent MQTT sessions, sorted by client id and user").role(ROLE).page(
+        "One page of results.",
+        "MqttSessionPage",
+        "sessions",
+        schema::<MqttSession>(),
+    )
 }
 
-/// DELETE `/sessions/{clientId}`: deletes a persistent session with its queue, and closes its connection.
-pub(crate) async fn delete_session(
+async fn list_sessions(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+    let mut sessions = app.broker.sessions(&caller.require(ROLE)?.tenant);
+    sessions.retain(|session| session.is_persistent);
+    let query = query(&uri);
+    let page = PageRequest::parse(&query)?;
+    let url = format!("{}{MQTT_PATH}/sessions", caller.base_url);
+    Ok(page_response(&url, &query, "sessions", page, sessions.len(), paginate(&sessions, page).map(render_session)))
+}
+
+fn describe_delete_session() -> Operation {
+    Operation::new(TAG, "Delete a persistent MQTT session")
+        .description("Deletes the session's subscriptions and queue, and closes its connection.")
+        .role(ROLE)
+        .parameter(user_parameter())
+        .empty_response(204, "The session was deleted.")
+        .errors(&[404, 409, 422, 507])
+}
+
+async fn delete_session(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(client_id): PathParams<String>,
@@ -95,12 +206,21 @@ pub(crate) async fn delete_session(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// GET `/retained`: lists the retained messages that match `filter`, continuing after the topic `after`.
-pub(crate) async fn list_retained(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    uri: Uri,
-) -> Result<Response, ApiError> {
+fn describe_list_retained() -> Operation {
+    Operation::new(TAG, "List the retained messages of ordinary topics")
+        .description(
+            "A page ends once it holds 4 MiB, so it can have fewer messages than `limit`. It can even be empty without \
+             being the last. Continue until `next` is absent.",
+        )
+        .role(ROLE)
+        .parameter(filter_parameter())
+        .parameter(after_parameter())
+        .parameter(limit_parameter("The maximum number of messages."))
+        .response(200, "One page of results.", schema::<MqttRetainedPage>())
+        .errors(&[422])
+}
+
+async fn list_retained(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["filter", "after", "limit"])?;
@@ -108,95 +228,7 @@ pub(crate) async fn list_retained(
         .map_err(|reason| InvalidInput::new("filter", format!("is not a valid topic filter: {reason}")))?;
     let limit = parse_limit(parameter(&query, "limit"))? as usize;
     let (messages, next) = app.broker.retained(tenant, &filter, parameter(&query, "after"), limit);
-    let mut body = json!({});
-    body["messages"] = messages.iter().map(render_retained).collect();
-    if let Some(next) = next {
-        body["next"] = next.into();
-    }
-    Ok(ok(&body))
-}
-
-/// GET `/permissions`: lists the users that have topic filters.
-pub(crate) async fn list_permissions(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let users = app.broker.permissions(&caller.require(ROLE)?.tenant);
-    let rendered: Value = users.iter().map(|(user, permissions)| render_permissions(user, permissions)).collect();
-    Ok(ok(&json!({"permissions": rendered})))
-}
-
-/// GET `/permissions/{user}`. A user without filters has two empty lists.
-pub(crate) async fn get_permissions(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(user): PathParams<String>,
-) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
-    user_table(&app, tenant).get(&user).await?;
-    let found = app.broker.permissions(tenant).into_iter().find(|(name, _)| **name == user);
-    Ok(ok(&render_permissions(&user, &found.map(|(_, permissions)| permissions).unwrap_or_default())))
-}
-
-/// PUT `/permissions/{user}` `{"publish", "subscribe", "deny", "acl"}`: replaces the user's filters.
-pub(crate) async fn update_permissions(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(user): PathParams<String>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let tenant = &caller.require(ROLE)?.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let permissions = parse_permissions(&body, &user, &json_limits(&app.config))?;
-    let rendered = render_permissions(&user, &permissions);
-    store_permissions(&app, tenant, &user, permissions).await?;
-    Ok(ok(&rendered))
-}
-
-/// DELETE `/permissions/{user}`: removes the user's filters.
-pub(crate) async fn delete_permissions(
-    State(app): AdminStateExtractor,
-    caller: Caller,
-    PathParams(user): PathParams<String>,
-) -> Result<Response, ApiError> {
-    store_permissions(&app, &caller.require(ROLE)?.tenant, &user, TopicPermissions::default()).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-/// Holds the account lock, so that a user who is being removed cannot leave filters to a new user of the same name.
-pub(crate) async fn store_permissions(
-    app: &AdminState,
-    tenant: &Tenant,
-    user: &str,
-    permissions: TopicPermissions,
-) -> Result<(), ApiError> {
-    let _guard = app.account_locks.lock(tenant.clone()).await;
-    user_table(app, tenant).get(user).await?;
-    Ok(app.broker.set_permissions(tenant, user, permissions).await?)
-}
-
-/// An absent or null list is empty. `user` is accepted, so that a response can be edited and sent back.
-pub(crate) fn parse_permissions(
-    body: &[u8],
-    user: &str,
-    limits: &JsonLimits,
-) -> Result<TopicPermissions, InvalidInput> {
-    let fields = JsonFields::parse(body, limits)?;
-    fields.reject_unknown(&["user", "publish", "subscribe", "deny", "acl"])?;
-    if fields.get("user").map(|raw| json::string(raw, "user")).transpose()?.is_some_and(|name| name != user) {
-        return Err(InvalidInput::new("user", "must be the user in the path, or be omitted"));
-    }
-    let filters = |name: &str| {
-        let parsed = fields.get(name).map_or(Ok(Vec::new()), serde_json::from_str);
-        parsed.map_err(|_| InvalidInput::new(name, "must be an array of topic filters, such as [\"hall/#\"]"))
-    };
-    let acl = filters("acl").map_err(|_| InvalidInput::new("acl", "must be an array of lines"))?;
-    let permissions = TopicPermissions {
-        publish: filters("publish")?,
-        subscribe: filters("subscribe")?,
-        deny: filters("deny")?,
-        acl,
-    };
-    permissions.check()?;
-    Ok(permissions)
+    Ok(ok(&MqttRetainedPage { messages: messages.iter().map(render_retained).collect(), next }))
 }
 
 fn is_connected(session: &SessionSummary) -> bool {
@@ -231,71 +263,50 @@ fn find_session(
     Ok(sessions.pop().map(|session| session.id))
 }
 
-fn page_response(
-    caller: &Caller,
-    uri: &Uri,
-    name: &str,
-    sessions: &[SessionSummary],
-    render: fn(&SessionSummary) -> Value,
-) -> Result<Response, ApiError> {
-    let query = query(uri);
-    let page = PageRequest::parse(&query)?;
-    let rendered = paginate(sessions, page).map(render).collect();
-    let url = format!("{}{PATH}/{name}", caller.base_url);
-    let body = render_json_page(&url, &query, name, page, rendered, sessions.len() as u64);
-    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
-}
-
-fn render_client(session: &SessionSummary) -> Value {
-    let mut client = render_common_fields(session);
-    client["persistent"] = session.is_persistent.into();
-    if let Some(connection) = &session.connection {
-        let protocol = match connection.version {
-            ProtocolVersion::V3_1 => "3.1",
-            ProtocolVersion::V3_1_1 => "3.1.1",
-            ProtocolVersion::V5 => "5",
-        };
-        client["address"] = connection.address.as_str().into();
-        client["protocol"] = protocol.into();
-        client["connectedSince"] = format_ms(connection.since_ms).into();
-    }
-    client
-}
-
-fn render_session(session: &SessionSummary) -> Value {
-    let mut rendered = render_common_fields(session);
-    rendered["connected"] = is_connected(session).into();
-    rendered["expiresAt"] = session.expires_ms.map(format_ms).into();
-    rendered["filters"] = json!(session.filters);
-    rendered["queuedBytes"] = session.queued_bytes.into();
-    rendered["dropped"] = session.dropped.into();
-    rendered
-}
-
-/// The fields that clients and sessions share.
-fn render_common_fields(session: &SessionSummary) -> Value {
-    json!({
-        "clientId": &*session.client_id,
-        "user": &*session.user,
-        "subscriptions": session.subscriptions,
-        "queued": session.queued,
-        "inFlight": session.in_flight,
+/// Returns `None` for a session without a connection.
+fn render_client(session: SessionSummary) -> Option<MqttClient> {
+    let connection = session.connection?;
+    let protocol = match connection.version {
+        ProtocolVersion::V3_1 => "3.1",
+        ProtocolVersion::V3_1_1 => "3.1.1",
+        ProtocolVersion::V5 => "5",
+    };
+    Some(MqttClient {
+        client_id: session.client_id.to_string(),
+        user: session.user.to_string(),
+        subscriptions: session.subscriptions,
+        queued: session.queued,
+        in_flight: session.in_flight,
+        address: connection.address,
+        protocol: protocol.to_owned(),
+        connected_since: format_ms(connection.since_ms),
+        persistent: session.is_persistent,
     })
 }
 
-fn render_retained(RetainedSummary { message, time_ms, .. }: &RetainedSummary) -> Value {
-    let mut rendered = json!({
-        "topic": message.topic,
-        "qos": message.qos,
-        "time": format_ms(*time_ms),
-        "bytes": message.payload.len(),
-    });
-    add_payload(&mut rendered, &message.payload);
-    rendered
+fn render_session(session: &SessionSummary) -> MqttSession {
+    MqttSession {
+        client_id: session.client_id.to_string(),
+        user: session.user.to_string(),
+        subscriptions: session.subscriptions,
+        queued: session.queued,
+        in_flight: session.in_flight,
+        connected: is_connected(session),
+        expires_at: session.expires_ms.map(format_ms),
+        filters: session.filters.iter().map(ToString::to_string).collect(),
+        queued_bytes: session.queued_bytes,
+        dropped: session.dropped,
+    }
 }
 
-fn render_permissions(user: &str, permissions: &TopicPermissions) -> Value {
-    let mut rendered = json!(permissions);
-    rendered["user"] = user.into();
-    rendered
+fn render_retained(RetainedSummary { message, time_ms, .. }: &RetainedSummary) -> MqttRetainedMessage {
+    let (payload, payload_base64) = render_payload(&message.payload);
+    MqttRetainedMessage {
+        topic: message.topic.clone(),
+        qos: message.qos,
+        time: format_ms(*time_ms),
+        bytes: message.payload.len(),
+        payload,
+        payload_base64,
+    }
 }

@@ -3,20 +3,61 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::http::request::Parts;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_broker::check_ordinary_topic;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
+use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::request::{json_limits, read_body};
 use tidegate_server::mqtt::message::ApplicationMessage;
 
+use super::TAG;
 use crate::AdminStateExtractor;
 use crate::api::inputs::raw_json::parse_payload;
 
-/// POST `{"topic", "payload" or "payloadBase64", "qos", "retain"}`.
+/// A message to publish.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewMqttMessage {
+    /// The topic.
+    #[schemars(length(min = 1))]
+    pub topic: String,
+    /// Text, or any other JSON value, which is sent as written. Either this or `payloadBase64` is required.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Value>,
+    /// A binary payload, in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload_base64: Option<String>,
+    /// The quality of service.
+    #[schemars(extend("enum" = [0, 1, 2, null], "default" = 1))]
+    pub qos: Option<u32>,
+    /// Whether the broker keeps the message for later subscribers.
+    #[schemars(extend("default" = false))]
+    pub retain: Option<bool>,
+}
+
+/// The result of publishing a message.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct PublishReceipt {
+    /// The number of sessions and inputs that receive it.
+    pub receivers: usize,
+}
+
+pub(crate) fn describe_publish() -> Operation {
+    Operation::new(TAG, "Publish a message")
+        .description("The caller's topic permissions apply, with the client id `(api)`.")
+        .roles(&[])
+        .body(schema::<NewMqttMessage>())
+        .response(200, "The message is as safe as after its acknowledgement over MQTT.", schema::<PublishReceipt>())
+        .errors(&[507])
+}
+
 pub(crate) async fn publish(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -26,7 +67,7 @@ pub(crate) async fn publish(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let message = parse_message(&JsonFields::parse(&body, &json_limits(&app.config))?)?;
     let receivers = app.broker.publish_as(&caller.principal, message).await?;
-    Ok(ok(&json!({"receivers": receivers})))
+    Ok(ok(&PublishReceipt { receivers }))
 }
 
 fn parse_message(fields: &JsonFields<'_>) -> Result<ApplicationMessage, InvalidInput> {

@@ -2,14 +2,22 @@
 
 use axum::response::Response;
 use serde::Serialize;
+use serde_json::json;
 use serde_json::value::RawValue;
 use tidegate_base::json::InvalidInput;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::parameters::QueryParameters;
 use tidegate_server::http::json_response::{ok_serialized, write_json};
+use tidegate_server::http::openapi::Parameter;
 
 const DEFAULT_LIMIT: u32 = 100;
 const MAX_LIMIT: u32 = 1_000;
+
+/// Describes what [`parse_limit`] accepts.
+pub(crate) fn limit_parameter(description: &str) -> Parameter {
+    let number = json!({"type": "integer", "minimum": 1, "maximum": MAX_LIMIT});
+    Parameter::query("limit", description).schema(json!({"anyOf": [number, {"const": ""}], "default": DEFAULT_LIMIT}))
+}
 
 /// Parses the parameter `limit` of a list of messages.
 pub(crate) fn parse_limit(text: Option<&str>) -> Result<u32, InvalidInput> {
