@@ -54,7 +54,7 @@ pub struct Topic {
     pub figures: TopicFigures,
     /// The name of the output whose own queue this is.
     #[serde(skip_serializing_if = "Option::is_none")]
-    output: Option<String>,
+    pub output: Option<String>,
 }
 
 impl Topic {
