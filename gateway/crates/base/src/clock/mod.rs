@@ -296,8 +296,7 @@ fn system_ms() -> i64 {
     };
     let ms = i64::try_from(distance.as_millis()).map_or(i64::MAX, |ms| sign * ms);
     let ms = super::process::fault_points::stopped_clock().map_or(ms, |(wall_ms, _)| wall_ms);
-    let ms = ms.saturating_add(super::process::fault_points::clock_offset_ms());
-    ms
+    ms.saturating_add(super::process::fault_points::clock_offset_ms())
 }
 
 /// Whether there is independent evidence that the system time `ms` is correct: systemd has synchronized it over the

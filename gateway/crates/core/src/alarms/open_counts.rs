@@ -56,7 +56,7 @@ impl OpenAlarmCounts {
 
     /// Returns the patch for the device: `{"c8y_ActiveAlarmsStatus":{"critical":0,"major":1,"minor":0,"warning":0}}`.
     #[must_use]
-    pub(crate) fn to_patch(&self) -> String {
+    pub(crate) fn to_patch(self) -> String {
         let counts: serde_json::Map<_, _> =
             SEVERITIES.iter().zip(self.0).map(|((_, name), count)| ((*name).to_owned(), count.into())).collect();
         serde_json::json!({STATUS_FRAGMENT: counts}).to_string()
