@@ -56,8 +56,7 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// regression test must fail. A test's first call waits for a free CPU.
 pub(crate) fn binary() -> &'static str {
     wait_for_cpu();
-    static PATH: LazyLock<String> =
-        LazyLock::new(|| std::env::var("TEST_BINARY").unwrap_or_else(|_| built_binary()));
+    static PATH: LazyLock<String> = LazyLock::new(|| std::env::var("TEST_BINARY").unwrap_or_else(|_| built_binary()));
     &PATH
 }
 

@@ -8,8 +8,7 @@ use std::process::Command;
 
 use crate::harness::{ChildProcess, binary, loopback, restore_plugin_cache};
 
-const PAGE: &str =
-    include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/uplink-tutorial.md"));
+const PAGE: &str = include_str!(concat!(repository_root!(), "/docs/compatibility/cumulocity/uplink-tutorial.md"));
 /// The reader runs this command once the averages are waiting and a delivery has failed.
 const SHOW_OUTPUT: &str = "tidegate output show uplink";
 

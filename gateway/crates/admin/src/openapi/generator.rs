@@ -63,6 +63,10 @@ fn generate_paths(build: &mut SchemaBuilder<'_>) -> Map<String, Value> {
     for (path, _, RouteDescription { parameters, operations }) in families().into_iter().flat_map(|family| family.paths)
     {
         if operations.is_empty() {
+            assert!(
+                !path.starts_with("/tidegate/v1/"),
+                "declare {path} with `HttpRoute::new`, and describe its methods"
+            );
             continue;
         }
         let mut item = json!({});

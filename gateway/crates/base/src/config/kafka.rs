@@ -122,7 +122,8 @@ impl KafkaConfig {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::config::{Config, ConfigError};
+    use crate::config::Config;
+    use crate::config::load::ConfigError;
 
     /// Loads a file with `lines` in its `kafka` section.
     fn from_file(lines: &str) -> Result<Config, ConfigError> {

@@ -41,7 +41,7 @@ mod message_times;
 mod missed_messages;
 mod peek;
 mod quota_enforcement;
-mod quota_errors;
+pub(crate) mod quota_errors;
 mod rate_meter;
 mod shared_quota;
 mod staged_batch;

@@ -9,9 +9,8 @@ use tidegate_base::message::ApiName;
 use tidegate_store::{ObjectRow, Statement, Store, Value};
 
 use super::*;
-use crate::backlog::{
-    BacklogLimits, BodyCache, FullTopicCause, HeldMetadata, OnFull, TopicMessage, TopicPolicy, TopicRegistry,
-};
+use crate::backlog::quota_errors::FullTopicCause;
+use crate::backlog::{BacklogLimits, BodyCache, HeldMetadata, OnFull, TopicMessage, TopicPolicy, TopicRegistry};
 use crate::consumer::ConsumerKind;
 
 pub(super) struct TestWriter {
