@@ -73,6 +73,8 @@ fn simplify(mut schema: Value, contract: &Contract) -> Value {
 /// A field that a response may leave out is not also null, unless it has `"x-nullable" = true`. A field that is always
 /// there has a default only so that the command line can read older responses.
 fn adapt_response_fields(keywords: &mut Map<String, Value>) {
+    // schemars adds this for `skip_deserializing`, which only means that the command line does not read the field.
+    keywords.remove("readOnly");
     let required = keywords.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
     for (name, field) in keywords.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
         let Value::Object(field) = field else { continue };
