@@ -28,7 +28,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::outputs::dead_letters::StoredMessage;
 use super::plugins::TAG;
-use super::support::pagination::parse_limit;
+use super::support::pagination::{limit_parameter, parse_limit};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
@@ -95,14 +95,13 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 }
 
 fn describe_list() -> Operation {
-    let limit = json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 1000}, {"const": ""}], "default": 100});
     Operation::new(TAG, "List the oldest held messages of a subscription or an output")
         .description(
             "The list ends once it holds 4 MiB, so it can have fewer messages than `limit`. `id` is that of a \
              subscription, or of an output with its own queue.",
         )
         .role(ROLE)
-        .parameter(Parameter::query("limit", "The maximum number of messages.").schema(limit))
+        .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages, oldest first.", schema::<HeldMessages>())
         .errors(&[404, 422])
 }

@@ -26,7 +26,7 @@ use super::input_json::InputResponse;
 use super::raw_json::{InputMessage, render_raw};
 use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name, no_such_input};
-use crate::api::support::pagination::{page_response, paginate, parse_limit, raw_json};
+use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
 use crate::routes::AdminRoute;
 use crate::{AdminState, AdminStateExtractor};
 
@@ -204,11 +204,10 @@ async fn list_samples(
 }
 
 fn describe_list_held() -> Operation {
-    let limit = json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 1000}, {"const": ""}], "default": 100});
     Operation::new(TAG, "List the oldest held messages of an input")
         .description("The list ends once it holds 4 MiB, so it can have fewer messages than `limit`.")
         .role(ROLE)
-        .parameter(Parameter::query("limit", "The maximum number of messages.").schema(limit))
+        .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages, oldest first.", schema::<InputMessages>())
         .errors(&[404, 422])
 }

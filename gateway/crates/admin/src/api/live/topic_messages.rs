@@ -8,8 +8,8 @@ use bytes::Bytes;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
-use serde_json::{Value, json};
 use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
@@ -23,7 +23,7 @@ use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::AdminStateExtractor;
-use crate::api::support::pagination::parse_limit;
+use crate::api::support::pagination::{limit_parameter, parse_limit};
 use crate::api::topics::topic_key;
 use crate::routes::AdminRoute;
 
@@ -42,7 +42,6 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 fn describe_list() -> Operation {
     let subscriber = "Lists the oldest messages that this consumer has not acknowledged. Without it, the newest stored \
                       messages are listed.";
-    let limit = json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 1000}, {"const": ""}], "default": 100});
     Operation::new("Topics", "List messages in a topic's backlog without consuming them")
         .description(
             "The messages are in the order of the topic. Held messages and gap messages are omitted. The list ends \
@@ -51,7 +50,7 @@ fn describe_list() -> Operation {
         .role(Role::Notification2Admin)
         .role(Role::TidegateNotificationRead)
         .parameter(Parameter::query("subscriber", subscriber))
-        .parameter(Parameter::query("limit", "The maximum number of messages.").schema(limit))
+        .parameter(limit_parameter("The maximum number of messages."))
         .response(200, "The messages.", schema::<BacklogMessages>())
         .errors(&[404, 422])
 }
