@@ -32,6 +32,7 @@ use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
 use tidegate_rules::runtime::Rules;
 use tidegate_rules::trial::TrialPermits;
+use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::shared_state::{HandlerState, SharedState};
 use tidegate_store::DataLoss;
 
@@ -78,6 +79,7 @@ pub struct AdminState {
     pub restore_check: monitoring::restore_check::RestoreCheck,
 }
 
+pub(crate) type AdminRoute = HttpRoute<Arc<AdminState>>;
 pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;
 
 impl Deref for AdminState {

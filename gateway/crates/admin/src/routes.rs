@@ -15,9 +15,8 @@ use tidegate_server::http::{cors, routes};
 
 use super::cumulocity_api::{device_registration as devices, messaging_management as messaging, users};
 use super::monitoring::{health, metrics};
-use super::{AdminState, api, console, monitoring, openapi, site};
+use super::{AdminRoute, AdminState, api, console, monitoring, openapi, site};
 
-pub(crate) type AdminRoute = HttpRoute<Arc<AdminState>>;
 type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
 
 /// The routes of one protocol family.

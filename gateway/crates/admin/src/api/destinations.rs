@@ -21,8 +21,7 @@ use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{Statement, StoreError, Value};
 
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of allowed destinations.
 pub const DESTINATIONS_PATH: &str = "/tidegate/v1/allowed-destinations";

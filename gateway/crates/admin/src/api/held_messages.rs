@@ -29,8 +29,7 @@ use tidegate_server::http::routes::HttpRoute;
 use super::outputs::dead_letters::StoredMessage;
 use super::plugins::TAG;
 use super::support::pagination::{limit_parameter, parse_limit};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The list is truncated once its messages reach this total size.
 const MAX_LISTED_BYTES: usize = 4 << 20;

@@ -17,8 +17,7 @@ use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::routes::HttpRoute;
 
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const TAG: &str = "Users";
 

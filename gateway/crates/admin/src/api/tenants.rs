@@ -27,8 +27,7 @@ use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::api::support::pagination::page_body;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const ROLE: Role = Role::TenantManagementAdmin;
 const TAG: &str = "Tenants";

@@ -23,8 +23,7 @@ use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::{check_name, filters_overlap};
 
 use crate::api::inputs::TAG;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const SECRET_PARAMETER: &str = "secret";
 const DESCRIPTION: &str = "The body is the payload, in any format. The content type and the query parameters other \

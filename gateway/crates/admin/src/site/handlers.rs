@@ -28,8 +28,7 @@ use super::field_errors::with_field_errors;
 use super::report::SiteReport;
 use super::toml_writer::format_site;
 use super::{PLUGIN_CONTENT, SITE_PATH};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const TOML: &str = "application/toml";
 

@@ -31,8 +31,7 @@ use tidegate_server::http::request::{PathParams, acquire_list_connection, json_l
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{DEVICES_PATH, TAG, device_address, non_empty_segment};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const MAX_WAIT_SECONDS: u64 = 20;
 

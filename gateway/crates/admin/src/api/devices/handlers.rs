@@ -27,8 +27,7 @@ use tidegate_server::http::request::{PathParams, json_limits, parameter, query, 
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{DEVICES_PATH, Device, TAG, device_address};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const VALUES_NOTE: &str = "`values` also requires `ROLE_MEASUREMENT_READ`, unless the caller owns the device.";
 

@@ -22,8 +22,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::{CHARTS_PATH, PINS_PATH, TAG};
 use crate::api::support::request_body::read_object;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The values that are pinned to the console's first page.
 #[derive(Serialize, Deserialize, JsonSchema)]

@@ -34,8 +34,7 @@ use super::values::{self, ResolvedValue};
 use super::{FAILURE_PREFIX, HISTORY_PATH, HistoryResponse};
 use crate::api::devices::TAG;
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const LIMITS: StreamLimits = StreamLimits {
     per_user: 4,

@@ -24,8 +24,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use self::document::{ImportRequest, ImportResponse, MAX_ITEMS};
 use super::mqtt::{ROLE, TAG};
-use crate::AdminStateExtractor;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The path that takes imports.
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";

@@ -21,9 +21,8 @@ use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name};
-use crate::AdminStateExtractor;
 use crate::api::support::pagination::{page_response, paginate};
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The path of the overview of discovery.
 pub const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";

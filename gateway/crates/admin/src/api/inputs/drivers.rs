@@ -18,8 +18,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::{ROLE, TAG, find_input, input_name};
 use crate::api::support::request_body::read_object;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// What a driver has last sent and received.
 #[derive(Serialize, Deserialize, JsonSchema)]

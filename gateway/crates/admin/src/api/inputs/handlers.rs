@@ -27,8 +27,7 @@ use super::raw_json::{InputMessage, render_raw};
 use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name, no_such_input};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// Raw messages of an input.
 #[derive(Serialize, Deserialize, JsonSchema)]

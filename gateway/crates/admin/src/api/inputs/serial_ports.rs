@@ -22,8 +22,7 @@ use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{ROLE, TAG};
-use crate::AdminStateExtractor;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The path of the list of serial ports.
 pub const SERIAL_PORTS_PATH: &str = "/tidegate/v1/serial-ports";

@@ -18,12 +18,11 @@ use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::mqtt::topics::check_name;
 
-use crate::AdminStateExtractor;
 use crate::api::inputs::raw_json::render_payload;
 use crate::api::mqtt::publish::{describe_publish, publish};
 use crate::api::mqtt::{MQTT_PATH, ROLE, TAG, after_parameter, filter_parameter};
 use crate::api::support::pagination::{limit_parameter, parse_limit};
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 const MAX_SEARCH_BYTES: usize = 256;
 /// A list ends once its topics and payloads reach this size.

@@ -40,8 +40,7 @@ use crate::api::devices::ValueReport;
 use crate::api::mqtt;
 use crate::api::overview::{self, Overview};
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the live stream.
 pub const LIVE_PATH: &str = "/tidegate/v1/live";

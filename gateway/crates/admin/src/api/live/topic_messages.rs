@@ -22,10 +22,9 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
-use crate::AdminStateExtractor;
 use crate::api::support::pagination::{limit_parameter, parse_limit};
 use crate::api::topics::topic_key;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// A longer body is truncated, and becomes a string.
 const MAX_BODY_BYTES: usize = 64 << 10;

@@ -22,9 +22,8 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
-use crate::AdminStateExtractor;
 use crate::api::devices::{DEVICES_PATH, TAG, device_address};
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]

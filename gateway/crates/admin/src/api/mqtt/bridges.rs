@@ -23,8 +23,7 @@ use tidegate_store::StoreError;
 
 use super::{ROLE, TAG};
 use crate::api::support::request_body::read_object;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of bridges.
 pub const BRIDGES_PATH: &str = "/tidegate/v1/bridges";

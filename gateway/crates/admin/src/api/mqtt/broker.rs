@@ -22,8 +22,7 @@ use tidegate_server::mqtt::topics::TopicFilter;
 use super::{MQTT_PATH, ROLE, TAG, after_parameter, filter_parameter};
 use crate::api::inputs::raw_json::render_payload;
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A connected client.
 #[derive(Serialize, Deserialize, JsonSchema)]

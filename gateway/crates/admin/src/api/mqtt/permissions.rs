@@ -19,8 +19,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::{MQTT_PATH, ROLE, TAG};
 use crate::cumulocity_api::users::user_table;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// In a topic filter, `{user}` stands for the user name and `{client}` for the client id. An omitted list is empty.
 #[derive(JsonSchema)]

@@ -11,9 +11,8 @@ use tidegate_engine::output::PushConsumer;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::component;
 
-use super::CONSUMERS_PATH;
-use super::handlers::ROLE;
 use super::queues::spec::OutputQueueSpec;
+use super::{CONSUMERS_PATH, ROLE};
 use crate::AdminState;
 
 /// Without `subscription`, the output has its own queue, and needs `push.format` or one of the queue's fields, such as

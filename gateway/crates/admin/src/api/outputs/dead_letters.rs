@@ -20,11 +20,11 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, query};
 
+use super::ROLE;
 use super::bodies::PushAttempt;
-use super::handlers::{ROLE, TAG, find, output_route};
-use crate::AdminStateExtractor;
+use super::handlers::{TAG, find, output_route};
 use crate::api::support::pagination::page_body;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The fields that dead letters and held messages share.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]

@@ -28,20 +28,18 @@ use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
-use super::CONSUMERS_PATH;
 use super::bodies::{NewOutput, Output, OutputUpdate, PushAttempt};
 use super::queues::changes;
 use super::queues::changes::{OutputDefinition, OwnQueue};
 use super::queues::limits::queue_settings;
 use super::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueSpec};
+use super::{CONSUMERS_PATH, ROLE};
 use crate::api::support::pagination::paginate;
 use crate::api::support::read_only::visible_json;
-use crate::routes::AdminRoute;
 use crate::site::queue_policy::protect_backlog;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 pub(super) const TAG: &str = "Notifications 2.0";
-pub(super) const ROLE: Role = Role::Notification2Admin;
 /// An uplink reads the inventory and creates operations, so the user who sets it up must be allowed to do both.
 const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];

@@ -5,5 +5,8 @@ pub mod dead_letters;
 pub(crate) mod handlers;
 pub mod queues;
 
+use tidegate_server::access::Role;
+
 /// The path of the list of outputs.
 pub const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
+const ROLE: Role = Role::Notification2Admin;

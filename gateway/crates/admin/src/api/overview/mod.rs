@@ -43,8 +43,7 @@ use super::topics::{monitored_statistics, round_to_hundredths};
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::status;
 use crate::monitoring::store_forecast::StoreUsage;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const TAG: &str = "Operation of the gateway";
 

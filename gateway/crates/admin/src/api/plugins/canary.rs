@@ -30,14 +30,12 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::routes::HttpRoute;
-
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::canary_json::{Canary, CanaryView, NewCanary};
 use super::{TAG, input_canary};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -43,8 +43,7 @@ use super::trial::{acquire_permit, reached_limit};
 use super::trial_outcome::{EmittedMessage, RenderedBody};
 use super::{TAG, samples};
 use crate::api::topics::{self, TopicWithConsumers};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The trace of a message through a subscription.
 #[derive(Serialize, Deserialize, JsonSchema)]

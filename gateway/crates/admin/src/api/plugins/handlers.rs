@@ -27,10 +27,9 @@ use tidegate_server::http::routes::HttpRoute;
 use super::plugin_json::{
     NAME_PATTERN, PluginQuarantine, PluginRelease, PluginSummary, RemainingFault, VersionSummary,
 };
-use super::{PLUGINS_PATH, TAG};
+use super::{PLUGINS_PATH, TAG, require_plugin_admin_or};
 use crate::api::support::pagination::{page_body, paginate};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// How many users of each kind the "in use" error lists.
 const MAX_LISTED_USERS: usize = 10;
@@ -346,14 +345,6 @@ fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
 /// A plugin's code can contain secrets. The administrators of what uses plugins may read it.
 fn require_source_access(caller: &Caller) -> Result<&Tenant, ApiError> {
     require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin])
-}
-
-pub(super) fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
-    let principal = &caller.principal;
-    if !roles.iter().any(|role| principal.allows(*role)) {
-        principal.require(Role::TidegatePluginAdmin)?;
-    }
-    Ok(&principal.tenant)
 }
 
 pub(crate) fn parse_world(name: &str) -> Result<World, InvalidInput> {

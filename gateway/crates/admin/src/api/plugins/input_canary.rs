@@ -23,8 +23,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::canary_json::{Canary, CanaryView, NewCanary};
 use crate::api::inputs::{INPUTS_PATH, TAG, find_input, input_name};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![

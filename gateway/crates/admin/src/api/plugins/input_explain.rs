@@ -31,8 +31,7 @@ use super::samples::RawSample;
 use super::trial::acquire_permit;
 use crate::api::inputs::raw_json::{InputMessage, parse_raw, render_raw};
 use crate::api::inputs::{TAG, find_input, input_name};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 type ValidObjects = Vec<(ExternalId, ParsedObject)>;
 

@@ -21,8 +21,7 @@ use tidegate_server::http::routes::HttpRoute;
 use super::TAG;
 use super::handlers::parse_world;
 use super::trial::{NewTrial, TrialReport, TrialSpec, acquire_permit, reject_unknown_fields, run_trials};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A script, with the settings and messages to try it on.
 // Only describes the request, which `try_script` reads field by field.

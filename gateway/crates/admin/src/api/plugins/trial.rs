@@ -39,8 +39,7 @@ use super::trial_outcome::{BatchFault, RenderedBody, TrialOutcome, VerdictCounts
 use super::{PLUGINS_PATH, TAG, all_of, samples};
 use crate::api::inputs::find_input;
 use crate::api::inputs::raw_json::{InputMessage, render_raw};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The fields of [`NewTrial`].
 const FIELDS: [&str; 7] = ["settings", "messages", "subscription", "last", "withBodies", "input", "topic"];

@@ -21,10 +21,8 @@ use tidegate_server::http::request::PathParams;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::canary_json::PLACE_PATTERN;
-use super::handlers::require_plugin_admin_or;
-use super::{TAG, all_of};
-use crate::AdminStateExtractor;
-use crate::routes::AdminRoute;
+use super::{TAG, all_of, require_plugin_admin_or};
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// A plugin's most recent fault.
 #[derive(Serialize, JsonSchema)]

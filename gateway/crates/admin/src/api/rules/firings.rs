@@ -17,8 +17,7 @@ use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{ROLE, TAG};
-use crate::AdminStateExtractor;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 const MAX_VALUES: usize = 40;
 

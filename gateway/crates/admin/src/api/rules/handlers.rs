@@ -30,9 +30,8 @@ use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_
 use crate::api::support::pagination::{page_response, paginate, raw_json};
 use crate::api::support::read_only::visible_json;
 use crate::api::support::request_body::read_object;
-use crate::routes::AdminRoute;
 use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A rule's definition and its status.
 // An administrator's response is never built as a tree, which would change the digits in a plugin's settings.

@@ -38,9 +38,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
 use super::{ROLE, TAG, TRIALS_PATH, no_such_rule, with_field_errors};
-use crate::routes::AdminRoute;
 use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,8 +18,7 @@ use tidegate_server::http::openapi::Operation;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
-use crate::AdminStateExtractor;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The path that creates a backup.
 pub const BACKUP_PATH: &str = "/tidegate/v1/backup";

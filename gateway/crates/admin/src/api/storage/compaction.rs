@@ -13,8 +13,7 @@ use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
-use crate::AdminStateExtractor;
-use crate::routes::AdminRoute;
+use crate::{AdminRoute, AdminStateExtractor};
 
 /// The path that starts a compaction.
 pub const COMPACT_PATH: &str = "/tidegate/v1/compact";

@@ -24,8 +24,7 @@ use super::TAG;
 use crate::api::support::request_body::read_object;
 use crate::jobs::retention::history_size::{history_tenants, measure};
 use crate::monitoring::store_forecast::{HistoryOutlook, StoreUsage};
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the retention time.
 pub const RETENTION_PATH: &str = "/tidegate/v1/retention";

@@ -34,9 +34,8 @@ pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, 
 use super::support::pagination::{page_body, paginate};
 use super::tenants::tenant_table;
 use crate::monitoring::status::with_statistics_roles;
-use crate::routes::AdminRoute;
 use crate::site::queue_policy::site_defaults;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of topics.
 pub const TOPICS_PATH: &str = "/tidegate/v1/topics";

@@ -21,8 +21,7 @@ use super::connection_checks::{RecentRefusals, RefusedLogin};
 use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::store_forecast::StoreUsage;
-use crate::routes::AdminRoute;
-use crate::{AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the status.
 pub const STATUS_PATH: &str = "/tidegate/v1/status";
