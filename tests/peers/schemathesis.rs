@@ -73,6 +73,10 @@ fn settings(kinds: &[(&str, Vec<String>)]) -> String {
         with-security-parameters = false
         database = "none"
 
+        # The default statuses, and 413: a text that is too long for its field can also be too long for a body.
+        [checks.negative_data_rejection]
+        expected-statuses = [400, 401, 403, 404, 405, 406, 409, 413, 415, 422, 428, 429, "5xx"]
+
         [parameters]
         "path.tenant" = "edge"
     "#
