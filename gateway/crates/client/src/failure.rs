@@ -19,8 +19,8 @@ pub struct PushFailure {
     pub reason: String,
     /// The delay that the endpoint requested.
     pub retry_after: Option<Duration>,
-    /// Whether the endpoint rejects this message in particular. With the kind [`PushFailureKind::Refused`], the endpoint
-    /// has named the message. With another kind, any message in flight may be the cause.
+    /// Whether the endpoint rejects this message in particular. With the kind [`PushFailureKind::Refused`], the
+    /// endpoint has named the message. With another kind, any message in flight may be the cause.
     pub is_message_specific: bool,
     /// Whether a message may be the cause although the endpoint does not say so.
     pub suspicion: Suspicion,

@@ -1,5 +1,5 @@
-//! The secrets in the JSON form of an output or bridge. Responses show `***` in their place, and an update can send that
-//! back to keep them. A secret is a field with `writeOnly` in the schema of its kind, or the password in a URI.
+//! The secrets in the JSON form of an output or bridge. Responses show `***` in their place, and an update can send
+//! that back to keep them. A secret is a field with `writeOnly` in the schema of its kind, or the password in a URI.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -84,8 +84,8 @@ pub fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Opt
     Ok(restored)
 }
 
-/// Rejects a secret that [`restore`] has kept for another peer. Otherwise a user could read it by sending it to a server
-/// of their own.
+/// Rejects a secret that [`restore`] has kept for another peer. Otherwise a user could read it by sending it to a
+/// server of their own.
 pub fn check_same_peer(
     restored_field: Option<&str>,
     has_same_endpoint: bool,

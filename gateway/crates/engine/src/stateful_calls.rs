@@ -74,8 +74,8 @@ pub async fn call_stateful(
 /// An outcome, and the result of parsing it.
 pub type ParsedOutcome<T> = (Arc<StatefulOutcome>, Result<T, PluginFault>);
 
-/// Like [`call_stateful`], but also parses each outcome. `parse` gets the input's `now_ms`. Without a canary, it runs on
-/// the plugin's threads.
+/// Like [`call_stateful`], but also parses each outcome. `parse` gets the input's `now_ms`. Without a canary, it runs
+/// on the plugin's threads.
 pub async fn call_and_parse<T: Send + 'static>(
     plugins: &Plugins,
     current: &PluginInstance,

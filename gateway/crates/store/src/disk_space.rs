@@ -126,8 +126,8 @@ impl HeldReserve {
         }
     }
 
-    /// Frees as much as is missing for a write of `needed_bytes`. Little is freed at a time, and only right before it is
-    /// used, because the program that filled the disk may still be writing.
+    /// Frees as much as is missing for a write of `needed_bytes`. Little is freed at a time, and only right before it
+    /// is used, because the program that filled the disk may still be writing.
     pub(super) fn release_for(&mut self, needed_bytes: u64) {
         let Some(file) = &self.file else { return };
         let missing = needed_bytes.saturating_sub(available_bytes_for_file(file).unwrap_or(u64::MAX));

@@ -180,8 +180,8 @@ async fn read_table(client: &GatewayClient, path: &Path) -> anyhow::Result<CsvTa
     Ok(table)
 }
 
-/// Removes readings that repeat a series and time, and returns their count. Unless `keeps_first` is set, it fails if they
-/// differ, because the times have then probably been misread.
+/// Removes readings that repeat a series and time, and returns their count. Unless `keeps_first` is set, it fails if
+/// they differ, because the times have then probably been misread.
 fn remove_repetitions(samples: &mut Vec<Sample>, series: &[ValueRef], keeps_first: bool) -> anyhow::Result<usize> {
     // The sort is stable, so the first reading in the file stays first.
     samples.sort_by_key(|sample| (sample.time_ms, sample.series));

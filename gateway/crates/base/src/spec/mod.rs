@@ -8,8 +8,9 @@
 //! this way. A general JSON Schema validator would need the text as a tree, which changes the digits of numbers in a
 //! plugin's settings.
 //!
-//! The check covers types, enums, `required`, `deny_unknown_fields`, and schemars' `range` and `length`. A field that is
-//! null counts as absent. These keywords, set with `#[schemars(extend("x-error" = "…"))]`, replace the default messages:
+//! The check covers types, enums, `required`, `deny_unknown_fields`, and schemars' `range` and `length`. A field that
+//! is null counts as absent. These keywords, set with `#[schemars(extend("x-error" = "…"))]`, replace the default
+//! messages:
 //!
 //! | keyword | on | message for |
 //! |---|---|---|

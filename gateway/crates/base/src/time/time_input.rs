@@ -53,8 +53,8 @@ fn parse_local(text: &str, zone: &TimeZone, previous_ms: i64) -> Option<i64> {
     (0..UNIX_MS.end as i64).contains(&time_ms).then_some(time_ms)
 }
 
-/// Parses the start or the end of a period: what [`parse_time`] or [`parse_relative`] accept, a month, a year, `today` or
-/// `yesterday`.
+/// Parses the start or the end of a period: what [`parse_time`] or [`parse_relative`] accept, a month, a year, `today`
+/// or `yesterday`.
 pub fn parse_bound(text: &str, zone: &TimeZone, now_ms: i64) -> Result<i64, String> {
     let text = text.trim();
     let midnight = |days_ago: i64| {

@@ -1,7 +1,7 @@
 //! The task that runs the broker's commits and timers, and deletes the stored messages that no session needs.
 //!
-//! A *sweep* reads the receivers of the rows that `released_rows.rs` has noted. Its steps run between two commits, so it
-//! never sees a row that is being inserted or deleted, and each row's disk space is subtracted once.
+//! A *sweep* reads the receivers of the rows that `released_rows.rs` has noted. Its steps run between two commits, so
+//! it never sees a row that is being inserted or deleted, and each row's disk space is subtracted once.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

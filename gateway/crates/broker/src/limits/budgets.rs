@@ -161,7 +161,8 @@ impl DiskBudget {
         self.used > self.min_target()
     }
 
-    /// Adapts the limit to the size of the whole store. Existing queues give way only to history that cannot be refused.
+    /// Adapts the limit to the size of the whole store. Existing queues give way only to history that cannot be
+    /// refused.
     pub(crate) fn set_store_usage(&mut self, store_used: u64) {
         let other_bytes = store_used.saturating_sub(self.used);
         let free = (self.store_bytes / 100 * NEARLY_FULL_PERCENT).saturating_sub(other_bytes).max(self.min_target());

@@ -97,8 +97,9 @@ impl SessionQueue {
         waiting + in_flight.map(QueuedMessage::disk_share).sum::<usize>()
     }
 
-    /// Drops the oldest waiting entry that is on disk, with the messages before it. If there is none, gives up resending
-    /// the oldest message in flight. Returns the number of messages, and their part of [`SessionQueue::disk_share`].
+    /// Drops the oldest waiting entry that is on disk, with the messages before it. If there is none, gives up
+    /// resending the oldest message in flight. Returns the number of messages, and their part of
+    /// [`SessionQueue::disk_share`].
     pub(crate) fn free_disk_space(&mut self) -> (usize, usize) {
         self.has_progressed = true;
         if let Some(index) = self.waiting.entries().iter().position(|entry| entry.disk_share() > 0) {

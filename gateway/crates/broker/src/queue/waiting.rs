@@ -1,8 +1,8 @@
 //! The messages of a session that have not been sent yet.
 //!
 //! While a client keeps up, each message has an entry in memory. Otherwise its stored messages are summarized in
-//! [`Span`]s of up to a thousand, and a span is read back when it reaches the front. The limits drop whole spans, so they
-//! need no I/O.
+//! [`Span`]s of up to a thousand, and a span is read back when it reaches the front. The limits drop whole spans, so
+//! they need no I/O.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -269,7 +269,8 @@ impl WaitingMessages {
         }
     }
 
-    /// Drops the oldest entry as long as `condition` holds for the queue and that entry. Returns the number of messages.
+    /// Drops the oldest entry as long as `condition` holds for the queue and that entry. Returns the number of
+    /// messages.
     pub(super) fn drop_while(&mut self, condition: impl Fn(&Self, &WaitingEntry) -> bool) -> usize {
         let count_before = self.count;
         while self.entries.front().is_some_and(|oldest| condition(self, oldest)) {
@@ -293,8 +294,8 @@ impl WaitingMessages {
         self.drop_while(|queue, oldest| queue.has_age_limit && oldest.newest_ms() < cutoff_ms)
     }
 
-    /// Moves all stored messages into spans. Of the others, only those that `keep` accepts remain. Returns how many were
-    /// dropped.
+    /// Moves all stored messages into spans. Of the others, only those that `keep` accepts remain. Returns how many
+    /// were dropped.
     pub(super) fn compact(&mut self, mut keep: impl FnMut(&QueuedMessage) -> bool) -> usize {
         let count_before = std::mem::take(&mut self.count);
         self.bytes = 0;

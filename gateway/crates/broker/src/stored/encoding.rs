@@ -60,8 +60,8 @@ pub(super) struct ReceiverSession {
     pub(super) session: i64,
 }
 
-/// Splits an encoded [`ReceiverList`] into its records without decoding them. Each of a row's receivers reads the row, so
-/// decoding the whole list would take quadratic time.
+/// Splits an encoded [`ReceiverList`] into its records without decoding them. Each of a row's receivers reads the row,
+/// so decoding the whole list would take quadratic time.
 pub(super) struct EncodedReceivers<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for EncodedReceivers<'a> {
@@ -76,8 +76,8 @@ impl<'a> Iterator for EncodedReceivers<'a> {
     }
 }
 
-/// Estimates the disk space of a row of `mqtt_message` from the size of its blobs. Small rows leave the end of their page
-/// unused. A large one has overflow pages, and on average half a page more.
+/// Estimates the disk space of a row of `mqtt_message` from the size of its blobs. Small rows leave the end of their
+/// page unused. A large one has overflow pages, and on average half a page more.
 pub(super) fn row_disk_bytes(blob_bytes: usize) -> u32 {
     let bytes = blob_bytes + ROW_OVERHEAD_BYTES;
     let estimate = match PAGE_BYTES / bytes {

@@ -119,8 +119,8 @@ fn delete_missing_session(state: &mut BrokerState, id: i64) {
     }
 }
 
-/// Loads the subscriptions. If an earlier version or a higher `mqtt.memory_bytes` has stored more than the whole budget,
-/// those of the largest sessions stay on disk.
+/// Loads the subscriptions. If an earlier version or a higher `mqtt.memory_bytes` has stored more than the whole
+/// budget, those of the largest sessions stay on disk.
 async fn load_subscriptions(
     store: &SqlitePool,
     state: &mut BrokerState,

@@ -5,7 +5,7 @@
 //! | `mqtt_session` | persistent session, or connection with a will | its owner, expiry, will and progress |
 //! | `mqtt_subscription` | session and filter | the options |
 //! | `mqtt_received` | session and packet id | a QoS 2 publication that awaits its PUBREL |
-//! | `mqtt_message` | message | an [`ApplicationMessage`](tidegate_server::mqtt::message::ApplicationMessage) and its receivers |
+//! | `mqtt_message` | message | an `ApplicationMessage` and its receivers |
 //! | `mqtt_retained` | tenant and topic | an `ApplicationMessage` and its origin |
 //! | `mqtt_permission` | user | its filters, as JSON |
 //!

@@ -148,8 +148,8 @@ pub(crate) async fn read_messages(
     Ok(messages)
 }
 
-/// One step of a sweep: appends the first rows in `ranges` to `found`, each with its receivers, and removes the ids that
-/// it has passed.
+/// One step of a sweep: appends the first rows in `ranges` to `found`, each with its receivers, and removes the ids
+/// that it has passed.
 pub(crate) async fn read_receivers(
     store: &SqlitePool,
     ranges: &mut VecDeque<RangeInclusive<i64>>,

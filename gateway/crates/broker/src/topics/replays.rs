@@ -2,7 +2,8 @@
 //! new readings.
 //!
 //! MQTT does not mark such a message, and a sensor that connects for each reading may really measure the same value
-//! again. So a repetition counts as a replay only if it comes from a bridge, or from a client that used to stay connected.
+//! again. So a repetition counts as a replay only if it comes from a bridge, or from a client that used to stay
+//! connected.
 
 use tidegate_server::mqtt::message::ApplicationMessage;
 
@@ -53,8 +54,8 @@ impl ReplayDetector {
         };
         let is_own = previous.user() == user;
         let is_from_this_connection = is_own && previous.change > self.changes_at_connect;
-        // After a failed commit, the repetition is the only copy that inputs will get. Within one connection, the failure
-        // also discards the repetition.
+        // After a failed commit, the repetition is the only copy that inputs will get. Within one connection, the
+        // failure also discards the repetition.
         let inputs_have_it = !previous.awaits_inputs() || is_from_this_connection;
         let is_reconnection = is_own && previous.stays_connected && !is_from_this_connection;
         let is_replay = (self.is_bridge || is_reconnection)

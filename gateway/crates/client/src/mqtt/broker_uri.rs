@@ -151,8 +151,8 @@ pub struct MqttAddress {
     pub qos: u8,
     /// Whether publications have the retain flag.
     pub retained: bool,
-    /// Whether a message is suspected when the connection ends after it. NGSI-LD subscriptions drop refused messages, so
-    /// for them a faulty network must never look like one.
+    /// Whether a message is suspected when the connection ends after it. NGSI-LD subscriptions drop refused messages,
+    /// so for them a faulty network must never look like one.
     pub blames_closes: bool,
 }
 

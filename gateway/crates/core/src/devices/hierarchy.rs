@@ -1,5 +1,5 @@
-//! An in-memory index of managed objects, their names, external ids and links. Every measurement and event consults it, so it
-//! must not wait for the disk.
+//! An in-memory index of managed objects, their names, external ids and links. Every measurement and event consults it,
+//! so it must not wait for the disk.
 //!
 //! A link joins a parent and a child, and has one of three kinds. Links may form cycles, so every traversal tracks
 //! visited objects and has a limit.

@@ -1,7 +1,7 @@
 //! Reads some series of one device from its rows and chunks.
 //!
-//! Only the columns of these series are decoded. With steps, readings are folded into statistics as they are read, and a
-//! chunk within one step is taken from its summary, unless late rows fall between its measurements.
+//! Only the columns of these series are decoded. With steps, readings are folded into statistics as they are read, and
+//! a chunk within one step is taken from its summary, unless late rows fall between its measurements.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -26,7 +26,8 @@ pub(super) struct NumberCursor {
     steps: Option<Steps>,
     /// The search for the last readings before the period, until they have been yielded.
     previous: Option<LatestSearch>,
-    /// No unread row is before this. Pages of sealed history then need no query for rows, which costs more than a chunk.
+    /// No unread row is before this. Pages of sealed history then need no query for rows, which costs more than a
+    /// chunk.
     next_row: Position,
     /// The end of the last damaged chunk that has been yielded.
     damaged_until: Position,

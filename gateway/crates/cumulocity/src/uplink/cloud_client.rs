@@ -55,7 +55,8 @@ impl UplinkError {
         Self { failure: self.failure.for_all_messages(), ..self }
     }
 
-    /// Keeps a 409 for an external id from making a dead letter at once. The id is bound, but its lookup may lag behind.
+    /// Keeps a 409 for an external id from making a dead letter at once. The id is bound, but its lookup may lag
+    /// behind.
     fn retry_conflict(self) -> Self {
         if self.is_conflict() { Self { failure: self.failure.with_message_specific(false), ..self } } else { self }
     }

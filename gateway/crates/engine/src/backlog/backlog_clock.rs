@@ -78,8 +78,8 @@ impl BacklogTimeCheckpoint {
 }
 
 impl BacklogClock {
-    /// Resumes from the checkpoint, or from the wall clock without its `jumps_ms` if that is later. A wall clock that is
-    /// still implausibly far ahead must have been set during the downtime, and is ignored.
+    /// Resumes from the checkpoint, or from the wall clock without its `jumps_ms` if that is later. A wall clock that
+    /// is still implausibly far ahead must have been set during the downtime, and is ignored.
     pub(super) fn start(sample: TimeSample, stored: BacklogTimeCheckpoint, jumps_ms: i64) -> Self {
         let by_wall_clock_ms = sample.wall_ms.saturating_sub(stored.offset_ms).saturating_sub(jumps_ms);
         let later_ms = stored.reached_ms.max(by_wall_clock_ms);

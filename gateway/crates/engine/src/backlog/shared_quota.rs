@@ -1,11 +1,11 @@
 //! The limit on the backlogs of all persistent topics together.
 //!
 //! Backlogs may use three quarters of the space that other data leaves in the store. That space is divided by max-min
-//! fairness: small topics keep what they have, and the largest ones get equal shares of the rest. A topic at its share is
-//! full, and its own `onFull` policy applies. So no topic deletes the messages of another one.
+//! fairness: small topics keep what they have, and the largest ones get equal shares of the rest. A topic at its share
+//! is full, and its own `onFull` policy applies. So no topic deletes the messages of another one.
 //!
-//! A topic above its share stops growing, but keeps its size, so an upgrade or a lower `store.max_bytes` deletes nothing
-//! by itself. The exception is `delete-oldest`: history is never refused then, so backlogs must give way to it.
+//! A topic above its share stops growing, but keeps its size, so an upgrade or a lower `store.max_bytes` deletes
+//! nothing by itself. The exception is `delete-oldest`: history is never refused then, so backlogs must give way to it.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

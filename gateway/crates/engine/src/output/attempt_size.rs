@@ -1,8 +1,8 @@
 //! Decides how many messages the next attempt may have.
 //!
 //! There are two limits. One finds the message that makes a group fail: it shrinks after failures, and doubles after
-//! each success. The other follows the speed of the link. It grows only when a request was fast enough for a larger one,
-//! because an endpoint may store a request that has timed out, and then gets its messages twice.
+//! each success. The other follows the speed of the link. It grows only when a request was fast enough for a larger
+//! one, because an endpoint may store a request that has timed out, and then gets its messages twice.
 
 use std::time::Duration;
 

@@ -2,7 +2,8 @@
 //!
 //! A status 500, a closed connection or a timeout looks the same in an outage as after a message that the endpoint
 //! cannot handle. Only other messages tell the two apart. So after several failures of one message, the *suspect*, a
-//! later message is sent ahead of it as a *probe*. The suspect is blamed if it goes on failing while probes are accepted.
+//! later message is sent ahead of it as a *probe*. The suspect is blamed if it goes on failing while probes are
+//! accepted.
 //!
 //! The suspect always goes first after a backoff, and the probe right behind it. An endpoint that recovers, or that
 //! accepts one message now and then, therefore gets the suspect and not the probe.

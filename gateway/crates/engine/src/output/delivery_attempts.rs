@@ -2,9 +2,9 @@
 //! window or batch allows.
 //!
 //! The next messages are sent once the previous ones are acknowledged or dropped by the topic. After a failure, all
-//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff. If a message or the size
-//! of the attempt may be the cause, the following attempts have fewer messages ([`AttemptSize`]). Once a message fails
-//! alone, later ones are sent ahead of it to find out whether it is the cause ([`BlameTracker`]).
+//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff. If a message or the
+//! size of the attempt may be the cause, the following attempts have fewer messages ([`AttemptSize`]). Once a message
+//! fails alone, later ones are sent ahead of it to find out whether it is the cause ([`BlameTracker`]).
 //!
 //! A batch is claimed only when it is complete or due. Until then, its messages stay in the backlog and take no memory.
 

@@ -12,7 +12,8 @@ use crate::context::InputContext;
 use crate::queue::InputQueue;
 use crate::spec::ActiveInput;
 
-/// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their devices.
+/// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their
+/// devices.
 pub(crate) fn record_decoded(
     context: &InputContext,
     queue: &InputQueue,

@@ -51,8 +51,8 @@ use super::status::loop_detection;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
 const MAX_BATCH_MESSAGES: usize = 1_024;
-/// A burst is decoded in slices, so that its first messages are committed and acknowledged while the others are decoded.
-/// Otherwise all messages in flight move from stage to stage together, and the other stages are idle.
+/// A burst is decoded in slices, so that its first messages are committed and acknowledged while the others are
+/// decoded. Otherwise all messages in flight move from stage to stage together, and the other stages are idle.
 const SLICE_MESSAGES_PER_CORE: usize = 48;
 /// How often a batch is decoded again because someone else has just created one of its devices.
 const MAX_CONFLICTS: u32 = 5;

@@ -286,8 +286,8 @@ pub trait Session: Send {
         0
     }
 
-    /// Whether the client can receive both messages and deliveries, which must then leave some of its receive maximum to
-    /// each other. It is called after the subscriptions have changed.
+    /// Whether the client can receive both messages and deliveries, which must then leave some of its receive maximum
+    /// to each other. It is called after the subscriptions have changed.
     fn shares_send_quota(&self) -> bool {
         false
     }

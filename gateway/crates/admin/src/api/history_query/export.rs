@@ -1,7 +1,7 @@
 //! Streams the response of a history query.
 //!
-//! The next part is read only when the connection has taken the previous one, so a slow client holds a bounded buffer and
-//! no database connection. The status is sent with the first part. A later error aborts the response.
+//! The next part is read only when the connection has taken the previous one, so a slow client holds a bounded buffer
+//! and no database connection. The status is sent with the first part. A later error aborts the response.
 
 use std::io;
 use std::sync::Arc;

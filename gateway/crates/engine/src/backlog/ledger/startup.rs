@@ -166,8 +166,8 @@ async fn load_messages(
     }
 }
 
-/// Maps the id of each held message to its subscription, which is 0 if the metadata is corrupt. No subscription has that
-/// id, so the message is dropped instead of blocking the start or its queue.
+/// Maps the id of each held message to its subscription, which is 0 if the metadata is corrupt. No subscription has
+/// that id, so the message is dropped instead of blocking the start or its queue.
 async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
     let sql =
         "SELECT id, CASE WHEN json_valid(held) THEN CAST(ifnull(held ->> '$.subscription', 0) AS INTEGER) ELSE 0 END

@@ -213,8 +213,8 @@ fn raw_properties(properties: PublishProperties) -> Vec<RawProperty> {
     standard.chain(properties.user_properties).map(|(name, value)| RawProperty { name, value }).collect()
 }
 
-/// RabbitMQ treats dots as slashes, so it delivers `plant/1/pump` for the filter `plant.1/+`. Returns the topic with the
-/// filter's dots, so that the wildcards get the right levels, or `None` if that does not make it match.
+/// RabbitMQ treats dots as slashes, so it delivers `plant/1/pump` for the filter `plant.1/+`. Returns the topic with
+/// the filter's dots, so that the wildcards get the right levels, or `None` if that does not make it match.
 fn restore_dots(filter: &str, topic: &str) -> Option<String> {
     let mut levels = topic.split('/');
     let mut restored = Vec::new();

@@ -100,9 +100,9 @@ impl TenantTable<'_> {
         Ok(vec![Statement { sql: "INSERT INTO tenant(name, created) VALUES (?, ?)", values }, admin.insert_statement()])
     }
 
-    /// Removes a tenant with its users, subscriptions, plugins and retained MQTT messages. Messages in its topics remain
-    /// available to consumers that have tokens, unless `purge` is set, which also deletes the topics and all objects. A
-    /// tenant that was removed earlier can still be purged.
+    /// Removes a tenant with its users, subscriptions, plugins and retained MQTT messages. Messages in its topics
+    /// remain available to consumers that have tokens, unless `purge` is set, which also deletes the topics and all
+    /// objects. A tenant that was removed earlier can still be purged.
     ///
     /// # Errors
     /// If the tenant does not exist, or is the default tenant.

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 /// Approximate memory of a node that is an only child.
 const LEVEL_BYTES: usize = 640;
-/// The limit on the [estimated memory](estimated_bytes) of one client's filters. It suffices for 10,000 filters with five
-/// levels.
+/// The limit on the [estimated memory](estimated_bytes) of one client's filters. It suffices for 10,000 filters with
+/// five levels.
 pub const MAX_CLIENT_FILTER_BYTES: usize = 32 << 20;
 
 /// A trie node. Operations recurse once per level, so callers must limit the depth of names.
