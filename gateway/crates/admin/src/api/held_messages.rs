@@ -8,8 +8,6 @@ use axum::response::Response;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::parameters::reject_unknown_parameters;
@@ -28,6 +26,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::outputs::dead_letters::StoredMessage;
 use super::plugins::TAG;
+use super::support::discard::{all_parameter, parse_all};
 use super::support::pagination::{limit_parameter, parse_limit};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -157,7 +156,6 @@ async fn release(
 }
 
 fn describe_discard() -> Operation {
-    let all = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
     Operation::new(TAG, "Discard held messages of a subscription or an output")
         .description(
             "Runs the plugins again, deletes the messages that fail, and forwards the others. Messages stay held \
@@ -165,7 +163,7 @@ fn describe_discard() -> Operation {
              own queue.",
         )
         .role(ROLE)
-        .parameter(Parameter::query("all", "Delete all held messages without running the plugins.").schema(all))
+        .parameter(all_parameter("Delete all held messages without running the plugins."))
         .response(200, "The messages were deleted.", schema::<HeldDiscard>())
         .errors(&[404, 422, 507])
 }
@@ -177,15 +175,13 @@ async fn discard(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let route = find_route(&app, &caller, &id)?;
-    let query = query(&uri);
-    reject_unknown_parameters(&query, &["all"])?;
-    let discarded = match parameter(&query, "all").map(str::to_ascii_lowercase).as_deref() {
-        None | Some("false") => app.pipeline.discard_failing(&route.topic.tenant, route.id).await.discarded,
-        Some("true") => match app.topics.get(&route.topic) {
+    let discarded = if parse_all(&uri)? {
+        match app.topics.get(&route.topic) {
             Some(topic) => drop_held(&app.writer, &topic, &[route.id], DISCARDED_REASON).await?,
             None => 0,
-        },
-        Some(_) => return Err(InvalidInput::new("all", "must be true or false").into()),
+        }
+    } else {
+        app.pipeline.discard_failing(&route.topic.tenant, route.id).await.discarded
     };
     let held = app.topics.held_statistics(&route.topic, route.id).messages;
     Ok(ok(&HeldDiscard { discarded, held }))

@@ -7,8 +7,7 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::json::JsonFields;
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
@@ -17,7 +16,7 @@ use tidegate_input::{HeldMessage, InputSpec};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
-use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
+use tidegate_server::http::openapi::{Operation, component, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
@@ -26,6 +25,7 @@ use super::input_json::InputResponse;
 use super::raw_json::{InputMessage, render_raw};
 use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, TAG, find_input, find_readable_input, input_name, no_such_input};
+use crate::api::support::discard::{all_parameter, parse_all};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -231,14 +231,13 @@ async fn list_held(
 }
 
 fn describe_discard_held() -> Operation {
-    let all = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
     Operation::new(TAG, "Discard held messages")
         .description(
             "Decodes the held messages again, and deletes those that fail. Messages stay held while the decoder is \
              quarantined or unavailable.",
         )
         .role(ROLE)
-        .parameter(Parameter::query("all", "Delete all held messages without decoding them.").schema(all))
+        .parameter(all_parameter("Delete all held messages without decoding them."))
         .response(200, "The messages were deleted.", schema::<InputDiscard>())
         .errors(&[404, 422, 507])
 }
@@ -250,13 +249,7 @@ async fn discard_held(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let input = find_input(&app, &caller, &name)?;
-    let query = query(&uri);
-    reject_unknown_parameters(&query, &["all"])?;
-    let discarded = match parameter(&query, "all").map(str::to_ascii_lowercase).as_deref() {
-        None | Some("false") => input.discard_failed().await?.dropped,
-        Some("true") => input.discard_all().await?,
-        Some(_) => return Err(InvalidInput::new("all", "must be true or false").into()),
-    };
+    let discarded = if parse_all(&uri)? { input.discard_all().await? } else { input.discard_failed().await?.dropped };
     Ok(ok(&InputDiscard { discarded }))
 }
 
