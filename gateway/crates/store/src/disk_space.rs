@@ -2,7 +2,7 @@
 //!
 //! A full store keeps a reserve for deletions and acknowledgements, so that it can be emptied without a restart. Free
 //! pages return to the file system in small steps. Some are kept, because reusing a page is cheaper than growing the
-//! file. `writes/write_connection.rs` applies both rules.
+//! file. `writes/write_connection/mod.rs` applies both rules.
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,6 @@
-//! The write connection: commits transactions, schedules checkpoints, and enforces the limits on database size, WAL
-//! size and free disk space.
+//! The write connection: commits transactions, and enforces the limits on database size and free disk space.
+
+mod wal_maintenance;
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
@@ -14,6 +15,7 @@ use tidegate_base::config::Durability;
 use tidegate_base::process::fault_points;
 use tokio::time::Instant;
 
+use self::wal_maintenance::{BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_BACKLOG, WAL_RESTART_PAGES};
 use crate::disk_space::{
     HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
 };
@@ -23,9 +25,7 @@ use crate::measurements::watch::MeasurementWatch;
 use crate::wal::checkpoint::{BackgroundCheckpointer, WalStatus};
 use crate::wal::format::FRAME_BYTES;
 use crate::wal::unclean_stop::CLEAR_RUNNING;
-use crate::{
-    BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, is_in_use, wal_path,
-};
+use crate::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path};
 
 /// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
 const FULL_STORE_RESERVE_PAGES: u64 = 1024;
@@ -33,29 +33,8 @@ const FULL_STORE_RESERVE_PAGES: u64 = 1024;
 const MIN_FREE_PAGES: u64 = 1024;
 /// Pages released for one [`SpaceRequest::Vacuum`]. Other commits wait for it.
 const REQUESTED_VACUUM_PAGES: u64 = 1024;
-/// A background checkpoint starts when this many WAL pages have not been checkpointed.
-const BACKGROUND_CHECKPOINT_PAGES: u64 = 500;
-/// The threshold after a commit of only messages and cursors. Those rewrite the same few pages, so a checkpoint has
-/// little to copy.
-const BACKGROUND_CHECKPOINT_PAGES_BACKLOG: u64 = 1100;
-/// At this WAL length, the writer finishes the checkpoint itself between two commits, so that the next commit restarts
-/// the WAL.
-const WAL_RESTART_PAGES: u64 = 1500;
-/// Delay before retrying a failed checkpoint.
-const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// This many consecutive checkpoint failures count as a persistent fault.
-const PERSISTENT_AFTER_FAILURES: u32 = 3;
 /// Pages to vacuum after warming up the WAL.
 const WARM_UP_PAGES: u64 = WAL_RESTART_PAGES + 200;
-/// How long commits wait for the gateway's own reads to release an oversized WAL. A cancelled read can take long to end
-/// on a busy CPU. After 10 seconds, the writer would be reported as stuck.
-const OWN_READS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long commits wait for another program to release an oversized WAL.
-const OTHER_PROGRAM_TIMEOUT: Duration = Duration::from_millis(500);
-/// Delay between attempts to truncate the WAL while commits wait.
-const TRUNCATE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Delay before retrying a truncating checkpoint that timed out.
-const TRUNCATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// With `store.durability = "second"`, a power cut loses at most this interval plus the duration of the flush.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 const STATEMENT_CACHE_CAPACITY: usize = 64;
@@ -253,91 +232,6 @@ impl WriteConnection {
         result
     }
 
-    /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
-    /// next commit does.
-    pub async fn maintain_wal(&mut self) {
-        if self.has_failed_checkpoints() {
-            self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
-        }
-        let Some(checkpoint_threshold) = self.pending_maintenance.take() else { return };
-        self.checkpoint_if_due(checkpoint_threshold);
-        self.enforce_wal_limit().await;
-    }
-
-    /// Checkpoints before the WAL gets long. SQLite's automatic checkpoint would instead delay every commit that
-    /// crosses its threshold.
-    fn checkpoint_if_due(&mut self, checkpoint_threshold: u64) {
-        if self.next_checkpoint_retry.is_some_and(|next| Instant::now() < next) {
-            return;
-        }
-        if self.has_failed_checkpoints() {
-            // Retry synchronously, to learn the outcome.
-            let _ = self.checkpoint_now();
-        } else if let Err(error) = self.try_checkpoint_if_due(checkpoint_threshold) {
-            self.record_checkpoint_failure(error);
-        }
-    }
-
-    /// Frees the space by which the next checkpoint will grow the database file, if the disk lacks it.
-    fn prepare_checkpoint(&mut self) {
-        if (self.disk_is_low || self.has_failed_checkpoints())
-            && let Ok(pages) = self.page_count()
-        {
-            self.held_reserve.release_for((pages * PAGE_BYTES).saturating_sub(self.database_length()));
-        }
-    }
-
-    fn checkpoint_now(&mut self) -> Result<(), StoreError> {
-        self.prepare_checkpoint();
-        let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct_connection));
-        result.map_err(|error| self.record_checkpoint_failure(error))?;
-        if std::mem::take(&mut self.failed_checkpoints) > 0 {
-            tracing::info!("checkpoints of the write-ahead log succeed again");
-        }
-        self.next_checkpoint_retry = None;
-        Ok(())
-    }
-
-    fn record_checkpoint_failure(&mut self, error: StoreError) -> StoreError {
-        if !self.has_failed_checkpoints() {
-            tracing::warn!(%error, cause = ?error, "cannot checkpoint the write-ahead log; retrying");
-        }
-        self.failed_checkpoints = self.failed_checkpoints.saturating_add(1);
-        self.next_checkpoint_retry = Some(Instant::now() + CHECKPOINT_RETRY_INTERVAL);
-        self.record_error(error)
-    }
-
-    /// Whether the last checkpoint failed, so that [`WriteConnection::maintain_wal`] should be called even without
-    /// commits.
-    #[must_use]
-    pub fn has_failed_checkpoints(&self) -> bool {
-        self.failed_checkpoints > 0
-    }
-
-    /// Whether writes to the database file have been failing for several seconds. Commits are still safe in the WAL.
-    #[must_use]
-    pub fn checkpoints_keep_failing(&self) -> bool {
-        self.failed_checkpoints >= PERSISTENT_AFTER_FAILURES
-    }
-
-    fn try_checkpoint_if_due(&mut self, checkpoint_threshold: u64) -> Result<(), StoreError> {
-        let wal_status = WalStatus::query(&self.direct_connection)?;
-        // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
-        // if the WAL cannot restart, no deletion can free any.
-        let must_drain = self.disk_is_low && wal_status.checkpointed < wal_status.pages;
-        if must_drain || wal_status.pages >= WAL_RESTART_PAGES {
-            self.checkpointer.wait()?;
-            fault_points::point("end-log");
-            self.prepare_checkpoint();
-            WalStatus::checkpoint(&self.direct_connection)?;
-        } else if wal_status.pages.saturating_sub(wal_status.checkpointed) >= checkpoint_threshold
-            && !self.checkpointer.is_busy()?
-        {
-            self.checkpointer.start_checkpoint();
-        }
-        Ok(())
-    }
-
     async fn try_commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         let new_series = self.series.record(&transaction.measurements);
         let must_index = self.indexer.must_index(transaction.measurements.len());
@@ -437,14 +331,6 @@ impl WriteConnection {
             }
             SpaceRequest::Checkpoint => self.checkpoint(),
         }
-    }
-
-    /// Runs a passive checkpoint, which is also when a vacuumed file shrinks. Returns whether the whole WAL was copied.
-    pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
-        self.checkpoint_now()?;
-        WalStatus::query(&self.direct_connection)
-            .map(|wal_status| wal_status.checkpointed == wal_status.pages)
-            .map_err(|error| self.record_error(error))
     }
 
     /// When [`WriteConnection::flush`] is due.
@@ -617,206 +503,5 @@ impl WriteConnection {
     fn query_pragma(&self, pragma: &str) -> Result<u64, StoreError> {
         let number: i64 = self.direct_connection.prepare_cached(pragma)?.query_row([], |row| row.get(0))?;
         Ok(number.cast_unsigned())
-    }
-
-    /// Truncates a WAL that readers have caused to exceed `store.wal_bytes`, interrupting long reads if necessary.
-    async fn enforce_wal_limit(&mut self) {
-        let now = Instant::now();
-        let must_wait = self.has_failed_checkpoints() || self.next_truncate.is_some_and(|next| now < next);
-        if must_wait || self.wal_length() <= self.max_wal_bytes {
-            return;
-        }
-        // After a timeout, another program is probably reading, even if the gateway's own reads never pause.
-        let timeout = if self.next_truncate.is_some() { OTHER_PROGRAM_TIMEOUT } else { OWN_READS_TIMEOUT };
-        self.long_reads.set_wal_pressure(true);
-        let truncated = self.truncate_wal(timeout).await;
-        self.long_reads.set_wal_pressure(false);
-        self.next_truncate = match truncated {
-            Ok(true) => None,
-            Ok(false) => {
-                tracing::warn!(
-                    "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents \
-                     truncating it"
-                );
-                Some(Instant::now() + TRUNCATE_RETRY_INTERVAL)
-            }
-            Err(error) => {
-                self.record_checkpoint_failure(error);
-                None
-            }
-        };
-    }
-
-    /// Returns false if the WAL is still in use after `timeout`, or if another program is using it.
-    ///
-    /// This polls, because SQLite's busy handler waits for one reader's lock slot to become free. If the next read
-    /// takes the same slot, the handler keeps waiting, although that read is no obstacle to the checkpoint.
-    async fn truncate_wal(&mut self, timeout: Duration) -> Result<bool, StoreError> {
-        self.checkpointer.wait().map_err(|error| self.record_error(error))?;
-        let deadline = Instant::now() + timeout;
-        let mut blocked_by_others = Duration::ZERO;
-        loop {
-            let has_own_reads = is_in_use(&self.readers) || self.long_reads.is_in_use();
-            if self.try_truncate_wal().await? {
-                return Ok(true);
-            }
-            if !has_own_reads {
-                blocked_by_others += TRUNCATE_POLL_INTERVAL;
-            }
-            let now = Instant::now();
-            if now >= deadline || blocked_by_others >= OTHER_PROGRAM_TIMEOUT {
-                return Ok(false);
-            }
-            if self.flush_due().is_some_and(|due| due <= now) {
-                self.flush().await?;
-            }
-            tokio::time::sleep(TRUNCATE_POLL_INTERVAL).await;
-        }
-    }
-
-    /// Copies as much of the WAL as readers allow, and truncates it if none of them needs it. Never waits for a lock.
-    async fn try_truncate_wal(&mut self) -> Result<bool, StoreError> {
-        self.execute("PRAGMA busy_timeout = 0".to_owned()).await?;
-        let row = sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut self.connection).await;
-        self.execute(format!("PRAGMA busy_timeout = {}", BUSY_TIMEOUT.as_millis())).await?;
-        let (busy, _, _): (bool, i64, i64) = row.map_err(|error| self.record_error(error))?;
-        Ok(!busy)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use std::ops::Range;
-    use std::sync::mpsc;
-    use std::thread;
-
-    use bytes::Bytes;
-    use tempfile::TempDir;
-    use tokio_util::sync::CancellationToken;
-
-    use super::*;
-    use crate::{MessageRow, Snapshot, Store};
-
-    const WAL_BYTES: u64 = 8 << 20;
-    const QUERY: &str = "SELECT count(*) FROM meta";
-    /// Longer than the writer waits for another program.
-    const STALL: Duration = Duration::from_secs(1);
-
-    /// Opens a store whose WAL has a commit that is not checkpointed, as under load.
-    async fn open() -> (TempDir, Store) {
-        let dir = TempDir::new().unwrap();
-        let config = config::StoreConfig { wal_bytes: WAL_BYTES, ..config::StoreConfig::default() };
-        let mut store = Store::open(dir.path(), &config).await.unwrap();
-        write_pages(&mut store.writer, 0..1).await;
-        (dir, store)
-    }
-
-    async fn write_pages(writer: &mut WriteConnection, ids: Range<u64>) {
-        let body = Bytes::from(vec![b'x'; 4000]);
-        let messages = ids.map(|id| MessageRow { id, topic: 1, slot: 0, body: body.clone(), held: None });
-        writer.commit(&Transaction { messages: messages.collect(), ..Transaction::default() }).await.unwrap();
-    }
-
-    async fn exceed_wal_limit(writer: &mut WriteConnection) {
-        write_pages(writer, 1..2200).await;
-        assert!(writer.wal_length() > WAL_BYTES);
-    }
-
-    /// SQLite takes a transaction's read lock at its first query.
-    fn take_read_lock(connection: &rusqlite::Connection) {
-        connection.query_row(QUERY, [], |row| row.get::<_, i64>(0)).unwrap();
-    }
-
-    #[tokio::test]
-    async fn wal_is_truncated_although_reads_follow_each_other_without_a_pause() {
-        let (_dir, mut store) = open().await;
-        let stop = CancellationToken::new();
-        let (started, has_started) = mpsc::channel();
-        let reader = thread::spawn({
-            let (long_reads, stop) = (store.long_reads.clone(), stop.clone());
-            move || {
-                let read = |snapshot: &Snapshot| -> Result<(), StoreError> {
-                    take_read_lock(snapshot);
-                    started.send(()).unwrap();
-                    while snapshot.check_time().is_ok() && !stop.is_cancelled() {
-                        thread::sleep(Duration::from_millis(1));
-                    }
-                    Ok(())
-                };
-                while !stop.is_cancelled() {
-                    long_reads.read_blocking(read).unwrap();
-                }
-            }
-        });
-        has_started.recv().unwrap();
-        exceed_wal_limit(&mut store.writer).await;
-        store.writer.maintain_wal().await;
-        stop.cancel();
-        reader.join().unwrap();
-        assert_eq!(store.writer.wal_length(), 0);
-    }
-
-    #[tokio::test]
-    async fn writer_waits_for_a_stalled_snapshot() {
-        let (_dir, mut store) = open().await;
-        let (started, has_started) = mpsc::channel();
-        let long_reads = store.long_reads.clone();
-        let reader = thread::spawn(move || {
-            long_reads.read_blocking(|snapshot| {
-                take_read_lock(snapshot);
-                started.send(()).unwrap();
-                while snapshot.check_time().is_ok() {
-                    thread::sleep(Duration::from_millis(1));
-                }
-                thread::sleep(STALL);
-                Ok(())
-            })
-        });
-        has_started.recv().unwrap();
-        exceed_wal_limit(&mut store.writer).await;
-        store.writer.maintain_wal().await;
-        assert_eq!(store.writer.wal_length(), 0);
-        reader.join().unwrap().unwrap();
-    }
-
-    #[tokio::test]
-    async fn writer_waits_for_a_stalled_connection_of_each_pool() {
-        for pool in ["short", "long", "step"] {
-            let (_dir, mut store) = open().await;
-            let acquired = match pool {
-                "short" => store.readers.acquire().await,
-                "long" => store.long_reads.begin().await,
-                _ => store.long_reads.begin_step().await,
-            };
-            let mut connection = acquired.unwrap();
-            let mut transaction = connection.begin().await.unwrap();
-            sqlx::query(QUERY).execute(&mut *transaction).await.unwrap();
-            exceed_wal_limit(&mut store.writer).await;
-            let end_read = async {
-                tokio::time::sleep(STALL).await;
-                transaction.rollback().await.unwrap();
-            };
-            tokio::join!(store.writer.maintain_wal(), end_read);
-            assert_eq!(store.writer.wal_length(), 0, "{pool}");
-        }
-    }
-
-    #[tokio::test]
-    async fn commits_continue_while_another_program_reads() {
-        let (dir, mut store) = open().await;
-        let other = rusqlite::Connection::open(dir.path().join(FILE_NAME)).unwrap();
-        other.execute_batch("BEGIN").unwrap();
-        take_read_lock(&other);
-        exceed_wal_limit(&mut store.writer).await;
-        write_pages(&mut store.writer, 3000..3001).await;
-        assert!(store.writer.wal_length() > WAL_BYTES);
-
-        drop(other);
-        assert!(store.writer.next_truncate.is_some(), "a retry is scheduled");
-        store.writer.next_truncate = Some(Instant::now());
-        store.writer.maintain_wal().await;
-        assert_eq!(store.writer.wal_length(), 0);
     }
 }
