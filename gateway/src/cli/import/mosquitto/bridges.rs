@@ -12,7 +12,7 @@ use tidegate_server::mqtt::topics::check_filter;
 
 use super::config::{BridgeSection, MosquittoConfig};
 use super::listeners::DEFAULT_PORT;
-use super::other_options::{explain_skipped, resembles_bridge_option};
+use super::skipped_options::{explain_skipped, resembles_bridge_option};
 use super::source::{Findings, PathResolver, SourceLine, describe_failure, parse_bool, read_text, split_word, words};
 
 /// The gateway uses these by default, and then follows their updates.

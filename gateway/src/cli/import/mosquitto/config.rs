@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::listeners::{AccessOptions, DEFAULT_PORT, MosquittoListener, NamedFile};
-use super::other_options::{explain_skipped, resembles_access_option, resembles_bridge_option};
+use super::skipped_options::{explain_skipped, resembles_access_option, resembles_bridge_option};
 use super::source::{
     Findings, PathResolver, SourceLine, describe_failure, included_files, parse_bool, read_lines, split_word, words,
 };

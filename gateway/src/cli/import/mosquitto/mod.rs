@@ -9,9 +9,9 @@ mod acl;
 mod bridges;
 mod config;
 mod listeners;
-mod other_options;
 mod passwords;
 mod persistence;
+mod skipped_options;
 mod source;
 #[cfg(test)]
 mod tests;
