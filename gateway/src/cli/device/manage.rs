@@ -1,14 +1,12 @@
-//! `tidegate device show`, `rename` and `delete`
+//! `tidegate device rename` and `delete`
 
 use clap::Args;
 use serde_json::json;
-use tidegate_admin::api::devices::{Device, DeviceName, LatestValue, SettableValue, SettableValueKind};
-use tidegate_base::text::join_with_or;
-use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_admin::api::devices::{Device, DeviceName};
 
-use super::values::{device_path, fetch_device, named_values, value_with_unit, warn_of_missing_values};
+use super::values::device_path;
 use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{optional_cell, print, print_response, table};
+use crate::cli::terminal::{print, print_response};
 
 /// The arguments of a command for one device.
 #[derive(Args, Debug)]
@@ -30,17 +28,6 @@ pub(super) struct RenameArgs {
     name: String,
 }
 
-pub(super) async fn show(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
-    let (device, response) = fetch_device(client, &args.device).await?;
-    if args.json {
-        print(&[response])?;
-    } else {
-        print(&describe(&device))?;
-    }
-    warn_of_missing_values(std::slice::from_ref(&device));
-    Ok(())
-}
-
 pub(super) async fn rename(client: &GatewayClient, args: &RenameArgs) -> anyhow::Result<()> {
     let response = client.put(&device_path(&args.target.device), &DeviceName { name: args.name.clone() }).await?;
     print_response(args.target.json, &response, |device: &Device| {
@@ -54,59 +41,4 @@ pub(super) async fn delete(client: &GatewayClient, args: &TargetArgs) -> anyhow:
         return print(&[json!({"deleted": args.device})]);
     }
     print(&[format!("deleted {}", args.device)])
-}
-
-fn describe(device: &Device) -> Vec<String> {
-    let online = match device.online {
-        Some(true) => "yes",
-        Some(false) => "no",
-        None => "unknown",
-    };
-    let mut lines = vec![
-        format!("id:         {}", device.id),
-        format!("name:       {}", optional_cell(device.name.as_ref())),
-        format!("online:     {online}"),
-        format!("last seen:  {}", optional_cell(device.last_seen.as_ref())),
-    ];
-    let hardware: Vec<_> = [&device.manufacturer, &device.model].into_iter().filter_map(Option::as_deref).collect();
-    if !hardware.is_empty() {
-        lines.push(format!("model:      {}", hardware.join(" ")));
-    }
-    let is_diagnostic = |name: &str| device.descriptions.get(name).is_some_and(|description| description.is_diagnostic);
-    let values = named_values(device.values.as_ref(), &device.ambiguous_values);
-    let (diagnostic, main): (Vec<_>, Vec<_>) = values.into_iter().partition(|(name, _)| is_diagnostic(name));
-    for (heading, values) in [("NAME", main), ("DIAGNOSTIC", diagnostic)] {
-        if !values.is_empty() {
-            let rows = values.into_iter().map(|(name, value)| vec![name, value_with_unit(value), time_of(value)]);
-            lines.push(String::new());
-            lines.extend(table(&[heading, "VALUE", "TIME"], 3, rows));
-        }
-    }
-    if !device.settable.is_empty() {
-        let rows = device.settable.iter().map(|(name, settable)| vec![name.clone(), accepted_values(settable)]);
-        lines.push(String::new());
-        lines.extend(table(&["CAN SET", "TO"], 2, rows));
-    }
-    lines
-}
-
-fn time_of(value: &LatestValue) -> String {
-    if value.retained { "unknown (retained)".to_owned() } else { value.time.clone() }
-}
-
-fn accepted_values(settable: &SettableValue) -> String {
-    match &settable.kind {
-        OpenEnum::Known(SettableValueKind::Boolean) => "on or off".to_owned(),
-        OpenEnum::Known(SettableValueKind::Button) => "on (a button)".to_owned(),
-        OpenEnum::Known(SettableValueKind::Choice) => join_with_or(settable.choices.iter().map(String::as_str)),
-        kind => {
-            let mut parts = vec![format!("a {kind}")];
-            for (name, limit) in [("min", settable.min), ("max", settable.max), ("step", settable.step)] {
-                if let Some(number) = limit {
-                    parts.push(format!("{name} {number}"));
-                }
-            }
-            parts.join(", ")
-        }
-    }
 }

@@ -6,6 +6,7 @@ mod manage;
 mod pins;
 mod register;
 mod send;
+mod show;
 mod values;
 mod watch;
 
@@ -71,7 +72,7 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
     match args.command {
         DeviceCommand::Register(args) => register::run(&client, &args).await,
         DeviceCommand::List(args) => list::run(&client, &args).await,
-        DeviceCommand::Show(args) => manage::show(&client, &args).await,
+        DeviceCommand::Show(args) => show::run(&client, &args).await,
         DeviceCommand::Watch(args) => watch::run(&client, &args).await,
         DeviceCommand::Set(args) => commands::set(&client, &args).await,
         DeviceCommand::Commands(args) => commands::list(&client, &args).await,
