@@ -6,47 +6,47 @@ use std::time::Duration;
 use tidegate_base::config::{Config, PluginEngine};
 
 /// Engine settings and resource limits for plugins. Unless noted otherwise, exceeding a limit ends the call with a
-/// [`PluginFault`].
+/// `PluginFault`.
 #[derive(Clone, Debug)]
 pub struct PluginLimits {
     /// The backend that runs WebAssembly.
     pub engine: PluginEngine,
     /// A directory with code that was compiled on another machine.
     pub compiled_dir: Option<PathBuf>,
-    /// The total linear memory of one instance. Exceeding it is [`PluginFault::Memory`].
+    /// The total linear memory of one instance. Exceeding it is `PluginFault::Memory`.
     pub memory_bytes: usize,
     /// Replaces `memory_bytes` for instances that run a script.
     pub script_memory_bytes: usize,
-    /// The stack size of a call. Exceeding it is [`PluginFault::Trap`].
+    /// The stack size of a call. Exceeding it is `PluginFault::Trap`.
     pub stack_bytes: usize,
-    /// The CPU time of a call, enforced to within about 10 ms. Exceeding it is [`PluginFault::Deadline`]. A failed
+    /// The CPU time of a call, enforced to within about 10 ms. Exceeding it is `PluginFault::Deadline`. A failed
     /// batch is retried message by message, each with the full limit.
     pub call_ms: u64,
     /// The CPU time for instantiation and configuration. `call_ms` applies if it is larger.
     pub configure_ms: u64,
-    /// The size of one body that a transform returns. Exceeding it is [`PluginFault::Output`].
+    /// The size of one body that a transform returns. Exceeding it is `PluginFault::Output`.
     pub output_bytes: usize,
     /// The objects or messages that a decoder or processor returns for one message.
     pub results_per_message: usize,
     /// The state that a decoder or processor returns for one source.
     pub state_bytes: usize,
-    /// Maximum size of a transformed notification, including its headers. Exceeding it is [`PluginFault::Output`].
+    /// Maximum size of a transformed notification, including its headers. Exceeding it is `PluginFault::Output`.
     pub frame_bytes: usize,
-    /// How much the gateway copies out of a guest in one call. Exceeding it is [`PluginFault::Output`].
+    /// How much the gateway copies out of a guest in one call. Exceeding it is `PluginFault::Output`.
     pub copy_bytes: usize,
-    /// The size of the settings text. Longer settings are rejected with [`PluginError::Settings`].
+    /// The size of the settings text. Longer settings are rejected with `PluginError::Settings`.
     pub settings_bytes: usize,
     /// Maximum core instances per component. Most components need one or three; those built from Python need more than
-    /// 20. Exceeding it is [`PluginFault::Trap`].
+    /// 20. Exceeding it is `PluginFault::Trap`.
     pub core_instances: usize,
-    /// The size of a component that is loaded or replaces a built-in one. Exceeding it is [`PluginError::Component`].
+    /// The size of a component that is loaded or replaces a built-in one. Exceeding it is `PluginError::Component`.
     pub component_bytes: u64,
-    /// The CPU time for compiling a component. Exceeding it is [`PluginError::Component`].
+    /// The CPU time for compiling a component. Exceeding it is `PluginError::Component`.
     pub compile_seconds: u64,
-    /// The memory of the compiler. Exceeding it is [`PluginError::Component`].
+    /// The memory of the compiler. Exceeding it is `PluginError::Component`.
     pub compile_bytes: u64,
     /// The number of failed calls, or of consecutively refused messages, within `quarantine_seconds` that puts a plugin
-    /// version into quarantine for a tenant. Its messages then fail with [`PluginFault::Quarantined`].
+    /// version into quarantine for a tenant. Its messages then fail with `PluginFault::Quarantined`.
     pub quarantine_faults: u32,
     /// The time window for `quarantine_faults`.
     pub quarantine_seconds: u64,
