@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
@@ -39,19 +40,21 @@ impl Broker {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn start(shared: &SharedState) -> Result<Arc<Self>, StoreError> {
-        let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
-        let config = &shared.config;
-        let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
-        let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);
-        let mut state = BrokerState::new(shared, disk, recent_limits);
-        load(&store, &mut state, clock.now_ms()).await?;
-        state.writes.schedule();
-        let state = Arc::new(Mutex::new(state));
-        state.lock().this = Arc::downgrade(&state);
-        let task = CommitTask::new(state.clone(), store.clone(), writer.clone(), clock.clone());
-        tokio::spawn(supervised("MQTT broker", shared.stopping.clone().run_until_cancelled_owned(task.run())));
-        Ok(Arc::new(Self { state, store, writer, clock }))
+    pub fn start(shared: &SharedState) -> BoxFuture<'_, Result<Arc<Self>, StoreError>> {
+        Box::pin(async move {
+            let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
+            let config = &shared.config;
+            let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
+            let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);
+            let mut state = BrokerState::new(shared, disk, recent_limits);
+            load(&store, &mut state, clock.now_ms()).await?;
+            state.writes.schedule();
+            let state = Arc::new(Mutex::new(state));
+            state.lock().this = Arc::downgrade(&state);
+            let task = CommitTask::new(state.clone(), store.clone(), writer.clone(), clock.clone());
+            tokio::spawn(supervised("MQTT broker", shared.stopping.clone().run_until_cancelled_owned(task.run())));
+            Ok(Arc::new(Self { state, store, writer, clock }))
+        })
     }
 
     /// Publishes the wills that a crash has left, and starts the timers. Call it once the inputs have subscribed, and

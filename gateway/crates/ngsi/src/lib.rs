@@ -27,6 +27,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::extract::State;
+use futures_util::future::BoxFuture;
 use tidegate_base::json::TreeBudget;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_server::http::shared_state::{HandlerState, SharedState};
@@ -58,27 +59,30 @@ impl NgsiApp {
     ///
     /// # Errors
     /// If the stored state or the preloaded contexts cannot be read.
-    pub async fn load(
+    pub fn load(
         shared: Arc<SharedState>,
         tenant_data: &NgsiTenantData,
         json_trees: TreeBudget,
-    ) -> anyhow::Result<Arc<Self>> {
-        let config = &shared.config.ngsi;
-        let fetcher = config.fetch_contexts.then(|| shared.push_manager.clone());
-        let (store, writer, clock) = (&shared.store, shared.writer.clone(), shared.clock.clone());
-        let app = Self {
-            contexts: ContextRegistry::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref()).await?,
-            tenants: HeaderTenants::load(store, writer, config.tenants).await?,
-            entities: tenant_data.entities.clone(),
-            subscriptions: tenant_data.subscriptions.clone(),
-            timer_wakeup: Notify::new(),
-            json_trees,
-            shared,
-        };
-        let app = Arc::new(app);
-        subscriptions::startup::resume(&app).await?;
-        mirror::start(&app).await?;
-        Ok(app)
+    ) -> BoxFuture<'_, anyhow::Result<Arc<Self>>> {
+        Box::pin(async move {
+            let config = &shared.config.ngsi;
+            let fetcher = config.fetch_contexts.then(|| shared.push_manager.clone());
+            let (store, writer, clock) = (&shared.store, shared.writer.clone(), shared.clock.clone());
+            let app = Self {
+                contexts: ContextRegistry::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref())
+                    .await?,
+                tenants: HeaderTenants::load(store, writer, config.tenants).await?,
+                entities: tenant_data.entities.clone(),
+                subscriptions: tenant_data.subscriptions.clone(),
+                timer_wakeup: Notify::new(),
+                json_trees,
+                shared,
+            };
+            let app = Arc::new(app);
+            subscriptions::startup::resume(&app).await?;
+            mirror::start(&app).await?;
+            Ok(app)
+        })
     }
 
     /// Persists state that is only in memory. Call it at shutdown, after the last request.

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use futures_util::future::LocalBoxFuture;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use sqlx::sqlite::SqliteConnection;
@@ -309,18 +310,20 @@ pub struct CheckReport {
 ///
 /// # Errors
 /// Fails if the file cannot be read at all.
-pub async fn check(file: &Path) -> Result<CheckReport, StoreError> {
-    let file_state = || fs::metadata(file).and_then(|metadata| Ok((metadata.len(), metadata.modified()?))).ok();
-    for _ in 0..MAX_ATTEMPTS {
-        let (before, wal_was_empty) = (file_state(), is_empty(&wal_path(file)));
-        let report = check_once(file).await;
-        // Without a WAL, the file is read without locks. If a gateway has started writing in the meantime, the result
-        // may be inconsistent, so retry.
-        if !wal_was_empty || (file_state() == before && is_empty(&wal_path(file))) {
-            return report;
+pub fn check(file: &Path) -> LocalBoxFuture<'_, Result<CheckReport, StoreError>> {
+    Box::pin(async move {
+        let file_state = || fs::metadata(file).and_then(|metadata| Ok((metadata.len(), metadata.modified()?))).ok();
+        for _ in 0..MAX_ATTEMPTS {
+            let (before, wal_was_empty) = (file_state(), is_empty(&wal_path(file)));
+            let report = check_once(file).await;
+            // Without a WAL, the file is read without locks. If a gateway has started writing in the meantime, the result
+            // may be inconsistent, so retry.
+            if !wal_was_empty || (file_state() == before && is_empty(&wal_path(file))) {
+                return report;
+            }
         }
-    }
-    Err(StoreError::Locked)
+        Err(StoreError::Locked)
+    })
 }
 
 async fn check_once(file: &Path) -> Result<CheckReport, StoreError> {

@@ -30,6 +30,7 @@ use std::time::Duration;
 
 pub use backup::{BackupError, back_up_running, back_up_stopped};
 pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, kept_copy_bytes};
+use futures_util::future::LocalBoxFuture;
 pub use installation::Installation;
 pub use integrity::check;
 use migrations::MIGRATIONS;
@@ -197,16 +198,18 @@ pub struct Store {
 
 impl Store {
     /// Opens the database in `dir`, creating or migrating it as needed. An unusable database is left unchanged.
-    pub async fn open(dir: &Path, config: &config::StoreConfig) -> Result<Self, StoreError> {
-        disk_space::release_start_reserve(dir);
-        // SQLite reports a full disk in many ways, most of them as an I/O error.
-        Self::open_files(dir, config).await.map_err(|error| match error {
-            StoreError::Full | StoreError::Unwritable(_) | StoreError::DiskFailed(_) | StoreError::Database(_)
-                if disk_space::is_exhausted(dir) =>
-            {
-                StoreError::DiskFull
-            }
-            error => error,
+    pub fn open<'a>(dir: &'a Path, config: &'a config::StoreConfig) -> LocalBoxFuture<'a, Result<Self, StoreError>> {
+        Box::pin(async move {
+            disk_space::release_start_reserve(dir);
+            // SQLite reports a full disk in many ways, most of them as an I/O error.
+            Self::open_files(dir, config).await.map_err(|error| match error {
+                StoreError::Full | StoreError::Unwritable(_) | StoreError::DiskFailed(_) | StoreError::Database(_)
+                    if disk_space::is_exhausted(dir) =>
+                {
+                    StoreError::DiskFull
+                }
+                error => error,
+            })
         })
     }
 

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use tidegate_base::config::FullStorePolicy;
 use tidegate_core::retention_period::GUARANTEED_DAYS;
 use tidegate_engine::writer::BackgroundJobError;
@@ -55,24 +56,26 @@ impl Eviction {
     }
 
     /// Runs until `stop` is cancelled.
-    pub async fn run(mut self, stop: CancellationToken) {
-        let checks = async {
-            loop {
-                match self.check().await {
-                    Ok(None) => sleep(MIN_INTERVAL).await,
-                    Ok(Some(delay)) => {
-                        let delay = delay.clamp(MIN_INTERVAL, MAX_INTERVAL);
-                        sleep(delay).await;
-                        let _ = timeout(MAX_INTERVAL - delay, self.app.writer.wait_for_growth()).await;
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, cause = ?error, "failed to delete the oldest measurements and events");
-                        sleep(MAX_INTERVAL).await;
+    pub fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let checks = async {
+                loop {
+                    match self.check().await {
+                        Ok(None) => sleep(MIN_INTERVAL).await,
+                        Ok(Some(delay)) => {
+                            let delay = delay.clamp(MIN_INTERVAL, MAX_INTERVAL);
+                            sleep(delay).await;
+                            let _ = timeout(MAX_INTERVAL - delay, self.app.writer.wait_for_growth()).await;
+                        }
+                        Err(error) => {
+                            tracing::warn!(%error, cause = ?error, "failed to delete the oldest measurements and events");
+                            sleep(MAX_INTERVAL).await;
+                        }
                     }
                 }
-            }
-        };
-        stop.run_until_cancelled(checks).await;
+            };
+            stop.run_until_cancelled(checks).await;
+        })
     }
 
     /// Deletes one batch if the store is above a limit. Otherwise returns how long the next check can wait.

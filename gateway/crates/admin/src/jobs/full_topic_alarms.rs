@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde_json::json;
 use sqlx::SqlitePool;
 use tidegate_base::message::{Action, Tenant};
@@ -33,16 +34,18 @@ const CLEAR_FREE_PERCENT: u64 = 20;
 const ALARM_TYPE_PREFIX: &str = "tidegate_BacklogQuota_";
 
 /// Runs until the gateway stops. `base_url` is the prefix of links in the objects that it creates.
-pub async fn run(app: Arc<App>, base_url: String) {
-    let states = load_open_alarms(&app.store).await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to load the open alarms of full topics; they will not be cleared");
-        HashMap::new()
-    });
-    let stopping = app.stopping.clone();
-    let mut monitor = FullTopicMonitor { app, base_url, states };
-    while stopping.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
-        monitor.check_topics().await;
-    }
+pub fn run(app: Arc<App>, base_url: String) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let states = load_open_alarms(&app.store).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to load the open alarms of full topics; they will not be cleared");
+            HashMap::new()
+        });
+        let stopping = app.stopping.clone();
+        let mut monitor = FullTopicMonitor { app, base_url, states };
+        while stopping.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+            monitor.check_topics().await;
+        }
+    })
 }
 
 /// Tracks the topics that refuse messages or have an open alarm.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use sqlx::SqlitePool;
 use tidegate_core::App;
 use tidegate_engine::writer::BackgroundJobError;
@@ -74,40 +75,45 @@ impl PartialHour {
 }
 
 /// Records the growth of each hour until the gateway stops.
-pub async fn record_growth(app: Arc<App>) {
-    let record_hours = async {
-        let mut partial = PartialHour::load(&app.store).await.unwrap_or_default();
-        let mut previous_bytes = long_lived_bytes(&app).await;
-        let query = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM measurement");
-        let mut last_id: i64 = query.fetch_one(&app.store).await.unwrap_or_default();
-        let mut uptime = Duration::ZERO;
-        loop {
-            let interval = partial.next_interval(uptime);
-            tokio::time::sleep(interval).await;
-            uptime += interval;
-            let current_bytes = long_lived_bytes(&app).await;
-            let Some((previous_bytes, current_bytes)) =
-                std::mem::replace(&mut previous_bytes, current_bytes).zip(current_bytes)
-            else {
-                // The next interval may be zero, if the hour is already complete.
-                tokio::time::sleep(FIRST_SAVE_DELAY).await;
-                continue;
-            };
-            partial.elapsed += interval;
-            partial.bytes = partial.bytes.saturating_add(current_bytes - previous_bytes);
-            let row_bytes = measure_new_rows(&app.store, &mut last_id).await.unwrap_or_default();
-            partial.row_bytes = partial.row_bytes.saturating_add_unsigned(row_bytes);
-            let result = if partial.elapsed >= HOUR {
-                store_growth(&app, std::mem::take(&mut partial)).await
-            } else {
-                app.writer.commit_bookkeeping(vec![partial.save_statement()]).await.map_err(BackgroundJobError::from)
-            };
-            if let Err(error) = result {
-                tracing::debug!(%error, "failed to record the store's growth");
+pub fn record_growth(app: Arc<App>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let record_hours = async {
+            let mut partial = PartialHour::load(&app.store).await.unwrap_or_default();
+            let mut previous_bytes = long_lived_bytes(&app).await;
+            let query = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM measurement");
+            let mut last_id: i64 = query.fetch_one(&app.store).await.unwrap_or_default();
+            let mut uptime = Duration::ZERO;
+            loop {
+                let interval = partial.next_interval(uptime);
+                tokio::time::sleep(interval).await;
+                uptime += interval;
+                let current_bytes = long_lived_bytes(&app).await;
+                let Some((previous_bytes, current_bytes)) =
+                    std::mem::replace(&mut previous_bytes, current_bytes).zip(current_bytes)
+                else {
+                    // The next interval may be zero, if the hour is already complete.
+                    tokio::time::sleep(FIRST_SAVE_DELAY).await;
+                    continue;
+                };
+                partial.elapsed += interval;
+                partial.bytes = partial.bytes.saturating_add(current_bytes - previous_bytes);
+                let row_bytes = measure_new_rows(&app.store, &mut last_id).await.unwrap_or_default();
+                partial.row_bytes = partial.row_bytes.saturating_add_unsigned(row_bytes);
+                let result = if partial.elapsed >= HOUR {
+                    store_growth(&app, std::mem::take(&mut partial)).await
+                } else {
+                    app.writer
+                        .commit_bookkeeping(vec![partial.save_statement()])
+                        .await
+                        .map_err(BackgroundJobError::from)
+                };
+                if let Err(error) = result {
+                    tracing::debug!(%error, "failed to record the store's growth");
+                }
             }
-        }
-    };
-    app.stopping.run_until_cancelled(record_hours).await;
+        };
+        app.stopping.run_until_cancelled(record_hours).await;
+    })
 }
 
 /// The bytes in use, excluding backlogs, which are limited by quotas and drained by consumers.

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_core::devices::hierarchy::InventoryIndex;
@@ -51,17 +52,19 @@ pub struct TenantCleanup {
 
 impl TenantCleanup {
     /// Runs until `stop` is cancelled.
-    pub async fn run(self, stop: CancellationToken) {
-        let mut delay = CHECK_INTERVAL;
-        while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
-            delay = match stop.run_until_cancelled(self.clean_up_all()).await {
-                Some(Err(error)) => {
-                    tracing::warn!(%error, cause = ?error, "failed to delete the data of removed tenants");
-                    RETRY_INTERVAL
-                }
-                _ => CHECK_INTERVAL,
-            };
-        }
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut delay = CHECK_INTERVAL;
+            while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
+                delay = match stop.run_until_cancelled(self.clean_up_all()).await {
+                    Some(Err(error)) => {
+                        tracing::warn!(%error, cause = ?error, "failed to delete the data of removed tenants");
+                        RETRY_INTERVAL
+                    }
+                    _ => CHECK_INTERVAL,
+                };
+            }
+        })
     }
 
     async fn clean_up_all(&self) -> Result<(), BackgroundJobError> {

@@ -42,6 +42,7 @@ mod topics;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
@@ -69,12 +70,14 @@ pub enum SiteError {
 }
 
 /// Applies a site to the default tenant, with all roles and without pruning.
-pub async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<SiteReport, SiteError> {
-    let tenant = Tenant::from(DEFAULT_TENANT);
-    let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
-    caller.principal.roles = Roles::all_for_tenant(&tenant);
-    apply::apply(app, &caller, site, ApplyOptions::default()).await.map_err(|error| match error {
-        DocumentError::Invalid(errors) => SiteError::Invalid(errors),
-        DocumentError::Failed(error) => SiteError::Failed(error.to_string()),
+pub fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> BoxFuture<'_, Result<SiteReport, SiteError>> {
+    Box::pin(async move {
+        let tenant = Tenant::from(DEFAULT_TENANT);
+        let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
+        caller.principal.roles = Roles::all_for_tenant(&tenant);
+        apply::apply(app, &caller, site, ApplyOptions::default()).await.map_err(|error| match error {
+            DocumentError::Invalid(errors) => SiteError::Invalid(errors),
+            DocumentError::Failed(error) => SiteError::Failed(error.to_string()),
+        })
     })
 }

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
+use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use ipnet::IpNet;
 use rustls::pki_types::ServerName;
@@ -159,38 +160,45 @@ impl RemoteHost {
     ///
     /// # Errors
     /// The error wraps [`ForbiddenAddress`] if no address is allowed, and [`rustls::Error`] if TLS fails.
-    pub async fn connect(&self, policy: &AddressPolicy) -> io::Result<Box<dyn OutgoingStream>> {
-        let addresses = lookup_allowed(&self.host, self.port, policy).await?;
-        self.finish_connection(TcpStream::connect(&*addresses).await?).await
+    pub fn connect<'a>(&'a self, policy: &'a AddressPolicy) -> BoxFuture<'a, io::Result<Box<dyn OutgoingStream>>> {
+        Box::pin(async move {
+            let addresses = lookup_allowed(&self.host, self.port, policy).await?;
+            self.finish_connection(TcpStream::connect(&*addresses).await?).await
+        })
     }
 
     /// Like [`RemoteHost::connect`], through a proxy whose own address `proxy_policy` must allow.
     ///
     /// # Errors
     /// The error may also wrap a [`ProxyError`].
-    pub async fn connect_through(
-        &self,
-        policy: &AddressPolicy,
-        proxy: &HttpProxy,
-        proxy_policy: &AddressPolicy,
-    ) -> io::Result<Box<dyn OutgoingStream>> {
-        let to_proxy_error = |error: io::Error| match find_cause(&error) {
-            Some(&ForbiddenAddress(address)) => io::Error::other(ProxyError::Forbidden(address)),
-            None => io::Error::other(ProxyError::Unreachable(error)),
-        };
-        let targets = lookup_allowed(&self.host, self.port, policy).await?;
-        let proxy_addresses = lookup_allowed(&proxy.host, proxy.port, proxy_policy).await.map_err(to_proxy_error)?;
-        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
-        for target in targets {
-            let mut stream = TcpStream::connect(&*proxy_addresses).await.map_err(to_proxy_error)?;
-            match proxy.open_tunnel(&mut stream, SocketAddr::new(target.ip().to_canonical(), target.port())).await {
-                Ok(()) => return self.finish_connection(stream).await,
-                // The proxy may be able to reach another address, such as one for IPv4.
-                Err(error @ ProxyError::Refused { status: 403 | 500.., .. }) => last_error = io::Error::other(error),
-                Err(error) => return Err(io::Error::other(error)),
+    pub fn connect_through<'a>(
+        &'a self,
+        policy: &'a AddressPolicy,
+        proxy: &'a HttpProxy,
+        proxy_policy: &'a AddressPolicy,
+    ) -> BoxFuture<'a, io::Result<Box<dyn OutgoingStream>>> {
+        Box::pin(async move {
+            let to_proxy_error = |error: io::Error| match find_cause(&error) {
+                Some(&ForbiddenAddress(address)) => io::Error::other(ProxyError::Forbidden(address)),
+                None => io::Error::other(ProxyError::Unreachable(error)),
+            };
+            let targets = lookup_allowed(&self.host, self.port, policy).await?;
+            let proxy_addresses =
+                lookup_allowed(&proxy.host, proxy.port, proxy_policy).await.map_err(to_proxy_error)?;
+            let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
+            for target in targets {
+                let mut stream = TcpStream::connect(&*proxy_addresses).await.map_err(to_proxy_error)?;
+                match proxy.open_tunnel(&mut stream, SocketAddr::new(target.ip().to_canonical(), target.port())).await {
+                    Ok(()) => return self.finish_connection(stream).await,
+                    // The proxy may be able to reach another address, such as one for IPv4.
+                    Err(error @ ProxyError::Refused { status: 403 | 500.., .. }) => {
+                        last_error = io::Error::other(error);
+                    }
+                    Err(error) => return Err(io::Error::other(error)),
+                }
             }
-        }
-        Err(last_error)
+            Err(last_error)
+        })
     }
 
     /// Performs the TLS handshake, if the host needs one.
@@ -204,14 +212,20 @@ impl RemoteHost {
 }
 
 /// The addresses of `host` that `policy` allows. Fails with [`ForbiddenAddress`] if it allows none of them.
-pub async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Result<Vec<SocketAddr>> {
-    let mut addresses = lookup(host, port).await?;
-    let mut forbidden = None;
-    addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());
-    match forbidden {
-        Some(forbidden) if addresses.is_empty() => Err(io::Error::other(forbidden)),
-        _ => Ok(addresses),
-    }
+pub fn lookup_allowed<'a>(
+    host: &'a str,
+    port: u16,
+    policy: &'a AddressPolicy,
+) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+    Box::pin(async move {
+        let mut addresses = lookup(host, port).await?;
+        let mut forbidden = None;
+        addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());
+        match forbidden {
+            Some(forbidden) if addresses.is_empty() => Err(io::Error::other(forbidden)),
+            _ => Ok(addresses),
+        }
+    })
 }
 
 /// Resolves `host` on a blocking thread, unless it is an IP address. Concurrent lookups are limited.

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::{Action, Message};
 use tidegate_base::time::timestamps;
@@ -27,46 +28,50 @@ use tidegate_server::http::caller::Caller;
 use crate::inventory::search;
 
 /// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
-pub async fn newest_matching(
-    app: &App,
-    caller: &Caller,
-    subscription: &Subscription,
+pub fn newest_matching<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    subscription: &'a Subscription,
     max_count: u32,
-) -> Result<VecDeque<Arc<Message>>, ApiError> {
-    let mut subscription = subscription.clone();
-    if let Some(device) = &subscription.device {
-        let tenant = &caller.principal.tenant;
-        subscription.source = match device.id_type {
-            Some(_) => device.find(&app.inventory, tenant),
-            None => address::candidates(app, tenant, &device.address).await?.pop(),
-        };
-        if subscription.source.is_none() {
-            return Ok(VecDeque::new());
-        }
-    }
-    let subscription = &subscription;
-    let mut newest = Vec::new();
-    let mut bytes_left = MAX_PAGE_BYTES;
-    for api in Api::ALL {
-        let Some(selection) = ApiSelection::new(subscription, api) else { continue };
-        let filter =
-            || selection.filter(subscription).resolve_descendants(&app.inventory, app.config.limits.bulk_count);
-        let messages = match api {
-            Api::Measurements => newest_messages::<Measurement>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::Events => newest_messages::<Event>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::Alarms => newest_messages::<Alarm>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::Operations => newest_messages::<Operation>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::ManagedObjects => {
-                managed_object_messages(app, caller, subscription, selection.action, (max_count, bytes_left)).await
+) -> BoxFuture<'a, Result<VecDeque<Arc<Message>>, ApiError>> {
+    Box::pin(async move {
+        let mut subscription = subscription.clone();
+        if let Some(device) = &subscription.device {
+            let tenant = &caller.principal.tenant;
+            subscription.source = match device.id_type {
+                Some(_) => device.find(&app.inventory, tenant),
+                None => address::candidates(app, tenant, &device.address).await?.pop(),
+            };
+            if subscription.source.is_none() {
+                return Ok(VecDeque::new());
             }
-        };
-        let messages = messages?;
-        bytes_left = bytes_left.saturating_sub(messages.iter().map(|message| message.body.len()).sum());
-        newest.extend(messages.into_iter().rev());
-    }
-    newest.sort_by_cached_key(|message| timestamps::parse(&message.time).unwrap_or_default());
-    let older_count = newest.len().saturating_sub(max_count as usize);
-    Ok(newest.split_off(older_count).into())
+        }
+        let subscription = &subscription;
+        let mut newest = Vec::new();
+        let mut bytes_left = MAX_PAGE_BYTES;
+        for api in Api::ALL {
+            let Some(selection) = ApiSelection::new(subscription, api) else { continue };
+            let filter =
+                || selection.filter(subscription).resolve_descendants(&app.inventory, app.config.limits.bulk_count);
+            let messages = match api {
+                Api::Measurements => {
+                    newest_messages::<Measurement>(app, caller, filter()?, (max_count, bytes_left)).await
+                }
+                Api::Events => newest_messages::<Event>(app, caller, filter()?, (max_count, bytes_left)).await,
+                Api::Alarms => newest_messages::<Alarm>(app, caller, filter()?, (max_count, bytes_left)).await,
+                Api::Operations => newest_messages::<Operation>(app, caller, filter()?, (max_count, bytes_left)).await,
+                Api::ManagedObjects => {
+                    managed_object_messages(app, caller, subscription, selection.action, (max_count, bytes_left)).await
+                }
+            };
+            let messages = messages?;
+            bytes_left = bytes_left.saturating_sub(messages.iter().map(|message| message.body.len()).sum());
+            newest.extend(messages.into_iter().rev());
+        }
+        newest.sort_by_cached_key(|message| timestamps::parse(&message.time).unwrap_or_default());
+        let older_count = newest.len().saturating_sub(max_count as usize);
+        Ok(newest.split_off(older_count).into())
+    })
 }
 
 /// How a subscription selects the stored objects of one API.

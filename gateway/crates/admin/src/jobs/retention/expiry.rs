@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config;
@@ -133,19 +134,21 @@ impl RetentionTask {
     }
 
     /// Runs until `stop` is cancelled.
-    pub async fn run(self, stop: CancellationToken) {
-        let runs = async {
-            loop {
-                if let Err(error) = self.run_once().await {
-                    tracing::warn!(%error, cause = ?error, "failed to delete expired objects; retrying later");
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let runs = async {
+                loop {
+                    if let Err(error) = self.run_once().await {
+                        tracing::warn!(%error, cause = ?error, "failed to delete expired objects; retrying later");
+                    }
+                    let _ = tokio::time::timeout(CHECK_INTERVAL, self.setting.wait_for_change()).await;
                 }
-                let _ = tokio::time::timeout(CHECK_INTERVAL, self.setting.wait_for_change()).await;
+            };
+            tokio::select! {
+                () = runs => {}
+                () = stop.cancelled() => {}
             }
-        };
-        tokio::select! {
-            () = runs => {}
-            () = stop.cancelled() => {}
-        }
+        })
     }
 
     /// Deletes everything that is currently due.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::TryStreamExt as _;
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
@@ -29,40 +30,43 @@ impl SqliteLogs {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn open(
+    pub fn open(
         store: SqlitePool,
         writer: Writer,
         clock: Clock,
         max_record_bytes: usize,
         replication: Option<ReplicationOptions>,
         stop: CancellationToken,
-    ) -> Result<Self, StoreError> {
-        let sql = "SELECT max(v, (SELECT ifnull(max(seq), 0) + 1 FROM kafka_spool)) FROM meta WHERE k = 'record_seq'";
-        let next_seq = sqlx::query_scalar(sql).fetch_one(&store).await?;
-        let next_partition: i64 =
-            sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream_partition").fetch_one(&store).await?;
-        let first_offset: Option<i64> =
-            sqlx::query_scalar("SELECT v FROM meta WHERE k = 'first_offset'").fetch_optional(&store).await?;
-        let shared = Arc::new(SharedLogState {
-            store,
-            writer,
-            clock,
-            max_record_bytes,
-            replication,
-            queue: Mutex::new(CommitQueue { next_seq, records: Vec::new() }),
-            commit_signal: Arc::default(),
-            queue_capacity: Arc::new(Semaphore::new(QUEUE_CAPACITY_KIB)),
-            pending_checkpoint: Mutex::default(),
-            next_partition_row: next_partition.into(),
-            first_offset: first_offset.unwrap_or(0).cast_unsigned(),
-            checkpoint_lock: tokio::sync::Mutex::default(),
-            delete_lock: tokio::sync::Mutex::default(),
-            has_new_records: true.into(),
-        });
-        tokio::spawn(supervised("stream commits", group_commit::run(shared.clone())));
-        tokio::spawn(supervised("stream key index", key_index::run(shared.clone(), stop.clone())));
-        tokio::spawn(supervised("stream retention", maintenance::run(shared.clone(), stop)));
-        Ok(Self(shared))
+    ) -> BoxFuture<'static, Result<Self, StoreError>> {
+        Box::pin(async move {
+            let sql =
+                "SELECT max(v, (SELECT ifnull(max(seq), 0) + 1 FROM kafka_spool)) FROM meta WHERE k = 'record_seq'";
+            let next_seq = sqlx::query_scalar(sql).fetch_one(&store).await?;
+            let next_partition: i64 =
+                sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream_partition").fetch_one(&store).await?;
+            let first_offset: Option<i64> =
+                sqlx::query_scalar("SELECT v FROM meta WHERE k = 'first_offset'").fetch_optional(&store).await?;
+            let shared = Arc::new(SharedLogState {
+                store,
+                writer,
+                clock,
+                max_record_bytes,
+                replication,
+                queue: Mutex::new(CommitQueue { next_seq, records: Vec::new() }),
+                commit_signal: Arc::default(),
+                queue_capacity: Arc::new(Semaphore::new(QUEUE_CAPACITY_KIB)),
+                pending_checkpoint: Mutex::default(),
+                next_partition_row: next_partition.into(),
+                first_offset: first_offset.unwrap_or(0).cast_unsigned(),
+                checkpoint_lock: tokio::sync::Mutex::default(),
+                delete_lock: tokio::sync::Mutex::default(),
+                has_new_records: true.into(),
+            });
+            tokio::spawn(supervised("stream commits", group_commit::run(shared.clone())));
+            tokio::spawn(supervised("stream key index", key_index::run(shared.clone(), stop.clone())));
+            tokio::spawn(supervised("stream retention", maintenance::run(shared.clone(), stop)));
+            Ok(Self(shared))
+        })
     }
 
     /// Opens the log of the stream with id `row`. If `keeps_latest` is set, first replays the latest values into
@@ -70,45 +74,47 @@ impl SqliteLogs {
     ///
     /// # Errors
     /// Fails if the database cannot be read, or the start of a run with Kafka cannot be written.
-    pub(crate) async fn open_stream(
+    pub(crate) fn open_stream(
         &self,
         row: i64,
         keeps_latest: bool,
         sink: Arc<dyn PublicationSink>,
-    ) -> Result<SqliteLog, BackgroundJobError> {
-        let partitions = self.0.load_partitions(row).await?;
-        let mut versions = match self.0.replication {
-            Some(_) => Some(Versions::load(&self.0.store, row).await?),
-            None => None,
-        };
-        let mut restore = |publication| {
-            if let Some(versions) = &mut versions {
-                versions.restore(&publication);
+    ) -> BoxFuture<'_, Result<SqliteLog, BackgroundJobError>> {
+        Box::pin(async move {
+            let partitions = self.0.load_partitions(row).await?;
+            let mut versions = match self.0.replication {
+                Some(_) => Some(Versions::load(&self.0.store, row).await?),
+                None => None,
+            };
+            let mut restore = |publication| {
+                if let Some(versions) = &mut versions {
+                    versions.restore(&publication);
+                }
+                sink.forward(publication);
+            };
+            if keeps_latest {
+                self.0.load_latest(row, &partitions, &mut restore).await?;
             }
-            sink.forward(publication);
-        };
-        if keeps_latest {
-            self.0.load_latest(row, &partitions, &mut restore).await?;
-        }
-        let newest = self.0.replay_since_checkpoint(row, keeps_latest, &partitions, &mut restore).await?;
-        let replication = match self.0.replication.zip(versions) {
-            Some((options, versions)) => Some(Arc::new(Replication::open(&self.0, row, options, versions).await?)),
-            None => Replication::suspend(&self.0, row).await.map(|()| None)?,
-        };
-        let partitions = partitions.into_values();
-        let log = StreamLog {
-            shared: self.0.clone(),
-            row,
-            keeps_latest,
-            is_closed: false.into(),
-            partitions: RwLock::new(
-                partitions.map(|partition| ((partition.origin.clone(), partition.number), partition)).collect(),
-            ),
-            sink,
-            newest: watch::Sender::new(newest),
-            replication,
-        };
-        Ok(SqliteLog(Arc::new(log)))
+            let newest = self.0.replay_since_checkpoint(row, keeps_latest, &partitions, &mut restore).await?;
+            let replication = match self.0.replication.zip(versions) {
+                Some((options, versions)) => Some(Arc::new(Replication::open(&self.0, row, options, versions).await?)),
+                None => Replication::suspend(&self.0, row).await.map(|()| None)?,
+            };
+            let partitions = partitions.into_values();
+            let log = StreamLog {
+                shared: self.0.clone(),
+                row,
+                keeps_latest,
+                is_closed: false.into(),
+                partitions: RwLock::new(
+                    partitions.map(|partition| ((partition.origin.clone(), partition.number), partition)).collect(),
+                ),
+                sink,
+                newest: watch::Sender::new(newest),
+                replication,
+            };
+            Ok(SqliteLog(Arc::new(log)))
+        })
     }
 }
 

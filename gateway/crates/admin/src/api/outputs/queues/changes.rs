@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
@@ -110,16 +111,18 @@ pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &s
 /// Removes what a crash has left of outputs that were being created or deleted. Runs before clients can connect.
 ///
 /// It asks the database and not the push manager, so that an output that failed to resume keeps its messages.
-pub async fn remove_leftovers(app: &AdminState) -> sqlx::Result<()> {
-    let sql = "SELECT tenant, body ->> 'subscription' FROM subscription
+pub fn remove_leftovers(app: &AdminState) -> BoxFuture<'_, sqlx::Result<()>> {
+    Box::pin(async move {
+        let sql = "SELECT tenant, body ->> 'subscription' FROM subscription
                UNION SELECT tenant, name FROM topic_setting
                EXCEPT SELECT tenant, topic FROM push";
-    let without_output: Vec<(String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
-    for (tenant, name) in without_output {
-        let topic = TopicKey { tenant: tenant.as_str().into(), name: name.into(), non_persistent: false };
-        remove_unfinished(app, &Arc::new(topic)).await;
-    }
-    Ok(())
+        let without_output: Vec<(String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+        for (tenant, name) in without_output {
+            let topic = TopicKey { tenant: tenant.as_str().into(), name: name.into(), non_persistent: false };
+            remove_unfinished(app, &Arc::new(topic)).await;
+        }
+        Ok(())
+    })
 }
 
 async fn remove_unfinished(app: &AdminState, topic: &Arc<TopicKey>) {
