@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 use tidegate_core::error::ApiError;
 #[cfg(test)]
+use tidegate_server::http::methods::{delete, get, post, put};
 use tidegate_server::http::routes::RouteDescription;
 use tidegate_server::http::routes::{HttpRoute, route};
 use tidegate_server::http::shared_state::HandlerState;

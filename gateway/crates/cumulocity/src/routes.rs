@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use axum::routing::{get, post};
 use tidegate_core::App;
 use tidegate_core::alarms::alarm::Alarm;
 use tidegate_core::devices::relation::LinkKind;
 use tidegate_core::events::event::Event;
 use tidegate_core::measurements::measurement::Measurement;
 use tidegate_core::operations::operation::Operation;
+use tidegate_server::http::methods::{get, post};
 use tidegate_server::http::router_bypass::FastRoute;
 use tidegate_server::http::routes::{HttpRoute, route};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::routing::{get, post};
+use tidegate_server::http::methods::{get, post};
 use tidegate_server::http::routes::{HttpRoute, route};
 
 use super::DshState;

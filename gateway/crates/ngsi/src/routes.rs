@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::routing::{get, post};
+use tidegate_server::http::methods::{get, post, put};
 use tidegate_server::http::routes::{HttpRoute, route};
 
 use super::NgsiApp;
@@ -17,9 +17,8 @@ pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
     let collection = get(entities::list).post(entities::create).delete(purge);
     let entity = get(entities::get).put(entities::replace).patch(entities::merge).delete(entities::delete);
     let attributes = post(entities::append).patch(entities::update);
-    let attribute = axum::routing::put(entities::replace_attribute)
-        .patch(entities::patch_attribute)
-        .delete(entities::delete_attribute);
+    let attribute =
+        put(entities::replace_attribute).patch(entities::patch_attribute).delete(entities::delete_attribute);
     let subscription = get(subscriptions::get).patch(subscriptions::update).delete(subscriptions::delete);
     [
         route("/ngsi-ld/v1/entities", "GET, POST, DELETE", collection),

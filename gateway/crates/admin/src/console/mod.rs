@@ -15,7 +15,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{MethodFilter, on};
+use axum::routing::MethodFilter;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -26,6 +26,7 @@ use hyper::header::{
 };
 use hyper::{HeaderMap, Method, StatusCode, Uri};
 use siphasher::sip::SipHasher13;
+use tidegate_server::http::methods::on;
 use tidegate_server::http::request::{accepts, list_items};
 use tidegate_server::http::response_budget::CHUNK_BYTES;
 use tidegate_server::http::routes::{HttpRoute, route};

@@ -12,6 +12,7 @@ pub mod keep_alive;
 pub mod listener;
 pub(crate) mod metered_socket;
 mod method_override;
+pub mod methods;
 pub mod open_enum;
 pub mod openapi;
 mod path_normalization;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::handler::Handler;
 use axum::response::Response;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -15,6 +14,8 @@ use hyper::Method;
 use hyper::body::Incoming;
 use hyper::header::ORIGIN;
 use tower_service::Service as _;
+
+use super::methods::HandlerFn;
 
 /// A direct call of the handler that the router has for a POST to this path.
 pub struct FastRoute {
@@ -26,7 +27,7 @@ impl FastRoute {
     /// `handler` and `state` must be those that the router has for `path`.
     pub fn post<T, S: Clone + Send + Sync + 'static>(
         path: &'static str,
-        handler: impl Handler<T, S, Future = BoxFuture<'static, Response>>,
+        handler: impl HandlerFn<T, S>,
         state: S,
     ) -> Self {
         Self { path, call: Box::new(move |request| handler.clone().call(request, state.clone())) }

@@ -1,23 +1,23 @@
 //! Builds routers from lists of routes. The OpenAPI document is generated from, or checked against, the same lists.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::handler::Handler;
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use axum::routing::MethodRouter;
 
+use super::methods::{HandlerFn, Methods};
 use super::openapi::{Operation, Parameter};
 use super::problem::Problem;
 use super::shared_state::HandlerState;
 
-/// Only a test generates the OpenAPI document. A release build drops the functions that describe routes, so that the
-/// linker can leave out their text and schemas.
+/// Only a test generates the OpenAPI document. A release build drops the functions that describe routes, so that they
+/// are not compiled.
 const KEEPS_DESCRIPTIONS: bool = cfg!(debug_assertions);
 
-type DescribeOperation = fn() -> Operation;
+type Describe<T> = Arc<dyn Fn() -> T + Send + Sync>;
 
 /// A path and its handlers.
 pub struct HttpRoute<S> {
@@ -27,7 +27,7 @@ pub struct HttpRoute<S> {
     pub allowed: String,
     /// What the OpenAPI document says about the path.
     pub description: RouteDescription,
-    methods: MethodRouter<S>,
+    methods: Methods<S>,
     is_stateless: bool,
 }
 
@@ -35,13 +35,13 @@ pub struct HttpRoute<S> {
 #[derive(Clone, Default)]
 pub struct RouteDescription {
     /// The parameters that all methods have.
-    pub parameters: Vec<fn() -> Parameter>,
+    pub parameters: Vec<Describe<Parameter>>,
     /// Each method, in upper case, with its operation.
-    pub operations: Vec<(&'static str, DescribeOperation)>,
+    pub operations: Vec<(&'static str, Describe<Operation>)>,
 }
 
 /// A route whose part of the OpenAPI document is written by hand, as for the APIs that others define.
-pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &str, methods: MethodRouter<S>) -> HttpRoute<S> {
+pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &str, methods: Methods<S>) -> HttpRoute<S> {
     let description = RouteDescription::default();
     HttpRoute { path: path.into(), allowed: allowed.to_owned(), description, methods, is_stateless: false }
 }
@@ -49,39 +49,50 @@ pub fn route<S>(path: impl Into<Cow<'static, str>>, allowed: &str, methods: Meth
 impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
     /// A route whose part of the OpenAPI document is generated. It has no methods yet.
     pub fn new(path: impl Into<Cow<'static, str>>) -> Self {
-        route(path, "", MethodRouter::new())
+        route(path, "", Methods::none())
     }
 
     /// Describes a parameter that all methods have. Each placeholder in the path needs one.
-    #[inline]
-    pub fn parameter(mut self, describe: fn() -> Parameter) -> Self {
+    pub fn parameter(mut self, describe: impl Fn() -> Parameter + Send + Sync + 'static) -> Self {
         if KEEPS_DESCRIPTIONS {
-            self.description.parameters.push(describe);
+            self.description.parameters.push(Arc::new(describe));
         }
         self
     }
 
     /// Handles GET and HEAD.
-    #[inline]
-    pub fn get<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+    pub fn get<T: 'static>(
+        self,
+        handler: impl HandlerFn<T, S>,
+        describe: impl Fn() -> Operation + Send + Sync + 'static,
+    ) -> Self {
         Self { methods: self.methods.get(handler), ..self }.add_operation("GET", describe)
     }
 
     /// Handles POST.
-    #[inline]
-    pub fn post<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+    pub fn post<T: 'static>(
+        self,
+        handler: impl HandlerFn<T, S>,
+        describe: impl Fn() -> Operation + Send + Sync + 'static,
+    ) -> Self {
         Self { methods: self.methods.post(handler), ..self }.add_operation("POST", describe)
     }
 
     /// Handles PUT.
-    #[inline]
-    pub fn put<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+    pub fn put<T: 'static>(
+        self,
+        handler: impl HandlerFn<T, S>,
+        describe: impl Fn() -> Operation + Send + Sync + 'static,
+    ) -> Self {
         Self { methods: self.methods.put(handler), ..self }.add_operation("PUT", describe)
     }
 
     /// Handles DELETE.
-    #[inline]
-    pub fn delete<T: 'static>(self, handler: impl Handler<T, S>, describe: DescribeOperation) -> Self {
+    pub fn delete<T: 'static>(
+        self,
+        handler: impl HandlerFn<T, S>,
+        describe: impl Fn() -> Operation + Send + Sync + 'static,
+    ) -> Self {
         Self { methods: self.methods.delete(handler), ..self }.add_operation("DELETE", describe)
     }
 
@@ -90,10 +101,9 @@ impl<S: Clone + Send + Sync + 'static> HttpRoute<S> {
         Self { is_stateless: true, ..self }
     }
 
-    #[inline]
-    fn add_operation(mut self, method: &'static str, describe: DescribeOperation) -> Self {
+    fn add_operation(mut self, method: &'static str, describe: impl Fn() -> Operation + Send + Sync + 'static) -> Self {
         if KEEPS_DESCRIPTIONS {
-            self.description.operations.push((method, describe));
+            self.description.operations.push((method, Arc::new(describe)));
         }
         self.allow(method)
     }
@@ -114,7 +124,7 @@ pub fn router<S: HandlerState + Clone>(routes: Vec<HttpRoute<S>>, state: S) -> R
         // The router is built once, and lives as long as the process.
         let allowed: &'static str = allowed.leak();
         let method_not_allowed = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
-        router.route(&path, methods.fallback(method_not_allowed))
+        router.route(&path, methods.into_router().fallback(method_not_allowed))
     };
     let (stateless, stateful): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_stateless);
     let stateful = stateful.into_iter().fold(Router::new(), add_route);

@@ -1,0 +1,99 @@
+//! The handlers of one path, by HTTP method.
+//!
+//! These functions are like those of `axum::routing`, but hide each handler's type from axum. axum would otherwise
+//! instantiate its services for each of several hundred handlers.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::Response;
+use axum::routing::{MethodFilter, MethodRouter};
+use futures_util::future::BoxFuture;
+
+/// The handlers of one path.
+pub struct Methods<S>(MethodRouter<S>);
+
+/// An async function whose arguments are extractors.
+pub trait HandlerFn<T, S>: Handler<T, S, Future = BoxFuture<'static, Response>> {}
+
+impl<H: Handler<T, S, Future = BoxFuture<'static, Response>>, T, S> HandlerFn<T, S> for H {}
+
+/// Handles the methods in `filter`.
+pub fn on<T: 'static, S: Clone + Send + Sync + 'static>(
+    filter: MethodFilter,
+    handler: impl HandlerFn<T, S>,
+) -> Methods<S> {
+    Methods::none().on(filter, handler)
+}
+
+/// Handles GET and HEAD.
+pub fn get<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on(MethodFilter::GET, handler)
+}
+
+/// Handles POST.
+pub fn post<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on(MethodFilter::POST, handler)
+}
+
+/// Handles PUT.
+pub fn put<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on(MethodFilter::PUT, handler)
+}
+
+/// Handles DELETE.
+pub fn delete<T: 'static, S: Clone + Send + Sync + 'static>(handler: impl HandlerFn<T, S>) -> Methods<S> {
+    on(MethodFilter::DELETE, handler)
+}
+
+impl<S: Clone + Send + Sync + 'static> Methods<S> {
+    pub(super) fn none() -> Self {
+        Self(MethodRouter::new())
+    }
+
+    /// Also handles GET and HEAD.
+    pub fn get<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
+        self.on(MethodFilter::GET, handler)
+    }
+
+    /// Also handles POST.
+    pub fn post<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
+        self.on(MethodFilter::POST, handler)
+    }
+
+    /// Also handles PUT.
+    pub fn put<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
+        self.on(MethodFilter::PUT, handler)
+    }
+
+    /// Also handles PATCH.
+    pub fn patch<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
+        self.on(MethodFilter::PATCH, handler)
+    }
+
+    /// Also handles DELETE.
+    pub fn delete<T: 'static>(self, handler: impl HandlerFn<T, S>) -> Self {
+        self.on(MethodFilter::DELETE, handler)
+    }
+
+    pub(super) fn into_router(self) -> MethodRouter<S> {
+        self.0
+    }
+
+    fn on<T: 'static>(self, filter: MethodFilter, handler: impl HandlerFn<T, S>) -> Self {
+        let handler = BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state)));
+        Self(self.0.on(filter, handler))
+    }
+}
+
+#[derive(Clone)]
+struct BoxedHandler<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl<S: Clone + Send + Sync + 'static> Handler<(), S> for BoxedHandler<S> {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: S) -> Self::Future {
+        (self.0)(request, state)
+    }
+}
