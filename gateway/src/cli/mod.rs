@@ -36,6 +36,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
 use tidegate_plugin::loading::compiler;
 
 use self::api_client_commands::ApiClientArgs;
@@ -215,6 +216,11 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    run_boxed(Box::pin(command))
+}
+
+/// Not generic, so that the runtime is compiled once and each command stays a function of its own.
+fn run_boxed(command: LocalBoxFuture<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let result = runtime.block_on(command);
     // A thread that is blocked on file I/O must not keep the process alive.

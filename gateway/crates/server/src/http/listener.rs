@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::http::uri::Scheme;
@@ -55,75 +56,77 @@ impl HttpListener {
     /// Serves until `stop` is cancelled, then closes the listener and waits for the requests in flight, but not for
     /// upgraded connections. Each request carries its [`ClientConnection`] as an extension, and over TLS also its
     /// [`Scheme`].
-    pub async fn serve(
+    pub fn serve(
         self,
         handlers: HttpHandlers,
         limits: ConnectionLimits,
         response_budget: ResponseBudget,
         stop: CancellationToken,
-    ) {
-        let is_secure = self.tls.is_some();
-        // These steps are not router layers, because each layer would cost every request several allocations.
-        let service = service_fn(move |mut request: Request<Incoming>| {
-            drop_empty_segments(request.uri_mut());
-            apply_method_override(&mut request);
-            if is_secure {
-                request.extensions_mut().insert(Scheme::HTTPS);
-            }
-            let (response_budget, is_retryable) = (response_budget.clone(), request.method().is_safe());
-            let has_body = !request.body().is_end_stream();
-            let pending_response = handlers.call(request);
-            async move {
-                let response = pending_response.await;
-                // hyper closes a connection whose request body was left unread, but sends `Connection: close` only if
-                // it notices before writing the response. Yield so that it can. A handler that returns 201 has read the
-                // body.
-                if has_body && response.status() != StatusCode::CREATED {
-                    tokio::task::yield_now().await;
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let is_secure = self.tls.is_some();
+            // These steps are not router layers, because each layer would cost every request several allocations.
+            let service = service_fn(move |mut request: Request<Incoming>| {
+                drop_empty_segments(request.uri_mut());
+                apply_method_override(&mut request);
+                if is_secure {
+                    request.extensions_mut().insert(Scheme::HTTPS);
                 }
-                let response = response_budget.reserve(response, is_retryable);
-                counters().count_response(response.status());
-                Ok(response)
-            }
-        });
-        let connections = TaskTracker::new();
-        let head_timeout = limits.head_timeout;
-        let acceptor = Acceptor::new(self.listener, LoginProtocol::Http, limits);
-        loop {
-            let (socket, peer) = tokio::select! {
-                () = stop.cancelled() => break,
-                accepted = acceptor.next() => accepted,
-            };
-            let (service, tls) = (service.clone(), self.tls.clone());
-            let options = KeepAliveOptions {
-                head_timeout,
-                slots: acceptor.slots.clone(),
-                upgraded: socket.upgraded_flag(),
-                stop: stop.child_token(),
-            };
-            let connection_guard = ConnectionGuard::new(if is_secure { "https" } else { "http" });
-            connections.spawn(async move {
-                let _connection_guard = connection_guard;
-                match tls {
-                    None => serve_connection(socket, peer, service, options).await,
-                    Some(tls) => {
-                        let handshake_result = tokio::select! {
-                            result = handshake(&tls, socket, head_timeout) => result,
-                            () = options.stop.cancelled() => return,
-                            _ = peer.handle().evicted() => return,
-                        };
-                        if let Ok(stream) = handshake_result {
-                            serve_connection(stream, peer, service, options).await;
-                        }
+                let (response_budget, is_retryable) = (response_budget.clone(), request.method().is_safe());
+                let has_body = !request.body().is_end_stream();
+                let pending_response = handlers.call(request);
+                async move {
+                    let response = pending_response.await;
+                    // hyper closes a connection whose request body was left unread, but sends `Connection: close` only if
+                    // it notices before writing the response. Yield so that it can. A handler that returns 201 has read the
+                    // body.
+                    if has_body && response.status() != StatusCode::CREATED {
+                        tokio::task::yield_now().await;
                     }
+                    let response = response_budget.reserve(response, is_retryable);
+                    counters().count_response(response.status());
+                    Ok(response)
                 }
             });
-        }
-        drop(acceptor);
-        connections.close();
-        if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
-            tracing::warn!("some requests did not finish in time");
-        }
+            let connections = TaskTracker::new();
+            let head_timeout = limits.head_timeout;
+            let acceptor = Acceptor::new(self.listener, LoginProtocol::Http, limits);
+            loop {
+                let (socket, peer) = tokio::select! {
+                    () = stop.cancelled() => break,
+                    accepted = acceptor.next() => accepted,
+                };
+                let (service, tls) = (service.clone(), self.tls.clone());
+                let options = KeepAliveOptions {
+                    head_timeout,
+                    slots: acceptor.slots.clone(),
+                    upgraded: socket.upgraded_flag(),
+                    stop: stop.child_token(),
+                };
+                let connection_guard = ConnectionGuard::new(if is_secure { "https" } else { "http" });
+                connections.spawn(async move {
+                    let _connection_guard = connection_guard;
+                    match tls {
+                        None => serve_connection(socket, peer, service, options).await,
+                        Some(tls) => {
+                            let handshake_result = tokio::select! {
+                                result = handshake(&tls, socket, head_timeout) => result,
+                                () = options.stop.cancelled() => return,
+                                _ = peer.handle().evicted() => return,
+                            };
+                            if let Ok(stream) = handshake_result {
+                                serve_connection(stream, peer, service, options).await;
+                            }
+                        }
+                    }
+                });
+            }
+            drop(acceptor);
+            connections.close();
+            if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
+                tracing::warn!("some requests did not finish in time");
+            }
+        })
     }
 }
 

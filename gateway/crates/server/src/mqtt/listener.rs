@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::tls::client_certificates::rejection_reason;
 use tidegate_base::tls::common_name::common_name;
 use tokio::net::TcpListener;
@@ -34,37 +35,45 @@ impl MqttListener {
     }
 
     /// Passes accepted connections to `server` until `stop` is cancelled.
-    pub async fn serve(self, server: MqttServer, limits: ConnectionLimits, stop: CancellationToken) {
-        let handshake_timeout = limits.head_timeout;
-        let acceptor = Acceptor::new(self.listener, LoginProtocol::Mqtt, limits);
-        while let Some((socket, peer)) = stop.run_until_cancelled(acceptor.next()).await {
-            // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
-            // keep-alive limits idleness.
-            socket.upgraded_flag().store(true, Ordering::Relaxed);
-            match self.tls.clone() {
-                None => server.spawn_connection(socket, peer, None),
-                Some(tls) => {
-                    let server = server.clone();
-                    tokio::spawn(async move {
-                        let handshake = accept::handshake(&tls, socket, handshake_timeout);
-                        let Some(result) = peer.handle().until_evicted(handshake).await else { return };
-                        match result {
-                            Ok(stream) => {
-                                let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                                let certificate_name = peer_certificate
-                                    .map(|peer_certificate| common_name(peer_certificate).unwrap_or_default());
-                                server.spawn_connection(stream, peer, certificate_name);
-                            }
-                            Err(error) => {
-                                if let Some((failure, reason)) = describe_handshake_failure(&error) {
-                                    report_failed_handshake(server.refused_logins(), &peer, failure, &reason);
+    pub fn serve(
+        self,
+        server: MqttServer,
+        limits: ConnectionLimits,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let handshake_timeout = limits.head_timeout;
+            let acceptor = Acceptor::new(self.listener, LoginProtocol::Mqtt, limits);
+            while let Some((socket, peer)) = stop.run_until_cancelled(acceptor.next()).await {
+                // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
+                // keep-alive limits idleness.
+                socket.upgraded_flag().store(true, Ordering::Relaxed);
+                match self.tls.clone() {
+                    None => server.spawn_connection(socket, peer, None),
+                    Some(tls) => {
+                        let server = server.clone();
+                        tokio::spawn(async move {
+                            let handshake = accept::handshake(&tls, socket, handshake_timeout);
+                            let Some(result) = peer.handle().until_evicted(handshake).await else { return };
+                            match result {
+                                Ok(stream) => {
+                                    let peer_certificate =
+                                        stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                                    let certificate_name = peer_certificate
+                                        .map(|peer_certificate| common_name(peer_certificate).unwrap_or_default());
+                                    server.spawn_connection(stream, peer, certificate_name);
+                                }
+                                Err(error) => {
+                                    if let Some((failure, reason)) = describe_handshake_failure(&error) {
+                                        report_failed_handshake(server.refused_logins(), &peer, failure, &reason);
+                                    }
                                 }
                             }
-                        }
-                    });
+                        });
+                    }
                 }
             }
-        }
+        })
     }
 }
 
