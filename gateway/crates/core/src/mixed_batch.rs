@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::message::{Action, Tenant};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{Change, WriteError};
@@ -29,24 +30,27 @@ use super::reported::{Reaction, ReportedValues, ValueReport};
 /// reaction of rules. Roles are not checked. A full topic misses the messages.
 ///
 /// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
-pub async fn store_objects<'a>(
-    app: &Arc<App>,
-    caller: &Caller,
+pub fn store_objects<'a: 'f, 'f>(
+    app: &'f Arc<App>,
+    caller: &'f Caller,
     mut objects: Vec<(u64, ParsedObject)>,
     reports: &'a [(u64, DiscreteReport)],
     mut change: Change,
     now_ms: i64,
-) -> Result<UnwrittenValues<'a>, ApiError> {
-    let tenant = &caller.principal.tenant;
-    // Inputs start before rules, which must not miss the messages that were stored raw.
-    let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
-    let observed = observer.observe(tenant, &mut reported(&objects, reports));
-    stage_retained(&mut objects, reports, &mut change);
-    let reporting = with_history(reports).filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
-    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
-    let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
-    let reaction = react(app, tenant, observed, &mut request).await?;
-    commit(app, caller, request, objects, reports, reaction, now_ms).await
+) -> BoxFuture<'f, Result<UnwrittenValues<'a>, ApiError>> {
+    Box::pin(async move {
+        let tenant = &caller.principal.tenant;
+        // Inputs start before rules, which must not miss the messages that were stored raw.
+        let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
+        let observed = observer.observe(tenant, &mut reported(&objects, reports));
+        stage_retained(&mut objects, reports, &mut change);
+        let reporting =
+            with_history(reports).filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
+        app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
+        let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
+        let reaction = react(app, tenant, observed, &mut request).await?;
+        commit(app, caller, request, objects, reports, reaction, now_ms).await
+    })
 }
 
 /// Adds the values that skip the history to `change`, and removes their measurements from `objects`.
@@ -88,13 +92,13 @@ pub(super) async fn react(
 }
 
 /// Commits a request together with a reaction. The future must run to completion.
-pub async fn store_reaction(
-    app: &Arc<App>,
-    caller: &Caller,
+pub fn store_reaction<'a>(
+    app: &'a Arc<App>,
+    caller: &'a Caller,
     request: PipelineRequest,
     reaction: Reaction,
-) -> Result<(), ApiError> {
-    commit(app, caller, request, Vec::new(), &[], reaction, app.clock.now_ms()).await.map(drop)
+) -> BoxFuture<'a, Result<(), ApiError>> {
+    Box::pin(async move { commit(app, caller, request, Vec::new(), &[], reaction, app.clock.now_ms()).await.map(drop) })
 }
 
 fn measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {

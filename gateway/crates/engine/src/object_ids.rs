@@ -1,6 +1,7 @@
 //! Allocates object ids from one counter for all types and tenants. Ids are reserved on disk in blocks, so none is ever
 //! reused.
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidegate_store::{Statement, StoreError, Value};
 
@@ -35,19 +36,24 @@ impl ObjectIds {
         if let Some(first) = self.try_allocate(count) {
             return Ok(first);
         }
-        let _guard = self.reservation_lock.lock().await;
-        // Another request may have reserved a block while this one waited.
-        if let Some(first) = self.try_allocate(count) {
-            return Ok(first);
-        }
-        let start = self.block.lock().end;
-        let end = start + count + BLOCK_SIZE;
-        let values = vec![Value::Int(end.cast_signed())];
-        let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
-        // Boxed to keep the future of every request small.
-        Box::pin(writer.commit_bookkeeping(vec![statement])).await?;
-        *self.block.lock() = IdBlock { next: start + count, end };
-        Ok(start)
+        self.reserve_and_allocate(count, writer).await
+    }
+
+    fn reserve_and_allocate<'a>(&'a self, count: u64, writer: &'a Writer) -> BoxFuture<'a, Result<u64, WriteError>> {
+        Box::pin(async move {
+            let _guard = self.reservation_lock.lock().await;
+            // Another request may have reserved a block while this one waited.
+            if let Some(first) = self.try_allocate(count) {
+                return Ok(first);
+            }
+            let start = self.block.lock().end;
+            let end = start + count + BLOCK_SIZE;
+            let values = vec![Value::Int(end.cast_signed())];
+            let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
+            writer.commit_bookkeeping(vec![statement]).await?;
+            *self.block.lock() = IdBlock { next: start + count, end };
+            Ok(start)
+        })
     }
 
     fn try_allocate(&self, count: u64) -> Option<u64> {

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::de::IgnoredAny;
@@ -217,38 +218,47 @@ impl PluginRegistry {
     ///
     /// # Errors
     /// Fails if the plugin is invalid, a limit is reached, or the commit fails. Nothing is stored in that case.
-    pub async fn upload(
-        &self,
-        tenant: &Tenant,
+    pub fn upload<'a>(
+        &'a self,
+        tenant: &'a Tenant,
         upload: PluginUpload,
         now_ms: i64,
-    ) -> Result<UploadResult, RegistryError> {
-        check_name(&upload.name)?;
-        if let Some(Err(error)) = upload.settings.as_deref().map(|text| json::parse::<IgnoredAny>(text.as_bytes())) {
-            return Err(InvalidInput::new("settings", format!("must be JSON text: {error}")).into());
-        }
-        let source = plugin_source(upload.language, upload.world, &upload.body)?;
-        let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
-        let _upload_guard = self.upload_locks.lock(tenant.clone()).await;
-        let plugin = self.load_next_version(tenant, &upload, source).await?;
-        let digest = tidegate_plugin::digest(&upload.body);
-        let stored = self.store_version(tenant, &plugin, upload, digest.clone(), now_ms).await;
-        match stored {
-            Ok(_) => self.cache_loaded(&plugin),
-            Err(_) => self.delete_compiled_code_if_unused(&digest).await?,
-        }
-        stored
+    ) -> BoxFuture<'a, Result<UploadResult, RegistryError>> {
+        Box::pin(async move {
+            check_name(&upload.name)?;
+            if let Some(Err(error)) = upload.settings.as_deref().map(|text| json::parse::<IgnoredAny>(text.as_bytes()))
+            {
+                return Err(InvalidInput::new("settings", format!("must be JSON text: {error}")).into());
+            }
+            let source = plugin_source(upload.language, upload.world, &upload.body)?;
+            let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
+            let _upload_guard = self.upload_locks.lock(tenant.clone()).await;
+            let plugin = self.load_next_version(tenant, &upload, source).await?;
+            let digest = tidegate_plugin::digest(&upload.body);
+            let stored = self.store_version(tenant, &plugin, upload, digest.clone(), now_ms).await;
+            match stored {
+                Ok(_) => self.cache_loaded(&plugin),
+                Err(_) => self.delete_compiled_code_if_unused(&digest).await?,
+            }
+            stored
+        })
     }
 
     /// Runs the checks of [`PluginRegistry::upload`] without storing anything, and returns the plugin for trials. Its
     /// compiled code stays for the upload, until [`PluginRegistry::delete_compiled_code_if_unused`] is called.
-    pub async fn check_upload(&self, tenant: &Tenant, upload: &PluginUpload) -> Result<Plugin, RegistryError> {
-        check_name(&upload.name)?;
-        let source = plugin_source(upload.language, upload.world, &upload.body)?;
-        let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
-        let plugin = self.load_next_version(tenant, upload, source).await?;
-        self.validate(tenant, &plugin, upload).await?;
-        Ok(plugin)
+    pub fn check_upload<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        upload: &'a PluginUpload,
+    ) -> BoxFuture<'a, Result<Plugin, RegistryError>> {
+        Box::pin(async move {
+            check_name(&upload.name)?;
+            let source = plugin_source(upload.language, upload.world, &upload.body)?;
+            let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
+            let plugin = self.load_next_version(tenant, upload, source).await?;
+            self.validate(tenant, &plugin, upload).await?;
+            Ok(plugin)
+        })
     }
 
     async fn load_next_version(
@@ -373,21 +383,28 @@ impl PluginRegistry {
     ///
     /// # Errors
     /// [`RegistryError::Missing`], or the plugin can no longer be loaded.
-    pub async fn get(&self, tenant: &Tenant, name: &str, version: Option<u32>) -> Result<Plugin, RegistryError> {
-        let id = |version| PluginId { tenant: Some(tenant.clone()), name: name.into(), version };
-        if let Some(plugin) = version.and_then(|version| self.get_loaded(&id(version))) {
-            return Ok(plugin);
-        }
-        let row = self.version(tenant, name, version).await?;
-        let id = id(row.version);
-        let _load_guard = self.load_locks.lock(id.clone()).await;
-        if let Some(plugin) = self.get_loaded(&id) {
-            return Ok(plugin);
-        }
-        let body = self.body(tenant, &row).await?;
-        let plugin = self.plugins.reload(id, plugin_source(row.language, Some(row.world), &body)?).await?;
-        self.cache_loaded(&plugin);
-        Ok(plugin)
+    pub fn get<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        name: &'a str,
+        version: Option<u32>,
+    ) -> BoxFuture<'a, Result<Plugin, RegistryError>> {
+        Box::pin(async move {
+            let id = |version| PluginId { tenant: Some(tenant.clone()), name: name.into(), version };
+            if let Some(plugin) = version.and_then(|version| self.get_loaded(&id(version))) {
+                return Ok(plugin);
+            }
+            let row = self.version(tenant, name, version).await?;
+            let id = id(row.version);
+            let _load_guard = self.load_locks.lock(id.clone()).await;
+            if let Some(plugin) = self.get_loaded(&id) {
+                return Ok(plugin);
+            }
+            let body = self.body(tenant, &row).await?;
+            let plugin = self.plugins.reload(id, plugin_source(row.language, Some(row.world), &body)?).await?;
+            self.cache_loaded(&plugin);
+            Ok(plugin)
+        })
     }
 
     /// Returns the metadata of a version, by default the latest.

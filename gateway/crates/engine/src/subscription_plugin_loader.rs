@@ -1,5 +1,6 @@
 //! Finds, loads and configures the plugins of a subscription.
 
+use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, TrialRunner, World};
@@ -112,24 +113,26 @@ impl SubscriptionPluginLoader<'_> {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub async fn load(
-        &self,
+    pub fn load<'a>(
+        &'a self,
         world: World,
-        plugin_ref: &mut PluginRef,
+        plugin_ref: &'a mut PluginRef,
         subscription: u64,
-        field: &str,
-    ) -> Result<PluginInstance, PluginLoadError> {
-        let plugin = match self.mode {
-            LoadMode::Placeholder => Plugin::loading(self.plugin_id(plugin_ref), world),
-            LoadMode::Lenient => self
-                .find(plugin_ref, field)
-                .await
-                .unwrap_or_else(|error| self.unavailable_placeholder(world, plugin_ref, &error)),
-            LoadMode::Strict => self.find(plugin_ref, field).await?,
-        };
-        check_world(&plugin, world, field)?;
-        plugin_ref.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
-        self.configure(&plugin, plugin_ref.settings.as_str(), subscription, field).await
+        field: &'a str,
+    ) -> BoxFuture<'a, Result<PluginInstance, PluginLoadError>> {
+        Box::pin(async move {
+            let plugin = match self.mode {
+                LoadMode::Placeholder => Plugin::loading(self.plugin_id(plugin_ref), world),
+                LoadMode::Lenient => self
+                    .find(plugin_ref, field)
+                    .await
+                    .unwrap_or_else(|error| self.unavailable_placeholder(world, plugin_ref, &error)),
+                LoadMode::Strict => self.find(plugin_ref, field).await?,
+            };
+            check_world(&plugin, world, field)?;
+            plugin_ref.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
+            self.configure(&plugin, plugin_ref.settings.as_str(), subscription, field).await
+        })
     }
 
     /// Configures an instance of a plugin. `field` is its path in errors, or empty if the plugin's own errors name the
@@ -169,20 +172,22 @@ impl SubscriptionPluginLoader<'_> {
     /// Runs the checks of [`SubscriptionPluginLoader::load`] on a trial instance, which does not count towards the
     /// limit on stateful instances. `candidate` stands in for a version that is not stored yet. Returns the plugin's
     /// world, and the instance.
-    pub async fn check(
-        &self,
+    pub fn check<'a>(
+        &'a self,
         world: World,
-        plugin_ref: &PluginRef,
+        plugin_ref: &'a PluginRef,
         candidate: Option<Plugin>,
-        field: &str,
-    ) -> Result<(World, TrialRunner), PluginLoadError> {
-        let plugin = match candidate {
-            Some(plugin) => plugin,
-            None => self.find(plugin_ref, field).await?,
-        };
-        check_world(&plugin, world, field)?;
-        let trial = self.registry.plugins().start_trials(self.tenant, &plugin, plugin_ref.settings.as_str()).await;
-        trial.map(|instance| (plugin.world(), instance)).map_err(|error| settings_error(error, field))
+        field: &'a str,
+    ) -> BoxFuture<'a, Result<(World, TrialRunner), PluginLoadError>> {
+        Box::pin(async move {
+            let plugin = match candidate {
+                Some(plugin) => plugin,
+                None => self.find(plugin_ref, field).await?,
+            };
+            check_world(&plugin, world, field)?;
+            let trial = self.registry.plugins().start_trials(self.tenant, &plugin, plugin_ref.settings.as_str()).await;
+            trial.map(|instance| (plugin.world(), instance)).map_err(|error| settings_error(error, field))
+        })
     }
 
     /// Checks that none of the plugins was deleted while it was being loaded.

@@ -73,11 +73,13 @@ impl Input {
     }
 
     /// Approves the announcements that wait, and returns the number of their entities. It must run to completion.
-    pub async fn approve_announcements(&self) -> Result<usize, ApiError> {
-        self.wait_until_loaded().await?;
-        let approved = self.lock_idle_worker().await.approve_announcements(&self.active()).await;
-        self.queue.wakeup.notify_one();
-        approved
+    pub fn approve_announcements(&self) -> BoxFuture<'_, Result<usize, ApiError>> {
+        Box::pin(async move {
+            self.wait_until_loaded().await?;
+            let approved = self.lock_idle_worker().await.approve_announcements(&self.active()).await;
+            self.queue.wakeup.notify_one();
+            approved
+        })
     }
 
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {

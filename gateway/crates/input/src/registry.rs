@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, LocalBoxFuture, join_all};
 use hyper::StatusCode;
 use parking_lot::{Mutex, RwLock};
 use tidegate_base::locks::KeyedLocks;
@@ -57,35 +57,37 @@ pub struct Inputs {
 
 impl Inputs {
     /// Starts the stored inputs. They store messages at once, and decode them when their plugins are loaded.
-    pub async fn start(context: InputContext) -> anyhow::Result<Self> {
-        let budget = Arc::new(InputBudget::new(&context.app.config));
-        let inputs = Self {
-            evictor: Arc::new(InputEvictor::new(budget.clone())),
-            budget,
-            catalog_budget: Arc::default(),
-            served: Arc::new(ServedDevices::load(&context.app.store).await?),
-            context: Arc::new(context),
-            by_tenant: RwLock::default(),
-            source_tasks: Mutex::default(),
-            change_locks: KeyedLocks::new(),
-        };
-        let app = &inputs.context.app;
-        let sql = "SELECT id, tenant, name, body, position, created_devices FROM input";
-        let rows: Vec<(u64, String, String, String, u64, u64)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
-        for (id, tenant, name, body, position, created_devices) in rows {
-            let tenant = Tenant::from(tenant.as_str());
-            let spec = InputSpec::from_row(&body)
-                .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
-            let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
-            let queue = inputs.load_queue((id, tenant, name.into()), &active.spec, position).await?;
-            inputs.activate(inputs.build(queue, active, created_devices).await?, true);
-        }
-        inputs.budget.keep_stored_messages();
-        let (evictor, writer) = (inputs.evictor.clone(), app.writer.clone());
-        let eviction = async move { evictor.run(&writer).await };
-        let eviction = inputs.context.stopping.clone().run_until_cancelled_owned(eviction);
-        inputs.context.tasks.spawn(supervised("input eviction", eviction));
-        Ok(inputs)
+    pub fn start(context: InputContext) -> LocalBoxFuture<'static, anyhow::Result<Self>> {
+        Box::pin(async move {
+            let budget = Arc::new(InputBudget::new(&context.app.config));
+            let inputs = Self {
+                evictor: Arc::new(InputEvictor::new(budget.clone())),
+                budget,
+                catalog_budget: Arc::default(),
+                served: Arc::new(ServedDevices::load(&context.app.store).await?),
+                context: Arc::new(context),
+                by_tenant: RwLock::default(),
+                source_tasks: Mutex::default(),
+                change_locks: KeyedLocks::new(),
+            };
+            let app = &inputs.context.app;
+            let sql = "SELECT id, tenant, name, body, position, created_devices FROM input";
+            let rows: Vec<(u64, String, String, String, u64, u64)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+            for (id, tenant, name, body, position, created_devices) in rows {
+                let tenant = Tenant::from(tenant.as_str());
+                let spec = InputSpec::from_row(&body)
+                    .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
+                let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
+                let queue = inputs.load_queue((id, tenant, name.into()), &active.spec, position).await?;
+                inputs.activate(inputs.build(queue, active, created_devices).await?, true);
+            }
+            inputs.budget.keep_stored_messages();
+            let (evictor, writer) = (inputs.evictor.clone(), app.writer.clone());
+            let eviction = async move { evictor.run(&writer).await };
+            let eviction = inputs.context.stopping.clone().run_until_cancelled_owned(eviction);
+            inputs.context.tasks.spawn(supervised("input eviction", eviction));
+            Ok(inputs)
+        })
     }
 
     /// Stops decoding. Messages that are not decoded yet are stored raw, and decoded at the next start.
@@ -114,72 +116,78 @@ impl Inputs {
     }
 
     /// Creates or replaces an input. Also returns whether it is new. `spec` has inherited its secrets from `previous`.
-    pub async fn put(
-        &self,
-        principal: &Principal,
-        name: &str,
+    pub fn put<'a>(
+        &'a self,
+        principal: &'a Principal,
+        name: &'a str,
         spec: InputSpec,
-        previous: Option<&InputSpec>,
-    ) -> Result<(Arc<Input>, bool), ApiError> {
-        InputSpec::check_name(name)?;
-        let (app, tenant) = (&self.context.app, &principal.tenant);
-        spec.check_operator_role(principal)?;
-        spec.source.check_allowed(app)?;
-        let source_position = spec.source.start_position(&self.context, principal)?;
-        let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
-        let existing = self.get(tenant, name);
-        if previous
-            .zip(existing.as_ref())
-            .is_some_and(|(previous, input)| previous.source.differs_from(&*input.active().spec.source))
-        {
-            return Err(conflict());
-        }
-        let id = match &existing {
-            Some(input) => input.queue.id,
-            None => app.ids.allocate(1, &app.writer).await?,
-        };
-        let mut active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
-        let before = existing.as_ref().map(|input| input.active());
-        let before = before.as_ref().map(|before| &before.spec);
-        active.check_discovery(before)?;
-        active.authorize_commands(app, principal, before)?;
-        if let Some(input) = existing {
-            self.replace(&input, None, active, source_position).await?;
-            return Ok((input, false));
-        }
-        let queue = self.load_queue((id, tenant.clone(), name.into()), &active.spec, 0).await?;
-        let input = self.build(queue, active, 0).await?;
-        let subscription_guard = app.subscription_lock.lock().await;
-        self.check_can_store(tenant, &input.active()).await?;
-        let limit = app.config.limits.inputs_per_tenant;
-        if self.by_tenant.read().get(tenant).is_some_and(|inputs| inputs.len() >= limit) {
-            let message = format!("A tenant may have at most {limit} inputs (limits.inputs_per_tenant).");
-            return Err(ApiError::unprocessable(message));
-        }
-        let mut values = vec![Value::Int(id.cast_signed()), source_position.map_or(Value::Null, Value::Text)];
-        values.extend([tenant.to_string(), name.to_owned(), input.active().spec.to_row()].map(Value::Text));
-        let sql = "INSERT INTO input(id, source_position, tenant, name, body) VALUES (?, ?, ?, ?, ?)";
-        app.writer.commit_rows(vec![Statement { sql, values }]).await?;
-        let _worker = input.worker.lock().await;
-        self.activate(input.clone(), false);
-        drop(subscription_guard);
-        self.find_served_devices(&input).await;
-        Ok((input.clone(), true))
+        previous: Option<&'a InputSpec>,
+    ) -> BoxFuture<'a, Result<(Arc<Input>, bool), ApiError>> {
+        Box::pin(async move {
+            InputSpec::check_name(name)?;
+            let (app, tenant) = (&self.context.app, &principal.tenant);
+            spec.check_operator_role(principal)?;
+            spec.source.check_allowed(app)?;
+            let source_position = spec.source.start_position(&self.context, principal)?;
+            let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
+            let existing = self.get(tenant, name);
+            if previous
+                .zip(existing.as_ref())
+                .is_some_and(|(previous, input)| previous.source.differs_from(&*input.active().spec.source))
+            {
+                return Err(conflict());
+            }
+            let id = match &existing {
+                Some(input) => input.queue.id,
+                None => app.ids.allocate(1, &app.writer).await?,
+            };
+            let mut active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
+            let before = existing.as_ref().map(|input| input.active());
+            let before = before.as_ref().map(|before| &before.spec);
+            active.check_discovery(before)?;
+            active.authorize_commands(app, principal, before)?;
+            if let Some(input) = existing {
+                self.replace(&input, None, active, source_position).await?;
+                return Ok((input, false));
+            }
+            let queue = self.load_queue((id, tenant.clone(), name.into()), &active.spec, 0).await?;
+            let input = self.build(queue, active, 0).await?;
+            let subscription_guard = app.subscription_lock.lock().await;
+            self.check_can_store(tenant, &input.active()).await?;
+            let limit = app.config.limits.inputs_per_tenant;
+            if self.by_tenant.read().get(tenant).is_some_and(|inputs| inputs.len() >= limit) {
+                let message = format!("A tenant may have at most {limit} inputs (limits.inputs_per_tenant).");
+                return Err(ApiError::unprocessable(message));
+            }
+            let mut values = vec![Value::Int(id.cast_signed()), source_position.map_or(Value::Null, Value::Text)];
+            values.extend([tenant.to_string(), name.to_owned(), input.active().spec.to_row()].map(Value::Text));
+            let sql = "INSERT INTO input(id, source_position, tenant, name, body) VALUES (?, ?, ?, ?, ?)";
+            app.writer.commit_rows(vec![Statement { sql, values }]).await?;
+            let _worker = input.worker.lock().await;
+            self.activate(input.clone(), false);
+            drop(subscription_guard);
+            self.find_served_devices(&input).await;
+            Ok((input.clone(), true))
+        })
     }
 
     /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`.
-    pub async fn change_canary(
-        &self,
-        input: &Input,
-        expected: &Arc<ActiveInput>,
+    pub fn change_canary<'a>(
+        &'a self,
+        input: &'a Input,
+        expected: &'a Arc<ActiveInput>,
         changed: ActiveInput,
-    ) -> Result<Arc<ActiveInput>, ApiError> {
-        // A canary could announce commands with the rights of the input's author.
-        if changed.spec.discovery.is_some() && changed.canary.is_some() {
-            return Err(ApiError::unprocessable("An input with discovery cannot have a canary. Update its decoder."));
-        }
-        let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
-        self.replace(input, Some(expected), changed, None).await
+    ) -> BoxFuture<'a, Result<Arc<ActiveInput>, ApiError>> {
+        Box::pin(async move {
+            // A canary could announce commands with the rights of the input's author.
+            if changed.spec.discovery.is_some() && changed.canary.is_some() {
+                return Err(ApiError::unprocessable(
+                    "An input with discovery cannot have a canary. Update its decoder.",
+                ));
+            }
+            let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
+            self.replace(input, Some(expected), changed, None).await
+        })
     }
 
     /// `source_position` applies only if the source changes.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidegate_base::message::{Message, Tenant};
 use tokio::sync::OnceCell;
 
@@ -109,13 +110,15 @@ impl Plugins {
     }
 
     /// Returns a built-in plugin by name, loading it on first use. `None` if there is no such plugin.
-    pub async fn load_built_in(&self, name: &str) -> Option<Result<Plugin, PluginError>> {
-        let index = COMPONENTS.iter().position(|(built_in_name, ..)| *built_in_name == name)?;
-        let load = || async {
-            let wasm = self.0.built_in_wasm(index)?;
-            self.0.loader.load(PluginId::built_in(name), wasm).await
-        };
-        Some(self.0.built_in[index].get_or_try_init(load).await.cloned())
+    pub fn load_built_in<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<Result<Plugin, PluginError>>> {
+        Box::pin(async move {
+            let index = COMPONENTS.iter().position(|(built_in_name, ..)| *built_in_name == name)?;
+            let load = || async {
+                let wasm = self.0.built_in_wasm(index)?;
+                self.0.loader.load(PluginId::built_in(name), wasm).await
+            };
+            Some(self.0.built_in[index].get_or_try_init(load).await.cloned())
+        })
     }
 
     /// Compiles the embedded components that are not cached yet, so that their first use does not have to wait.
@@ -145,19 +148,21 @@ impl Plugins {
     ///
     /// # Errors
     /// See [`Plugins::load`].
-    pub async fn reload(&self, id: PluginId, source: PluginSource<'_>) -> Result<Plugin, PluginError> {
-        let unusable = |reason| Err(PluginError::Component { plugin: id.clone(), reason });
-        let limit = self.0.component_bytes;
-        match source {
-            PluginSource::Component(wasm) if wasm.len() as u64 > limit => {
-                unusable(format!("it is longer than {limit} bytes (plugins.max_bytes)"))
+    pub fn reload<'a>(&'a self, id: PluginId, source: PluginSource<'a>) -> BoxFuture<'a, Result<Plugin, PluginError>> {
+        Box::pin(async move {
+            let unusable = |reason| Err(PluginError::Component { plugin: id.clone(), reason });
+            let limit = self.0.component_bytes;
+            match source {
+                PluginSource::Component(wasm) if wasm.len() as u64 > limit => {
+                    unusable(format!("it is longer than {limit} bytes (plugins.max_bytes)"))
+                }
+                PluginSource::Component(wasm) => self.0.loader.load(id, WasmSource::External(wasm.to_vec())).await,
+                PluginSource::Script { text, .. } if text.len() > MAX_SCRIPT_BYTES => {
+                    unusable(format!("the script is longer than {MAX_SCRIPT_BYTES} bytes"))
+                }
+                PluginSource::Script { world, text } => self.0.loader.load_script(id, world, text).await,
             }
-            PluginSource::Component(wasm) => self.0.loader.load(id, WasmSource::External(wasm.to_vec())).await,
-            PluginSource::Script { text, .. } if text.len() > MAX_SCRIPT_BYTES => {
-                unusable(format!("the script is longer than {MAX_SCRIPT_BYTES} bytes"))
-            }
-            PluginSource::Script { world, text } => self.0.loader.load_script(id, world, text).await,
-        }
+        })
     }
 
     /// Loads a script for trials only, without checking it. Nothing of it is cached or counted, and the lines that it
@@ -255,23 +260,26 @@ impl Plugins {
 
     /// Passes the settings to the guest for validation. Returns the instance's key, and whether the instance keeps
     /// state.
-    async fn validate_settings(
-        &self,
-        tenant: &Tenant,
-        plugin: &Plugin,
-        settings: &str,
+    fn validate_settings<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        plugin: &'a Plugin,
+        settings: &'a str,
         subscription: u64,
-    ) -> Result<(InstanceKey, bool), PluginError> {
-        let candidate = self.unvalidated_instance(tenant, plugin, settings)?;
-        let key = |owner| InstanceKey::new(&self.0.hasher, tenant, plugin, settings, owner);
-        if plugin.load_fault().is_some() {
-            return Ok((key(None), false));
-        }
-        let properties =
-            self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
-        let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure, source_key, commands } = properties;
-        let key = key(keeps_state.then_some(subscription));
-        Ok((InstanceKey { is_cacheable, is_slow_to_configure, source_key, commands, ..key }, keeps_state))
+    ) -> BoxFuture<'a, Result<(InstanceKey, bool), PluginError>> {
+        Box::pin(async move {
+            let candidate = self.unvalidated_instance(tenant, plugin, settings)?;
+            let key = |owner| InstanceKey::new(&self.0.hasher, tenant, plugin, settings, owner);
+            if plugin.load_fault().is_some() {
+                return Ok((key(None), false));
+            }
+            let properties =
+                self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
+            let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure, source_key, commands } =
+                properties;
+            let key = key(keeps_state.then_some(subscription));
+            Ok((InstanceKey { is_cacheable, is_slow_to_configure, source_key, commands, ..key }, keeps_state))
+        })
     }
 
     /// Creates an instance on the trial thread for running samples. Live traffic is not affected.
@@ -298,19 +306,21 @@ impl Plugins {
     ///
     /// # Errors
     /// See [`Plugins::configure`].
-    pub async fn run_trials(
-        &self,
-        tenant: &Tenant,
-        plugin: &Plugin,
-        settings: &str,
+    pub fn run_trials<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        plugin: &'a Plugin,
+        settings: &'a str,
         messages: Vec<Arc<Message>>,
-    ) -> Result<Vec<TrialResult>, PluginError> {
-        let mut trials = self.start_trials(tenant, plugin, settings).await?;
-        let mut results = Vec::with_capacity(messages.len());
-        for message in messages {
-            results.push(trials.run(message).await?);
-        }
-        Ok(results)
+    ) -> BoxFuture<'a, Result<Vec<TrialResult>, PluginError>> {
+        Box::pin(async move {
+            let mut trials = self.start_trials(tenant, plugin, settings).await?;
+            let mut results = Vec::with_capacity(messages.len());
+            for message in messages {
+                results.push(trials.run(message).await?);
+            }
+            Ok(results)
+        })
     }
 
     /// An instance whose settings the guest has not checked yet.

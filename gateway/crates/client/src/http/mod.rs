@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, HeaderValue, LOCATION, USER_AGENT};
@@ -148,36 +149,39 @@ impl HttpPushClient {
     ///
     /// # Errors
     /// Returns the reason for the failure as text.
-    pub async fn get(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
-        let Self { shared_pool, connector, timeout: time_limit, .. } = self;
-        let mut uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
-        for _ in 0..=MAX_REDIRECTS {
-            if !matches!(uri.scheme_str(), Some("http" | "https")) {
-                return Err("must begin with https:// or http://".to_owned());
+    pub fn get<'a>(&'a self, url: &'a str, accept: &'static str) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async move {
+            let Self { shared_pool, connector, timeout: time_limit, .. } = self;
+            let mut uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
+            for _ in 0..=MAX_REDIRECTS {
+                if !matches!(uri.scheme_str(), Some("http" | "https")) {
+                    return Err("must begin with https:// or http://".to_owned());
+                }
+                let endpoint = PushEndpoint::from_uri(&uri);
+                connector.check(&endpoint).map_err(|invalid| invalid.reason)?;
+                let request = Request::get(uri.clone()).header(ACCEPT, accept).header(USER_AGENT, USER_AGENT_VALUE);
+                let request = request.body(Full::default()).expect("invariant: the URI is already parsed");
+                let response = timeout(*time_limit, async {
+                    let response = shared_pool
+                        .request(request)
+                        .await
+                        .map_err(|error| connector.to_failure(&error, &endpoint).reason)?;
+                    let (parts, body) = response.into_parts();
+                    let body =
+                        Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|error| error.to_string())?;
+                    Ok::<_, String>((parts, body.to_bytes()))
+                });
+                let (parts, body) = response.await.map_err(|_| PushFailure::timed_out(*time_limit).reason)??;
+                if parts.status.is_success() {
+                    return Ok(body);
+                }
+                let location = parts.headers.get(LOCATION).filter(|_| parts.status.is_redirection());
+                uri = location
+                    .and_then(|location| resolve_redirect(&uri, location.to_str().ok()?))
+                    .ok_or_else(|| format!("answered {}", parts.status))?;
             }
-            let endpoint = PushEndpoint::from_uri(&uri);
-            connector.check(&endpoint).map_err(|invalid| invalid.reason)?;
-            let request = Request::get(uri.clone()).header(ACCEPT, accept).header(USER_AGENT, USER_AGENT_VALUE);
-            let request = request.body(Full::default()).expect("invariant: the URI is already parsed");
-            let response = timeout(*time_limit, async {
-                let response = shared_pool
-                    .request(request)
-                    .await
-                    .map_err(|error| connector.to_failure(&error, &endpoint).reason)?;
-                let (parts, body) = response.into_parts();
-                let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|error| error.to_string())?;
-                Ok::<_, String>((parts, body.to_bytes()))
-            });
-            let (parts, body) = response.await.map_err(|_| PushFailure::timed_out(*time_limit).reason)??;
-            if parts.status.is_success() {
-                return Ok(body);
-            }
-            let location = parts.headers.get(LOCATION).filter(|_| parts.status.is_redirection());
-            uri = location
-                .and_then(|location| resolve_redirect(&uri, location.to_str().ok()?))
-                .ok_or_else(|| format!("answered {}", parts.status))?;
-        }
-        Err(format!("has more than {MAX_REDIRECTS} redirects"))
+            Err(format!("has more than {MAX_REDIRECTS} redirects"))
+        })
     }
 }
 
@@ -213,25 +217,27 @@ impl EndpointClient {
     }
 
     /// Returns once the response's head has arrived. The caller keeps the permit while it reads the body.
-    pub async fn send(
+    pub fn send(
         &self,
         request: Request<Bytes>,
-    ) -> Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure> {
-        let EndpointState { pool, headers, permits, has_own_timeout, .. } = &*self.0;
-        let permit = permits.acquire().await.expect("invariant: the semaphore is never closed");
-        let mut time_limit = self.0.timeout;
-        if !has_own_timeout && request.extensions().get::<SplittableRequest>().is_none() {
-            time_limit += transfer_allowance(request.body().len());
-        }
-        let mut request = request.map(Full::new);
-        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT_VALUE));
-        request.headers_mut().extend(headers.clone());
-        match timeout(time_limit, pool.request(request)).await {
-            Ok(Ok(response)) => Ok((response, permit)),
-            Ok(Err(error)) if error.is_connect() => Err(self.connection_failure(&error)),
-            Ok(Err(error)) => Err(self.connection_failure(&error).with_suspicion(Suspicion::Strong)),
-            Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
-        }
+    ) -> BoxFuture<'_, Result<(Response<Incoming>, SemaphorePermit<'_>), PushFailure>> {
+        Box::pin(async move {
+            let EndpointState { pool, headers, permits, has_own_timeout, .. } = &*self.0;
+            let permit = permits.acquire().await.expect("invariant: the semaphore is never closed");
+            let mut time_limit = self.0.timeout;
+            if !has_own_timeout && request.extensions().get::<SplittableRequest>().is_none() {
+                time_limit += transfer_allowance(request.body().len());
+            }
+            let mut request = request.map(Full::new);
+            request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT_VALUE));
+            request.headers_mut().extend(headers.clone());
+            match timeout(time_limit, pool.request(request)).await {
+                Ok(Ok(response)) => Ok((response, permit)),
+                Ok(Err(error)) if error.is_connect() => Err(self.connection_failure(&error)),
+                Ok(Err(error)) => Err(self.connection_failure(&error).with_suspicion(Suspicion::Strong)),
+                Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
+            }
+        })
     }
 
     fn connection_failure(&self, error: &(dyn Error + 'static)) -> PushFailure {

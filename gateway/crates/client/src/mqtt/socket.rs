@@ -2,6 +2,7 @@
 
 use std::io;
 
+use futures_util::future::BoxFuture;
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use tidegate_base::net::outgoing_connections::OutgoingStream;
 use tidegate_base::net::websocket_stream::WebSocketByteStream;
@@ -19,22 +20,25 @@ use crate::endpoint::PushEndpoint;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 4 << 10;
 
-pub(super) async fn open(
-    connector: &PushConnector,
-    login: &BrokerLogin,
+pub(super) fn open<'a>(
+    connector: &'a PushConnector,
+    login: &'a BrokerLogin,
     max_payload_bytes: usize,
-) -> io::Result<Box<dyn OutgoingStream>> {
-    let stream = connector.connect(&login.endpoint).await?;
-    let Some(path) = &login.options.websocket_path else { return Ok(stream) };
-    let mut request = websocket_url(&login.endpoint, path).into_client_request().map_err(handshake_error)?;
-    request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));
-    let max_bytes = MAX_BATCH_BYTES + max_payload_bytes + MAX_OVERHEAD_BYTES;
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(max_bytes))
-        .max_frame_size(Some(max_bytes))
-        .read_buffer_size(READ_BUFFER_BYTES);
-    let (socket, _) = client_async_with_config(request, stream, Some(config)).await.map_err(handshake_error)?;
-    Ok(Box::new(WebSocketByteStream::new(socket)))
+) -> BoxFuture<'a, io::Result<Box<dyn OutgoingStream>>> {
+    Box::pin(async move {
+        let stream = connector.connect(&login.endpoint).await?;
+        let Some(path) = &login.options.websocket_path else { return Ok(stream) };
+        let mut request = websocket_url(&login.endpoint, path).into_client_request().map_err(handshake_error)?;
+        request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));
+        let max_bytes = MAX_BATCH_BYTES + max_payload_bytes + MAX_OVERHEAD_BYTES;
+        let config = WebSocketConfig::default()
+            .max_message_size(Some(max_bytes))
+            .max_frame_size(Some(max_bytes))
+            .read_buffer_size(READ_BUFFER_BYTES);
+        let (socket, _) = client_async_with_config(request, stream, Some(config)).await.map_err(handshake_error)?;
+        let stream: Box<dyn OutgoingStream> = Box::new(WebSocketByteStream::new(socket));
+        Ok(stream)
+    })
 }
 
 /// Leaves out a default port, because some servers compare the `Host` header with their bare name.

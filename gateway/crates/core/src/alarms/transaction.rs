@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_json::json;
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::message::{Action, Tenant};
@@ -186,8 +187,8 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Commits all changes.
-    pub async fn submit(self) -> Result<(), ApiError> {
-        self.submit_after_updates(&BTreeMap::new()).await
+    pub fn submit(self) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move { self.submit_after_updates(&BTreeMap::new()).await })
     }
 
     /// Commits all changes. `updated` has the devices that the caller has changed in the request.

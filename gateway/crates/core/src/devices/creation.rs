@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::message::{Action, Tenant};
 use tidegate_base::process::fault_points;
 use tidegate_engine::writer::Change;
@@ -25,7 +26,7 @@ pub async fn create_object(
     caller: &Caller,
     mode: ProcessingOptions,
     new: NewManagedObject,
-    extra_statements: impl FnOnce(u64) -> Vec<Statement>,
+    extra_statements: impl FnOnce(u64) -> Vec<Statement> + Send,
 ) -> Result<(ManagedObject, SubmitOutcome), ApiError> {
     let (mut objects, outcome) =
         create_objects(app, caller, mode, vec![new], extra_statements).await.map_err(ApiError::without_index)?;
@@ -38,7 +39,7 @@ pub async fn create_objects(
     caller: &Caller,
     mode: ProcessingOptions,
     new: Vec<NewManagedObject>,
-    extra_statements: impl FnOnce(u64) -> Vec<Statement>,
+    extra_statements: impl FnOnce(u64) -> Vec<Statement> + Send,
 ) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
     let (tenant, user, count) = (&caller.principal.tenant, &*caller.principal.user, new.len());
     check_object_limit(app, tenant, count)?;
@@ -63,47 +64,59 @@ pub async fn create_objects(
 
 /// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra_statements`
 /// gets the first id and adds statements to the commit.
-pub async fn store_new_objects(
-    app: &App,
-    caller: &Caller,
+pub fn store_new_objects<'a>(
+    app: &'a App,
+    caller: &'a Caller,
     mode: ProcessingOptions,
     new: Vec<NewManagedObject>,
-    extra_statements: impl FnOnce(u64) -> Vec<Statement>,
-) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
-    let tenant = &caller.principal.tenant;
-    check_object_limit(app, tenant, new.len())?;
-    let is_owned_by_caller =
-        |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
-    // Users need no role to bind external ids to objects that they own.
-    if !new.iter().all(|new| new.external_ids.is_empty() || is_owned_by_caller(new)) {
-        caller.require(Role::IdentityAdmin)?;
-    }
-    let _external_id_locks = reserve_external_ids(app, tenant, &new).await?;
-    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
-    let now_ms = app.clock.now_ms();
-    let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
-    let mut bound_ids = Vec::new();
-    for (id, mut new) in (first_id..).zip(new) {
-        let external_ids = std::mem::take(&mut new.external_ids);
-        let mut object = new.into_stored(id, now_ms);
-        object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
-        statements.push(insert_statement(tenant, &object));
-        statements.extend(external_ids.iter().map(|external_id| external_id.bind_statement(tenant, id)));
-        bound_ids.extend(external_ids.into_iter().map(|external_id| (external_id, id)));
-        messages.push(build_message(tenant, &object, Action::Create, render(&object, caller)));
-        objects.push(object);
-    }
-    statements.extend(extra_statements(first_id));
-    fault_points::point("creating-objects");
-    let outcome = submit(app, tenant, mode, messages, Change::writing_rows(statements)).await?;
-    fault_points::point("created-objects");
-    if outcome.stored {
-        objects.iter().for_each(|object| update_index(app, tenant, object));
-        for (external_id, id) in bound_ids {
-            app.inventory.bind_external_id(tenant, &external_id.kind, &external_id.value, id);
+    extra_statements: impl FnOnce(u64) -> Vec<Statement> + Send + 'a,
+) -> BoxFuture<'a, Result<(Vec<ManagedObject>, SubmitOutcome), ApiError>> {
+    insert_objects(app, caller, mode, new, Box::new(extra_statements))
+}
+
+fn insert_objects<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    mode: ProcessingOptions,
+    new: Vec<NewManagedObject>,
+    extra_statements: Box<dyn FnOnce(u64) -> Vec<Statement> + Send + 'a>,
+) -> BoxFuture<'a, Result<(Vec<ManagedObject>, SubmitOutcome), ApiError>> {
+    Box::pin(async move {
+        let tenant = &caller.principal.tenant;
+        check_object_limit(app, tenant, new.len())?;
+        let is_owned_by_caller =
+            |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
+        // Users need no role to bind external ids to objects that they own.
+        if !new.iter().all(|new| new.external_ids.is_empty() || is_owned_by_caller(new)) {
+            caller.require(Role::IdentityAdmin)?;
         }
-    }
-    Ok((objects, outcome))
+        let _external_id_locks = reserve_external_ids(app, tenant, &new).await?;
+        let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
+        let now_ms = app.clock.now_ms();
+        let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
+        let mut bound_ids = Vec::new();
+        for (id, mut new) in (first_id..).zip(new) {
+            let external_ids = std::mem::take(&mut new.external_ids);
+            let mut object = new.into_stored(id, now_ms);
+            object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
+            statements.push(insert_statement(tenant, &object));
+            statements.extend(external_ids.iter().map(|external_id| external_id.bind_statement(tenant, id)));
+            bound_ids.extend(external_ids.into_iter().map(|external_id| (external_id, id)));
+            messages.push(build_message(tenant, &object, Action::Create, render(&object, caller)));
+            objects.push(object);
+        }
+        statements.extend(extra_statements(first_id));
+        fault_points::point("creating-objects");
+        let outcome = submit(app, tenant, mode, messages, Change::writing_rows(statements)).await?;
+        fault_points::point("created-objects");
+        if outcome.stored {
+            objects.iter().for_each(|object| update_index(app, tenant, object));
+            for (external_id, id) in bound_ids {
+                app.inventory.bind_external_id(tenant, &external_id.kind, &external_id.value, id);
+            }
+        }
+        Ok((objects, outcome))
+    })
 }
 
 /// Runs the checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.

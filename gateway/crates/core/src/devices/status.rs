@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_server::access::Role;
@@ -41,41 +42,48 @@ pub struct DeviceStatus {
 }
 
 /// Returns the status of each device, from the data that the caller may read.
-pub async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) -> Result<Vec<DeviceStatus>, ApiError> {
-    let principal = &caller.principal;
-    let may_read =
-        |entry: &DeviceEntry, role: Role| principal.allows(role) || entry.owner.as_deref() == Some(&*principal.user);
-    let readable: Vec<u64> =
-        entries.iter().filter(|entry| may_read(entry, Role::MeasurementRead)).map(|entry| entry.id).collect();
-    let ids: Vec<u64> = entries.iter().map(|entry| entry.id).collect();
-    // In this order, a device that has just come online also has the values of that message.
-    let all_online = reported_online(app, &ids).await?;
-    let mut all_values = current_values(app, &readable).await?.into_iter();
-    let mut all_descriptions = descriptions::load(&app.store, &ids).await?;
-    let mut devices = Vec::with_capacity(entries.len());
-    for entry in entries {
-        let id = entry.id;
-        let values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
-        // The monitor uses the gateway's clock, so it is more reliable than the times in the data.
-        let mut last_seen_ms = app.availability.state(id, &app.clock).map(|state| state.last_message_ms);
-        if last_seen_ms.is_none() {
-            let sent = values.iter().flat_map(|found| &found.values).filter(|value| is_sign_of_life(value));
-            last_seen_ms = sent.map(|value| value.time_ms).max();
-            if may_read(&entry, Role::EventRead) {
-                last_seen_ms = last_seen_ms.max(newest_event_time(app, id).await?);
+pub fn load<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    entries: Vec<DeviceEntry>,
+) -> BoxFuture<'a, Result<Vec<DeviceStatus>, ApiError>> {
+    Box::pin(async move {
+        let principal = &caller.principal;
+        let may_read = |entry: &DeviceEntry, role: Role| {
+            principal.allows(role) || entry.owner.as_deref() == Some(&*principal.user)
+        };
+        let readable: Vec<u64> =
+            entries.iter().filter(|entry| may_read(entry, Role::MeasurementRead)).map(|entry| entry.id).collect();
+        let ids: Vec<u64> = entries.iter().map(|entry| entry.id).collect();
+        // In this order, a device that has just come online also has the values of that message.
+        let all_online = reported_online(app, &ids).await?;
+        let mut all_values = current_values(app, &readable).await?.into_iter();
+        let mut all_descriptions = descriptions::load(&app.store, &ids).await?;
+        let mut devices = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let id = entry.id;
+            let values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
+            // The monitor uses the gateway's clock, so it is more reliable than the times in the data.
+            let mut last_seen_ms = app.availability.state(id, &app.clock).map(|state| state.last_message_ms);
+            if last_seen_ms.is_none() {
+                let sent = values.iter().flat_map(|found| &found.values).filter(|value| is_sign_of_life(value));
+                last_seen_ms = sent.map(|value| value.time_ms).max();
+                if may_read(&entry, Role::EventRead) {
+                    last_seen_ms = last_seen_ms.max(newest_event_time(app, id).await?);
+                }
             }
+            devices.push(DeviceStatus {
+                id,
+                address: address_of(app, &principal.tenant, id).await?,
+                name: entry.name,
+                description: all_descriptions.remove(&id).unwrap_or_default(),
+                online: is_online(app, id, all_online.get(&id).copied()),
+                last_seen_ms,
+                values,
+            });
         }
-        devices.push(DeviceStatus {
-            id,
-            address: address_of(app, &principal.tenant, id).await?,
-            name: entry.name,
-            description: all_descriptions.remove(&id).unwrap_or_default(),
-            online: is_online(app, id, all_online.get(&id).copied()),
-            last_seen_ms,
-            values,
-        });
-    }
-    Ok(devices)
+        Ok(devices)
+    })
 }
 
 /// Returns the managed objects of a tenant that are known to be offline.
@@ -121,19 +129,21 @@ fn is_sign_of_life(value: &CurrentValue) -> bool {
 }
 
 /// Returns the values of all types of distinct devices, in the same order. The caller must check access to them.
-pub async fn current_values(app: &App, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
-    let mut all_values = app.current_values.read(app, devices).await?;
-    let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
-    let mut all_retained = retained_values::load(&app.store, devices).await?;
-    let on_off = value_names::announced_on_off(&app.store, devices).await?;
-    for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
-        add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
-        restore_on_off(*device, &on_off, values);
-        let mut retained = all_retained.remove(device).unwrap_or_default();
-        retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
-        values.append(&mut retained);
-    }
-    Ok(all_values)
+pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<DeviceValues>, ApiError>> {
+    Box::pin(async move {
+        let mut all_values = app.current_values.read(app, devices).await?;
+        let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
+        let mut all_retained = retained_values::load(&app.store, devices).await?;
+        let on_off = value_names::announced_on_off(&app.store, devices).await?;
+        for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
+            add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+            restore_on_off(*device, &on_off, values);
+            let mut retained = all_retained.remove(device).unwrap_or_default();
+            retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
+            values.append(&mut retained);
+        }
+        Ok(all_values)
+    })
 }
 
 /// Of a number and a discrete value with the same name, the newer one is current.

@@ -1,5 +1,6 @@
 //! Updates a managed object, and notifies its subscriptions.
 
+use futures_util::future::BoxFuture;
 use tidegate_base::message::Action;
 use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
@@ -20,27 +21,29 @@ pub enum UpdateOutcome {
 }
 
 /// Merges a JSON patch into an object, according to `mode`. The caller must check access to the object.
-pub async fn update_object(
-    app: &App,
-    caller: &Caller,
+pub fn update_object<'a>(
+    app: &'a App,
+    caller: &'a Caller,
     mode: ProcessingOptions,
     id: u64,
-    patch: &[u8],
-) -> Result<UpdateOutcome, ApiError> {
-    let tenant = &caller.principal.tenant;
-    let max_bytes = app.config.limits.body_bytes;
-    let _lock = app.object_locks.lock(id).await;
-    let before = load(app, tenant, Some(id)).await?;
-    let Some(mut after) = before.merge(patch, app.clock.now_ms(), &json_limits(&app.config), max_bytes)? else {
-        app.availability.record_activity([id], &app.clock);
-        return Ok(UpdateOutcome::Heartbeat(before));
-    };
-    after.body = app.availability.prepare_for_store(id, &after.body, &app.clock);
-    let messages = vec![build_message(tenant, &after, Action::Update, render(&after, caller))];
-    let outcome = submit(app, tenant, mode, messages, Change::writing_rows(vec![update_statement(&after)])).await?;
-    if outcome.stored {
-        update_index(app, tenant, &after);
-    }
-    outcome.published?;
-    Ok(UpdateOutcome::Changed(after))
+    patch: &'a [u8],
+) -> BoxFuture<'a, Result<UpdateOutcome, ApiError>> {
+    Box::pin(async move {
+        let tenant = &caller.principal.tenant;
+        let max_bytes = app.config.limits.body_bytes;
+        let _lock = app.object_locks.lock(id).await;
+        let before = load(app, tenant, Some(id)).await?;
+        let Some(mut after) = before.merge(patch, app.clock.now_ms(), &json_limits(&app.config), max_bytes)? else {
+            app.availability.record_activity([id], &app.clock);
+            return Ok(UpdateOutcome::Heartbeat(before));
+        };
+        after.body = app.availability.prepare_for_store(id, &after.body, &app.clock);
+        let messages = vec![build_message(tenant, &after, Action::Update, render(&after, caller))];
+        let outcome = submit(app, tenant, mode, messages, Change::writing_rows(vec![update_statement(&after)])).await?;
+        if outcome.stored {
+            update_index(app, tenant, &after);
+        }
+        outcome.published?;
+        Ok(UpdateOutcome::Changed(after))
+    })
 }

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
 use sqlx::Row as _;
 use tidegate_base::message::Tenant;
@@ -46,15 +46,17 @@ pub async fn activate_stored(
 
 /// Loads the plugins of these subscriptions, which is slow if they have to be compiled, and then processes the messages
 /// that were held in the meantime. A plugin that is no longer available faults on every message.
-pub async fn load_plugins(app: Arc<App>, pending: Vec<(Tenant, u64)>) {
-    let mut tenants: HashMap<Tenant, Vec<u64>> = HashMap::new();
-    for (tenant, id) in pending {
-        tenants.entry(tenant).or_default().push(id);
-    }
-    let loads = tenants.into_iter().map(|(tenant, ids)| load_tenant_plugins(&app, tenant, ids));
-    if app.stopping.run_until_cancelled(join_all(loads)).await.is_some() {
-        app.plugins.warn_if_over_stateful_limit();
-    }
+pub fn load_plugins(app: Arc<App>, pending: Vec<(Tenant, u64)>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut tenants: HashMap<Tenant, Vec<u64>> = HashMap::new();
+        for (tenant, id) in pending {
+            tenants.entry(tenant).or_default().push(id);
+        }
+        let loads = tenants.into_iter().map(|(tenant, ids)| load_tenant_plugins(&app, tenant, ids));
+        if app.stopping.run_until_cancelled(join_all(loads)).await.is_some() {
+            app.plugins.warn_if_over_stateful_limit();
+        }
+    })
 }
 
 async fn load_tenant_plugins(app: &App, tenant: Tenant, subscriptions: Vec<u64>) {

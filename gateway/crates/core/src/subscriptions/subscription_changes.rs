@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
@@ -79,60 +80,64 @@ impl From<RouteChangeError> for SubscriptionError {
 
 /// Stores and activates a new subscription. Returns it with the versions of its plugins filled in, and with a new id
 /// unless it had one.
-pub async fn create(
-    app: &App,
-    tenant: &Tenant,
+pub fn create<'a>(
+    app: &'a App,
+    tenant: &'a Tenant,
     mut subscription: Subscription,
     extension: SubscriptionExtension,
-) -> Result<(Subscription, SubscriptionExtension), SubscriptionError> {
-    check_can_create(app, tenant, &subscription)?;
-    if subscription.id == 0 {
-        subscription.id = app.ids.allocate(1, &app.writer).await?;
-    }
-    let loader = strict_loader(app, tenant);
-    let route = build_route(loader, &subscription, extension).await?;
-    let _subscription_guard = app.subscription_lock.lock().await;
-    check_can_create(app, tenant, &subscription)?;
-    loader.ensure_not_deleted(route.extension.plugins()).await?;
-    let statement = Statement {
-        sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
-        values: vec![
-            Value::Int(subscription.id.cast_signed()),
-            Value::Text(tenant.to_string()),
-            subscription.source.map_or(Value::Null, |source| Value::Int(source.cast_signed())),
-            Value::Text(subscription.to_row(&route.extension)),
-        ],
-    };
-    app.writer.commit_rows(vec![statement]).await?;
-    let created = (subscription.clone(), route.extension.clone());
-    app.activate_subscription(subscription, route);
-    Ok(created)
+) -> BoxFuture<'a, Result<(Subscription, SubscriptionExtension), SubscriptionError>> {
+    Box::pin(async move {
+        check_can_create(app, tenant, &subscription)?;
+        if subscription.id == 0 {
+            subscription.id = app.ids.allocate(1, &app.writer).await?;
+        }
+        let loader = strict_loader(app, tenant);
+        let route = build_route(loader, &subscription, extension).await?;
+        let _subscription_guard = app.subscription_lock.lock().await;
+        check_can_create(app, tenant, &subscription)?;
+        loader.ensure_not_deleted(route.extension.plugins()).await?;
+        let statement = Statement {
+            sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
+            values: vec![
+                Value::Int(subscription.id.cast_signed()),
+                Value::Text(tenant.to_string()),
+                subscription.source.map_or(Value::Null, |source| Value::Int(source.cast_signed())),
+                Value::Text(subscription.to_row(&route.extension)),
+            ],
+        };
+        app.writer.commit_rows(vec![statement]).await?;
+        let created = (subscription.clone(), route.extension.clone());
+        app.activate_subscription(subscription, route);
+        Ok(created)
+    })
 }
 
 /// Replaces the filter, fragments and extension of the subscription that has the id of `subscription`, between two
 /// messages. Its held messages are then evaluated again. Returns the extension with the versions filled in.
-pub async fn update(
-    app: &App,
-    tenant: &Tenant,
+pub fn update<'a>(
+    app: &'a App,
+    tenant: &'a Tenant,
     subscription: Subscription,
     extension: SubscriptionExtension,
     orphaned_state: OrphanedState,
-) -> Result<SubscriptionExtension, SubscriptionError> {
-    check_can_update(app, tenant, &subscription)?;
-    let loader = strict_loader(app, tenant);
-    let route = build_route(loader, &subscription, extension).await?;
-    let _subscription_guard = app.subscription_lock.lock().await;
-    loader.ensure_not_deleted(route.extension.plugins()).await?;
-    let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
-    let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
-    let (id, extension) = (route.id, route.extension.clone());
-    let statement = update_statement(tenant, &subscription, &extension);
-    let (index, owner) = (app.subscription_index.clone(), tenant.clone());
-    let update_selector = Box::new(move || index.replace(&owner, subscription));
-    app.pipeline.change_route(RouteChange { route, statement, orphaned_state, update_selector }).await?;
-    let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
-    tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
-    Ok(extension)
+) -> BoxFuture<'a, Result<SubscriptionExtension, SubscriptionError>> {
+    Box::pin(async move {
+        check_can_update(app, tenant, &subscription)?;
+        let loader = strict_loader(app, tenant);
+        let route = build_route(loader, &subscription, extension).await?;
+        let _subscription_guard = app.subscription_lock.lock().await;
+        loader.ensure_not_deleted(route.extension.plugins()).await?;
+        let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
+        let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
+        let (id, extension) = (route.id, route.extension.clone());
+        let statement = update_statement(tenant, &subscription, &extension);
+        let (index, owner) = (app.subscription_index.clone(), tenant.clone());
+        let update_selector = Box::new(move || index.replace(&owner, subscription));
+        app.pipeline.change_route(RouteChange { route, statement, orphaned_state, update_selector }).await?;
+        let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
+        tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
+        Ok(extension)
+    })
 }
 
 /// Deletes the tenant's subscriptions that `select` accepts, and returns their number. Their topics and consumers

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::routing_table::SubscriptionRoute;
@@ -17,42 +18,46 @@ use tidegate_plugin::{BuiltInPlugin, PluginInstance, World};
 use super::subscription::Subscription;
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
-pub async fn build_route(
-    loader: SubscriptionPluginLoader<'_>,
-    subscription: &Subscription,
+pub fn build_route<'a>(
+    loader: SubscriptionPluginLoader<'a>,
+    subscription: &'a Subscription,
     mut extension: SubscriptionExtension,
-) -> Result<SubscriptionRoute, PluginLoadError> {
-    let mut filters = Vec::new();
-    if let Some(text) = &subscription.type_filter {
-        let plugin = loader.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
-        // The plugin itself names the field in its errors.
-        filters.push(loader.configure(plugin, text, subscription.id, "").await?);
-    }
-    let implicit_filters = filters.len();
-    filters.extend(loader.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
-    let transforms = load_transforms(loader, subscription, &mut extension).await?;
-    if subscription.non_persistent {
-        reject_processors(&transforms, "which needs a persistent topic; remove 'nonPersistent'")?;
-    }
-    let topic = Arc::new(TopicKey {
-        tenant: loader.tenant.clone(),
-        name: subscription.subscription.as_str().into(),
-        non_persistent: subscription.non_persistent,
-    });
-    let canary = extension.canary.take();
-    let route = SubscriptionRoute {
-        id: subscription.id,
-        topic,
-        extension,
-        filters,
-        implicit_filters,
-        transforms,
-        metadata: None,
-        canary: None,
-    };
-    let Some(mut canary) = canary else { return Ok(route) };
-    let instance = loader.load_canary(subscription.id, &mut canary).await?;
-    Ok(route.with_canary(canary, instance))
+) -> BoxFuture<'a, Result<SubscriptionRoute, PluginLoadError>> {
+    Box::pin(async move {
+        let mut filters = Vec::new();
+        if let Some(text) = &subscription.type_filter {
+            let plugin = loader.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
+            // The plugin itself names the field in its errors.
+            filters.push(loader.configure(plugin, text, subscription.id, "").await?);
+        }
+        let implicit_filters = filters.len();
+        filters.extend(
+            loader.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?,
+        );
+        let transforms = load_transforms(loader, subscription, &mut extension).await?;
+        if subscription.non_persistent {
+            reject_processors(&transforms, "which needs a persistent topic; remove 'nonPersistent'")?;
+        }
+        let topic = Arc::new(TopicKey {
+            tenant: loader.tenant.clone(),
+            name: subscription.subscription.as_str().into(),
+            non_persistent: subscription.non_persistent,
+        });
+        let canary = extension.canary.take();
+        let route = SubscriptionRoute {
+            id: subscription.id,
+            topic,
+            extension,
+            filters,
+            implicit_filters,
+            transforms,
+            metadata: None,
+            canary: None,
+        };
+        let Some(mut canary) = canary else { return Ok(route) };
+        let instance = loader.load_canary(subscription.id, &mut canary).await?;
+        Ok(route.with_canary(canary, instance))
+    })
 }
 
 /// `fragments-to-copy` runs last, unless the subscription lists it at another position.

@@ -51,6 +51,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use health::WriterHealth;
 pub use health::WriterHealthError;
 use tidegate_base::clock::Clock;
@@ -208,10 +209,12 @@ impl Writer {
     }
 
     /// Commits one change.
-    pub async fn commit(&self, change: Change) -> Result<(), WriteError> {
-        let (reply, result) = oneshot::channel();
-        self.submit(vec![(change, reply)], None).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+    pub fn commit(&self, change: Change) -> BoxFuture<'_, Result<(), WriteError>> {
+        Box::pin(async move {
+            let (reply, result) = oneshot::channel();
+            self.submit(vec![(change, reply)], None).await;
+            result.await.unwrap_or(Err(WriteError::Stopping))
+        })
     }
 
     /// Commits statements that add or change rows. A full store refuses them.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_broker::{Outbound, Transmission, check_ordinary_topic};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
@@ -87,44 +88,56 @@ impl Inputs {
     }
 
     /// If several inputs offer a value, the oldest one sends its commands. Those with discovery come last.
-    async fn find_routes(&self, tenant: &Tenant, id: u64, name: Option<&str>) -> Result<Vec<CommandRoute>, StoreError> {
-        let mut routes = Vec::new();
-        let mut stored_names = None;
-        for input_name in self.served.inputs_of(id) {
-            let Some(input) = self.get(tenant, &input_name) else { continue };
-            input.wait_until_loaded().await?;
-            let device = self.served.get(input.queue.id, id);
-            let Some(device) = device.filter(|device| is_still_named(&self.context.app, &input.queue, id, device))
-            else {
-                continue;
-            };
-            let active = input.active();
-            for settable in device.values.as_deref().unwrap_or(active.decoder.default_settables()) {
-                if name.is_some_and(|name| name != settable.name) {
+    fn find_routes<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        id: u64,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<CommandRoute>, StoreError>> {
+        Box::pin(async move {
+            let mut routes = Vec::new();
+            let mut stored_names = None;
+            for input_name in self.served.inputs_of(id) {
+                let Some(input) = self.get(tenant, &input_name) else { continue };
+                input.wait_until_loaded().await?;
+                let device = self.served.get(input.queue.id, id);
+                let Some(device) = device.filter(|device| is_still_named(&self.context.app, &input.queue, id, device))
+                else {
                     continue;
-                }
-                if let Some(required) = settable.requires.as_ref().filter(|name| !device.has_values.contains(name)) {
-                    if stored_names.is_none() {
-                        stored_names = Some(value_names::of_device(&self.context.app.store, id).await?);
-                    }
-                    if !stored_names.iter().flatten().any(|(stored, _)| stored == required) {
+                };
+                let active = input.active();
+                for settable in device.values.as_deref().unwrap_or(active.decoder.default_settables()) {
+                    if name.is_some_and(|name| name != settable.name) {
                         continue;
                     }
-                    self.served.record_value(input.queue.id, id, required);
+                    if let Some(required) = settable.requires.as_ref().filter(|name| !device.has_values.contains(name))
+                    {
+                        if stored_names.is_none() {
+                            stored_names = Some(value_names::of_device(&self.context.app.store, id).await?);
+                        }
+                        if !stored_names.iter().flatten().any(|(stored, _)| stored == required) {
+                            continue;
+                        }
+                        self.served.record_value(input.queue.id, id, required);
+                    }
+                    routes.push(CommandRoute {
+                        settable: settable.clone(),
+                        input: input.clone(),
+                        device: device.clone(),
+                    });
                 }
-                routes.push(CommandRoute { settable: settable.clone(), input: input.clone(), device: device.clone() });
             }
-        }
-        for input in self.list(Some(tenant)) {
-            let announced = announced_routes(&input, id, name);
-            if !announced.is_empty() {
-                input.wait_until_loaded().await?;
+            for input in self.list(Some(tenant)) {
+                let announced = announced_routes(&input, id, name);
+                if !announced.is_empty() {
+                    input.wait_until_loaded().await?;
+                }
+                routes.extend(announced);
             }
-            routes.extend(announced);
-        }
-        routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
-        routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
-        Ok(routes)
+            routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
+            routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
+            Ok(routes)
+        })
     }
 
     /// Returns a result for each command, in order. The commands must belong to one input.

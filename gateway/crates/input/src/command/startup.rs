@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
@@ -25,23 +26,29 @@ const FROM_COPY: &str = "the database was restored or recovered, and the command
 
 impl Commands {
     /// Loads the stored commands. Nothing is sent before [`Commands::run`].
-    pub async fn load(app: &Arc<App>, inputs: Arc<Inputs>, base_url: &str) -> Result<Arc<Self>, StoreError> {
-        let commands = Arc::new(Self {
-            app: app.clone(),
-            inputs,
-            base_url: base_url.to_owned(),
-            limits: CommandLimits::new(app.config.commands.max_pending, app.config.commands.per_second),
-            outbox: Arc::default(),
-            results_stored: watch::Sender::new(()),
-            rule_results: Mutex::default(),
-        });
-        let stored = load_commands(app).await?;
-        if !stored.is_empty() {
-            commands.restore(stored, load_outcomes(app).await?, first_id_after_copy(app).await?);
-        }
-        let executor: Arc<dyn CommandExecutor> = commands.clone();
-        app.commands.get_or_init(|| Arc::downgrade(&executor));
-        Ok(commands)
+    pub fn load<'a>(
+        app: &'a Arc<App>,
+        inputs: Arc<Inputs>,
+        base_url: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Arc<Self>, StoreError>> {
+        Box::pin(async move {
+            let commands = Arc::new(Self {
+                app: app.clone(),
+                inputs,
+                base_url: base_url.to_owned(),
+                limits: CommandLimits::new(app.config.commands.max_pending, app.config.commands.per_second),
+                outbox: Arc::default(),
+                results_stored: watch::Sender::new(()),
+                rule_results: Mutex::default(),
+            });
+            let stored = load_commands(app).await?;
+            if !stored.is_empty() {
+                commands.restore(stored, load_outcomes(app).await?, first_id_after_copy(app).await?);
+            }
+            let executor: Arc<dyn CommandExecutor> = commands.clone();
+            app.commands.get_or_init(|| Arc::downgrade(&executor));
+            Ok(commands)
+        })
     }
 
     fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>, first_id_after_copy: u64) {

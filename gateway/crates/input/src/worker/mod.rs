@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_state::StateTable;
 use tidegate_engine::writer::WriteError;
@@ -256,34 +257,37 @@ impl InputWorker {
     }
 
     /// Decodes the next batch of a pass over the held messages. Returns `false` at the end of the pass.
-    pub(super) async fn continue_pass(
-        &mut self,
-        active: &ActiveInput,
-        pass: &mut ReleasePass,
-    ) -> Result<bool, ApiError> {
-        self.flush().await;
-        let scope = pass.scope;
-        let max_messages = pass.batch_messages.min(self.batch_messages);
-        let claim =
-            self.queue.claim_held(pass.kind, pass.after, max_messages, move |seq, entry| scope.includes(seq, entry));
-        let (mut batch, Some(scanned_to)) = claim.await? else { return Ok(false) };
-        let claimed = batch.messages.len();
-        if claimed == 0 {
-            pass.after = scanned_to;
-            return Ok(true);
-        }
-        let dispositions = self.process(active, &mut batch, Some(&mut pass.update_times)).await?;
-        for disposition in &dispositions {
-            match disposition {
-                Disposition::Decoded => pass.outcome.decoded += 1,
-                Disposition::Dropped(_) => pass.outcome.dropped += 1,
-                Disposition::Held(_) | Disposition::Blocked => {}
+    pub(super) fn continue_pass<'a>(
+        &'a mut self,
+        active: &'a ActiveInput,
+        pass: &'a mut ReleasePass,
+    ) -> BoxFuture<'a, Result<bool, ApiError>> {
+        Box::pin(async move {
+            self.flush().await;
+            let scope = pass.scope;
+            let max_messages = pass.batch_messages.min(self.batch_messages);
+            let claim = self
+                .queue
+                .claim_held(pass.kind, pass.after, max_messages, move |seq, entry| scope.includes(seq, entry));
+            let (mut batch, Some(scanned_to)) = claim.await? else { return Ok(false) };
+            let claimed = batch.messages.len();
+            if claimed == 0 {
+                pass.after = scanned_to;
+                return Ok(true);
             }
-        }
-        pass.after =
-            if dispositions.len() == claimed { scanned_to } else { batch.messages[dispositions.len() - 1].seq };
-        pass.batch_messages = pass.batch_messages.saturating_mul(2);
-        Ok(true)
+            let dispositions = self.process(active, &mut batch, Some(&mut pass.update_times)).await?;
+            for disposition in &dispositions {
+                match disposition {
+                    Disposition::Decoded => pass.outcome.decoded += 1,
+                    Disposition::Dropped(_) => pass.outcome.dropped += 1,
+                    Disposition::Held(_) | Disposition::Blocked => {}
+                }
+            }
+            pass.after =
+                if dispositions.len() == claimed { scanned_to } else { batch.messages[dispositions.len() - 1].seq };
+            pass.batch_messages = pass.batch_messages.saturating_mul(2);
+            Ok(true)
+        })
     }
 
     /// Deletes all held messages, and returns their number.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::SourceId;
 
@@ -46,28 +47,30 @@ pub struct EncodedCommand {
 
 impl Plugins {
     /// Returns a message for each command, in order. The instance must be a decoder.
-    pub async fn encode(
-        &self,
-        instance: &PluginInstance,
+    pub fn encode<'a>(
+        &'a self,
+        instance: &'a PluginInstance,
         requests: Vec<EncodeRequest>,
-    ) -> Vec<Result<EncodedCommand, PluginFault>> {
-        let source = SourceId::from(COMMAND_SOURCE);
-        let to_input = |input| Arc::new(SourcedInput { source: source.clone(), input });
-        let inputs: Vec<_> = requests.into_iter().map(to_input).collect();
-        let mut results = Vec::with_capacity(inputs.len());
-        // The pool ends a decoder's batch when it takes long. Continue only while the encoder works.
-        while results.len() < inputs.len() {
-            let rest = inputs[results.len()..].to_vec();
-            let part = self.0.pool.run_one::<EncoderCall>(instance, rest).await.per_message;
-            let has_succeeded = part.iter().any(Result::is_ok);
-            results.extend(part.into_iter().take_while(|result| *result != Err(PluginFault::Stopped)));
-            if !has_succeeded {
-                break;
+    ) -> BoxFuture<'a, Vec<Result<EncodedCommand, PluginFault>>> {
+        Box::pin(async move {
+            let source = SourceId::from(COMMAND_SOURCE);
+            let to_input = |input| Arc::new(SourcedInput { source: source.clone(), input });
+            let inputs: Vec<_> = requests.into_iter().map(to_input).collect();
+            let mut results = Vec::with_capacity(inputs.len());
+            // The pool ends a decoder's batch when it takes long. Continue only while the encoder works.
+            while results.len() < inputs.len() {
+                let rest = inputs[results.len()..].to_vec();
+                let part = self.0.pool.run_one::<EncoderCall>(instance, rest).await.per_message;
+                let has_succeeded = part.iter().any(Result::is_ok);
+                results.extend(part.into_iter().take_while(|result| *result != Err(PluginFault::Stopped)));
+                if !has_succeeded {
+                    break;
+                }
             }
-        }
-        let fault = if self.0.pool.is_stopped() { PluginFault::Stopped } else { PluginFault::Deadline };
-        results.resize(inputs.len(), Err(fault));
-        results
+            let fault = if self.0.pool.is_stopped() { PluginFault::Stopped } else { PluginFault::Deadline };
+            results.resize(inputs.len(), Err(fault));
+            results
+        })
     }
 }
 

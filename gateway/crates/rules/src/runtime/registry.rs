@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
@@ -197,21 +198,27 @@ impl Rules {
     }
 
     /// Writes and deletes rules in one commit. The caller has checked the principal's rights, and for loops.
-    pub async fn apply(
-        &self,
-        principal: &Principal,
+    pub fn apply<'a>(
+        &'a self,
+        principal: &'a Principal,
         puts: Vec<(String, RuleSpec)>,
         deletes: Vec<String>,
-    ) -> Result<(), ApiError> {
-        if puts.is_empty() && deletes.is_empty() {
-            return Ok(());
-        }
-        self.for_edit(&principal.tenant).await?.edit_rules(puts, deletes).await
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            if puts.is_empty() && deletes.is_empty() {
+                return Ok(());
+            }
+            self.for_edit(&principal.tenant).await?.edit_rules(puts, deletes).await
+        })
     }
 
     /// Validates and stores the time zone and location, which the tenant's rules then use.
-    pub async fn set_site_settings(&self, tenant: &Tenant, settings: SiteSettings) -> Result<(), ApiError> {
-        self.for_edit(tenant).await?.edit_settings(settings).await
+    pub fn set_site_settings<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        settings: SiteSettings,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move { self.for_edit(tenant).await?.edit_settings(settings).await })
     }
 }
 

@@ -19,6 +19,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::LocalBoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::locks::{KeyedPermit, KeyedSemaphore};
 use tidegate_base::message::Tenant;
@@ -137,14 +138,16 @@ impl Trial {
     }
 
     /// Sends how many percent of the period are done to `progress`.
-    pub async fn run(mut self, progress: &watch::Sender<i64>) -> Result<RuleTrialReport, ApiError> {
-        let started = Instant::now();
-        while !self.simulation.is_finished() && started.elapsed() < self.time_limit {
-            progress.send_replace(self.simulation.percent());
-            self.simulation.step().await?;
-            // A step may never wait, and the caller can cancel the trial only while it does.
-            tokio::task::yield_now().await;
-        }
-        Ok(self.simulation.into_report())
+    pub fn run(mut self, progress: &watch::Sender<i64>) -> LocalBoxFuture<'_, Result<RuleTrialReport, ApiError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            while !self.simulation.is_finished() && started.elapsed() < self.time_limit {
+                progress.send_replace(self.simulation.percent());
+                self.simulation.step().await?;
+                // A step may never wait, and the caller can cancel the trial only while it does.
+                tokio::task::yield_now().await;
+            }
+            Ok(self.simulation.into_report())
+        })
     }
 }

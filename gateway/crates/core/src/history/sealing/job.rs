@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use metrics::{Counter, Gauge, counter, gauge};
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
@@ -55,21 +56,23 @@ impl SealingJob {
     }
 
     /// Runs until the future is dropped. A compaction interrupts a background pass, and takes over its work.
-    pub async fn run(mut self, compactions: Compactions) -> Infallible {
-        loop {
-            let progress = tokio::select! {
-                biased;
-                progress = compactions.next() => progress,
-                never = self.run_in_background() => match never {},
-            };
-            self.active.set(1.0);
-            let result = self.compact(&progress).await;
-            self.active.set(0.0);
-            progress.send_replace(result.unwrap_or_else(|error| {
-                self.record_failure(&error);
-                CompactionProgress::Failed { message: error.to_string() }
-            }));
-        }
+    pub fn run(mut self, compactions: Compactions) -> BoxFuture<'static, Infallible> {
+        Box::pin(async move {
+            loop {
+                let progress = tokio::select! {
+                    biased;
+                    progress = compactions.next() => progress,
+                    never = self.run_in_background() => match never {},
+                };
+                self.active.set(1.0);
+                let result = self.compact(&progress).await;
+                self.active.set(0.0);
+                progress.send_replace(result.unwrap_or_else(|error| {
+                    self.record_failure(&error);
+                    CompactionProgress::Failed { message: error.to_string() }
+                }));
+            }
+        })
     }
 
     async fn run_in_background(&mut self) -> Infallible {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use sqlx::Row as _;
 use tidegate_base::clock::Clock;
 use tidegate_store::{StoreError, WriteConnection};
@@ -24,40 +25,44 @@ const SCAN_PAGE_SIZE: i64 = 20_000;
 
 impl Ledger {
     /// Loads the topics, the consumers and the ids of all stored messages.
-    pub async fn load(
+    pub fn load(
         write_connection: &mut WriteConnection,
         readers: sqlx::SqlitePool,
         limits: BacklogLimits,
         clock: Clock,
-    ) -> Result<Self, StoreError> {
-        let BacklogLimits { quota_bytes, ttl_seconds, non_persistent_quota_bytes, .. } = limits;
-        let persistent = TopicPolicy { quota_bytes, ttl_seconds, on_full: OnFull::Reject, gap_messages: false };
-        let mut registry =
-            SettingsRegistry::new(persistent, TopicPolicy { quota_bytes: non_persistent_quota_bytes, ..persistent });
-        registry.load(write_connection).await?;
-        let topics = TopicRegistry::new(registry, clock);
-        let topics_by_row_id = load_topics(write_connection, &topics).await?;
-        let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id).await?;
-        let mut garbage = Vec::new();
-        next_id_floor =
-            next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
-        let stored_watermark: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'message_id'")
-            .fetch_one(write_connection.connection())
-            .await?;
-        let next_id = next_id_floor.max(stored_watermark.cast_unsigned());
-        let bodies = BodyCache::new(readers, limits.cache_bytes, next_id);
-        let stored = BacklogTimeCheckpoint::load(write_connection).await?;
-        let reached_ms = stored.reached_ms.max(topics.times().newest_ms());
-        topics.restore_clock(BacklogTimeCheckpoint { reached_ms, ..stored });
-        Ok(Self {
-            bodies,
-            topics,
-            next_id,
-            next_non_persistent_id: 0,
-            garbage,
-            next_sweep_ms: 0,
-            may_expire: true,
-            shared_quota: SharedQuota::new(limits.yields_to_history),
+    ) -> LocalBoxFuture<'_, Result<Self, StoreError>> {
+        Box::pin(async move {
+            let BacklogLimits { quota_bytes, ttl_seconds, non_persistent_quota_bytes, .. } = limits;
+            let persistent = TopicPolicy { quota_bytes, ttl_seconds, on_full: OnFull::Reject, gap_messages: false };
+            let mut registry = SettingsRegistry::new(
+                persistent,
+                TopicPolicy { quota_bytes: non_persistent_quota_bytes, ..persistent },
+            );
+            registry.load(write_connection).await?;
+            let topics = TopicRegistry::new(registry, clock);
+            let topics_by_row_id = load_topics(write_connection, &topics).await?;
+            let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id).await?;
+            let mut garbage = Vec::new();
+            next_id_floor =
+                next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
+            let stored_watermark: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'message_id'")
+                .fetch_one(write_connection.connection())
+                .await?;
+            let next_id = next_id_floor.max(stored_watermark.cast_unsigned());
+            let bodies = BodyCache::new(readers, limits.cache_bytes, next_id);
+            let stored = BacklogTimeCheckpoint::load(write_connection).await?;
+            let reached_ms = stored.reached_ms.max(topics.times().newest_ms());
+            topics.restore_clock(BacklogTimeCheckpoint { reached_ms, ..stored });
+            Ok(Self {
+                bodies,
+                topics,
+                next_id,
+                next_non_persistent_id: 0,
+                garbage,
+                next_sweep_ms: 0,
+                may_expire: true,
+                shared_quota: SharedQuota::new(limits.yields_to_history),
+            })
         })
     }
 }
