@@ -17,6 +17,7 @@ use std::time::Instant;
 
 use axum::extract::State;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::{Principal, Role};
@@ -62,24 +63,26 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 }
 
 /// Samples the counters of all tenants until the gateway stops.
-pub async fn record_history(app: Arc<AdminState>) {
-    let record = async {
-        let mut traffic = app.overview.traffic.lock().await;
-        traffic.start(Readings::collect(&app, None).persistent_counters());
-        drop(traffic);
-        let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            // A failure is logged, and the next sample covers both intervals.
-            let _ = with_history(&app, |app, traffic| {
-                traffic.record(&Readings::collect(app, None).counters(), Instant::now());
-                traffic.retain_tenants(|tenant| app.auth.has_tenant(tenant));
-            })
-            .await;
-        }
-    };
-    app.stopping.run_until_cancelled(record).await;
+pub fn record_history(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let record = async {
+            let mut traffic = app.overview.traffic.lock().await;
+            traffic.start(Readings::collect(&app, None).persistent_counters());
+            drop(traffic);
+            let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                // A failure is logged, and the next sample covers both intervals.
+                let _ = with_history(&app, |app, traffic| {
+                    traffic.record(&Readings::collect(app, None).counters(), Instant::now());
+                    traffic.retain_tenants(|tenant| app.auth.has_tenant(tenant));
+                })
+                .await;
+            }
+        };
+        app.stopping.run_until_cancelled(record).await;
+    })
 }
 
 /// Runs `work`, which reads the statistics, on a blocking thread: with thousands of topics it takes milliseconds.

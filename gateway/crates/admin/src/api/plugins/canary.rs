@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
@@ -167,33 +168,36 @@ async fn promote(
 }
 
 /// Rolls back the canaries of subscriptions and inputs that fail too often. Runs until the gateway stops.
-pub async fn roll_back_failing_canaries(app: Arc<AdminState>) {
-    let limits = CanaryLimits {
-        min_messages: app.config.plugins.canary_messages,
-        max_fault_percent: app.config.plugins.canary_fault_percent,
-    };
-    let stopping = app.stopping.clone();
-    // An input changes only between two batches. A slow decoder must not delay other rollbacks, so each has a task.
-    let mut input_rollbacks: HashMap<u64, JoinHandle<()>> = HashMap::new();
-    while stopping.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
-        for route in app.routes.routes_with_canaries() {
-            if let Some(canary) = &route.canary
-                && let Some(reason) = canary.statistics().rollback_reason(limits)
-            {
-                roll_back(&app, &route, reason).await;
+pub fn roll_back_failing_canaries(app: Arc<AdminState>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let limits = CanaryLimits {
+            min_messages: app.config.plugins.canary_messages,
+            max_fault_percent: app.config.plugins.canary_fault_percent,
+        };
+        let stopping = app.stopping.clone();
+        // An input changes only between two batches. A slow decoder must not delay other rollbacks, so each has a task.
+        let mut input_rollbacks: HashMap<u64, JoinHandle<()>> = HashMap::new();
+        while stopping.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
+            for route in app.routes.routes_with_canaries() {
+                if let Some(canary) = &route.canary
+                    && let Some(reason) = canary.statistics().rollback_reason(limits)
+                {
+                    roll_back(&app, &route, reason).await;
+                }
+            }
+            input_rollbacks.retain(|_, task| !task.is_finished());
+            for input in app.inputs.list(None) {
+                let active = input.active();
+                if let Some(reason) =
+                    active.canary.as_ref().and_then(|canary| canary.statistics().rollback_reason(limits))
+                {
+                    input_rollbacks
+                        .entry(input.queue.id)
+                        .or_insert_with(|| tokio::spawn(input_canary::roll_back(app.clone(), input, active, reason)));
+                }
             }
         }
-        input_rollbacks.retain(|_, task| !task.is_finished());
-        for input in app.inputs.list(None) {
-            let active = input.active();
-            if let Some(reason) = active.canary.as_ref().and_then(|canary| canary.statistics().rollback_reason(limits))
-            {
-                input_rollbacks
-                    .entry(input.queue.id)
-                    .or_insert_with(|| tokio::spawn(input_canary::roll_back(app.clone(), input, active, reason)));
-            }
-        }
-    }
+    })
 }
 
 async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, reason: String) {
