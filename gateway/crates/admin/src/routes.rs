@@ -6,8 +6,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 use tidegate_core::error::ApiError;
-#[cfg(test)]
 use tidegate_server::http::methods::{delete, get, post, put};
+#[cfg(test)]
 use tidegate_server::http::routes::RouteDescription;
 use tidegate_server::http::routes::{HttpRoute, route};
 use tidegate_server::http::shared_state::HandlerState;
