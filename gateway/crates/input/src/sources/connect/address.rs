@@ -157,6 +157,7 @@ mod tests {
             (TCP_EXAMPLE, "192.168.1.20", 502),
             (" TCP://3em.Local:65535/\r\n", "3em.local", 65_535),
             ("tcp://[fd00::1]:1", "fd00::1", 1),
+            ("tcp://zähler.local:502", "xn--zhler-gra.local", 502),
         ] {
             assert_eq!(ConnectAddress::parse(text), Ok(ConnectAddress::Tcp { host: host.to_owned(), port }));
         }
