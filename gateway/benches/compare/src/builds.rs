@@ -1,4 +1,4 @@
-//! Compares two gateway binaries on ordinary topics and on inputs, to show what a change costs or gains.
+//! Compares two gateway binaries on ordinary topics, inputs and rules, to show what a change costs or gains.
 
 use anyhow::Result;
 
@@ -11,9 +11,9 @@ use crate::slow_disk::Disk;
 use crate::system::System;
 use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
-use crate::topics;
+use crate::{rules, topics};
 
-/// `docs/benchmarks.md` states these numbers.
+/// `gateway/benches/README.md` states these numbers.
 const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(15, 1_000)), (Disk::Slow, Rounds::new(3, 1_000))];
 
 /// The run must have an earlier binary.
@@ -29,6 +29,9 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
             tidegate::start(testbed, binary, decoder, ReadingLoad::SATURATING)
         })?);
     }
+    rows.extend(compare(run, "reading to command", |testbed, binary| {
+        rules::start_gateway(testbed, binary, rules::SATURATING)
+    })?);
     Ok(rows)
 }
 

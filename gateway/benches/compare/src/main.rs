@@ -128,7 +128,7 @@ fn profile(load: &str, sessions: usize, is_quick: bool) -> Result<()> {
         return rounds::profile(&testbed, tidegate::start(&testbed, &run.current, decoder, ReadingLoad::SATURATING)?);
     }
     if load == "rules" {
-        return rounds::profile(&testbed, rules::start_gateway(&testbed, rules::SATURATING)?);
+        return rounds::profile(&testbed, rules::start_gateway(&testbed, &testbed.run.current, rules::SATURATING)?);
     }
     let broker = Broker::tidegate(&testbed, &run.current)?;
     if load == "offline" {

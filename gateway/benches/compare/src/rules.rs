@@ -8,6 +8,7 @@ use anyhow::Result;
 use serde_json::{Map, Value, json};
 
 use crate::admin_requests::put;
+use crate::gateway::GatewayBinary;
 use crate::http_client::HttpClient;
 use crate::inputs::clients::{MAX_UNDELIVERED, ReadingLoad, ReadingSystem, Subscriber};
 use crate::inputs::node_red;
@@ -52,8 +53,8 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
 }
 
 /// Each reading causes a command that carries its sequence number.
-pub(crate) fn start_gateway(testbed: &Testbed<'_>, load: ReadingLoad) -> Result<ReadingSystem> {
-    let gateway = testbed.start_gateway(&testbed.run.current, &RATE_LIMITS)?;
+pub(crate) fn start_gateway(testbed: &Testbed<'_>, binary: &GatewayBinary, load: ReadingLoad) -> Result<ReadingSystem> {
+    let gateway = testbed.start_gateway(binary, &RATE_LIMITS)?;
     let level = json!({
         "topic": "cmnd/{device}/level", "payload": r#"{"C1":{value}}"#, "devices": ["plug*"], "confirmation": "sending",
     });
@@ -74,7 +75,7 @@ fn connect_plugs(testbed: &Testbed<'_>, broker: Broker, load: ReadingLoad) -> Re
 
 fn compare_with_node_red<'a>(testbed: &'a Testbed<'a>, name: &str, load: ReadingLoad) -> Result<Comparison<'a>> {
     let mut comparison = Comparison::new(testbed, name);
-    comparison.add(&testbed.run.current.name, start_gateway(testbed, load)?);
+    comparison.add(&testbed.run.current.name, start_gateway(testbed, &testbed.run.current, load)?);
     comparison.add(BASELINE, connect_plugs(testbed, node_red::start_servers(testbed, NODE_RED_FUNCTION)?, load)?);
     Ok(comparison)
 }
