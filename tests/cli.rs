@@ -4,7 +4,10 @@ use std::process::{Output, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, component, eventually, measurement_subscription, tenant_subscription};
+use crate::harness::{
+    Gateway, MockEndpoint, MockReply, PASSWORD, USER, component, eventually, measurement_subscription,
+    tenant_subscription,
+};
 use crate::plugin_registry::upload;
 
 /// Settings for a threshold filter on the measurement's value.
@@ -128,5 +131,18 @@ async fn command_exits_silently_on_a_closed_pipe() {
         let mut command = gateway.cli_command(arguments, "{}\n{}\n");
         let Output { status, stderr, .. } = command.stdout(Stdio::from(writer)).output().unwrap();
         assert_eq!((status.code(), String::from_utf8(stderr).unwrap()), (Some(141), String::new()), "{arguments:?}");
+    }
+}
+
+#[tokio::test]
+async fn listing_ends_when_the_server_repeats_a_page() {
+    let gateway = Gateway::start().await;
+    let cache = MockEndpoint::start().await;
+    cache.set_default(MockReply::Json(json!({"inputs": [{"name": "a"}], "messages": [], "next": "a"})));
+    let url = cache.url("");
+    let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
+    for arguments in [["input", "list"], ["mqtt", "retained"]] {
+        let (succeeded, _, stderr) = gateway.command(&arguments, &env, arguments[0]).await;
+        assert!(!succeeded && stderr.contains("the server repeats a page"), "{arguments:?}: {stderr}");
     }
 }

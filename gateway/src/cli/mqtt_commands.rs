@@ -248,7 +248,9 @@ async fn fetch_retained(client: &GatewayClient, filter: &str) -> anyhow::Result<
         let listed = page.get_mut("messages").and_then(Value::as_array_mut);
         messages.append(listed.context("the response has no list of messages: check TIDEGATE_URL")?);
         let Some(after) = page["next"].as_str() else { return Ok(messages) };
-        path = format!("{first_page}&after={}", encode_path_segment(after));
+        let next_path = format!("{first_page}&after={}", encode_path_segment(after));
+        anyhow::ensure!(next_path != path, "the server repeats a page of messages: check TIDEGATE_URL");
+        path = next_path;
     }
 }
 

@@ -322,6 +322,8 @@ impl GatewayClient {
             if elements.is_empty() {
                 break;
             }
+            // A cache that ignores the query would otherwise be asked forever.
+            anyhow::ensure!(*elements != all_elements, "the server repeats a page of {name}: check TIDEGATE_URL");
             all_elements.append(elements);
         }
         Ok(all_elements)
