@@ -31,7 +31,7 @@ pub struct HttpRoute<S> {
     is_stateless: bool,
 }
 
-/// The functions that describe a route. It is empty if the route's part of the OpenAPI document is written by hand.
+/// The functions that describe a route. It is empty in a release build, and if the route is described by hand.
 #[derive(Clone, Default)]
 pub struct RouteDescription {
     /// The parameters that all methods have.
