@@ -219,7 +219,7 @@ fn run(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> 
     run_boxed(Box::pin(command))
 }
 
-/// Not generic, so that the runtime is compiled once and each command stays a function of its own.
+/// This function is not generic, so that the runtime is compiled once and the commands are not inlined into it.
 fn run_boxed(command: LocalBoxFuture<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let result = runtime.block_on(command);

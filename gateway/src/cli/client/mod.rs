@@ -322,7 +322,7 @@ impl GatewayClient {
             if elements.is_empty() {
                 break;
             }
-            // A cache that ignores the query would otherwise be asked forever.
+            // Behind a caching proxy that ignores the query string, this loop would otherwise never end.
             anyhow::ensure!(*elements != all_elements, "the server repeats a page of {name}: check TIDEGATE_URL");
             all_elements.append(elements);
         }

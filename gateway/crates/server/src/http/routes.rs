@@ -31,7 +31,8 @@ pub struct HttpRoute<S> {
     is_stateless: bool,
 }
 
-/// The functions that describe a route. It is empty in a release build, and if the route is described by hand.
+/// The functions that describe a route in the OpenAPI document. A release build has none, nor has a route whose part of
+/// that document is written by hand.
 #[derive(Clone, Default)]
 pub struct RouteDescription {
     /// The parameters that all methods have.
