@@ -2,8 +2,9 @@
 
 use tidegate_plugin::{DeviceValue, PluginFault};
 
-use super::firing::{Cause, Effect, RULE_TYPE, alarm_type};
-use super::state::{DelayedAction, LastCommand, OpenAlarm, RetryScope, RetryState, count_timers};
+use super::firing::{Cause, DeliveryOptions, Effect, RULE_TYPE, alarm_type};
+use super::reconciler::{Admission, DesiredValue, Lifetime};
+use super::state::{DelayedAction, OpenAlarm, count_timers};
 use super::step::InstanceStep;
 use super::values::{Row, tidy};
 use crate::spec::{Action, ActionKind, Branch, Name, Operand, TextTemplate, WILDCARD};
@@ -65,16 +66,25 @@ impl InstanceStep<'_> {
             None => template.render(&own_device, row),
         };
         let timeout_ms = action.timeout_ms;
+        let options = |value: &DeviceValue| DeliveryOptions {
+            is_safe: action.is_safe_with(Some(value)),
+            must_be_repeatable: false,
+            is_computed: action.is_computed() || chosen.is_some(),
+            upkeep: action.upkeep,
+        };
         Ok(match &action.kind {
             ActionKind::Set { target, to } => {
-                Effect::Set { target: target.for_instance(instance), to: self.operand(to, chosen)?, timeout_ms }
+                let to = self.operand(to, chosen)?;
+                Effect::Set { target: target.for_instance(instance), options: options(&to), to, timeout_ms }
             }
             ActionKind::Store { target, to, unit } => {
                 let target = target.for_instance(instance);
                 Effect::Store { target, to: self.operand(to, chosen)?, unit: unit.clone() }
             }
             ActionKind::Publish { topic, payload } => {
-                Effect::Publish { topic: topic.render_topic(&own_device, row)?, payload: render(payload), timeout_ms }
+                let payload = render(payload);
+                let options = options(&DeviceValue::Text(payload.as_str().into()));
+                Effect::Publish { topic: topic.render_topic(&own_device, row)?, payload, timeout_ms, options }
             }
             ActionKind::Alarm { device, .. } if chosen == Some(&DeviceValue::OnOff(false)) => {
                 self.clearing(RULE_TYPE, resolve(device))
@@ -114,12 +124,23 @@ impl InstanceStep<'_> {
         state.alarms.iter().any(|alarm| alarm.branch != branch) || delayed.any(|delayed| delayed.branch != branch)
     }
 
-    /// Beyond the rate limit, only the off actions remain, and they wait until the limit ends.
+    /// Whether the action is a safe command that makes sense without the rest of its firing.
+    pub(super) fn is_safe_alone(&self, planned: &DelayedAction) -> bool {
+        let is_in_sequence = planned.action.is_some_and(|index| self.rule.actions[index].is_in_sequence);
+        planned.effect.is_command() && planned.is_safe() && !is_in_sequence
+    }
+
+    /// Whether the action may follow from a reading of unknown age.
+    pub(super) fn is_harmless(&self, planned: &DelayedAction) -> bool {
+        matches!(planned.effect, Effect::Alarm { .. } | Effect::Event { .. }) || self.is_safe_alone(planned)
+    }
+
+    /// Beyond the rate limit, only the safe actions remain, and they wait until the limit ends.
     pub(super) fn start_within_rate_limit(&mut self, cause: Cause, branch: Branch, mut actions: Vec<DelayedAction>) {
         if self.admit_firing() {
             return self.start(cause, branch, actions);
         }
-        actions.retain(DelayedAction::is_off_action);
+        actions.retain(DelayedAction::is_safe);
         for action in &mut actions {
             action.after_ms = action.after_ms.max(self.instance.rate_window_end_ms - self.now_ms);
         }
@@ -136,6 +157,7 @@ impl InstanceStep<'_> {
 
     /// Queues the actions with a delay, and returns the effects of the others.
     fn dispatch(&mut self, branch: Branch, mut actions: Vec<DelayedAction>) -> Vec<Effect> {
+        self.apply_store_limit(&mut actions);
         let state = &mut self.instance.state;
         state.delayed.retain(|old| !actions.iter().any(|new| replaces(new, old)));
         state.delayed.retain(|old| old.branch == branch || !matches!(old.effect, Effect::Alarm { .. }));
@@ -144,7 +166,7 @@ impl InstanceStep<'_> {
         self.apply_timer_limit(&mut actions);
         for action in actions {
             if action.after_ms == 0 {
-                effects.push(self.perform(action));
+                effects.extend(self.perform(action));
             } else {
                 let delayed = &mut self.instance.state.delayed;
                 delayed.insert(delayed.partition_point(|other| other.due_ms() <= action.due_ms()), action);
@@ -153,45 +175,28 @@ impl InstanceStep<'_> {
         effects
     }
 
-    /// Without a timer for its "off", nothing is switched on.
+    /// Without a timer for its safe state, nothing is switched on.
     fn apply_timer_limit(&mut self, actions: &mut Vec<DelayedAction>) {
         let needed = count_timers(actions);
         let used = self.environment.usage.timers + count_timers(&self.instance.state.delayed);
         if needed == 0 || used + needed <= self.environment.limits.timers {
             return;
         }
-        actions.retain(|action| action.is_off_action() || action.after_ms == 0 && !action.effect.is_command());
+        actions.retain(|action| action.is_safe() || action.after_ms == 0 && !action.effect.is_command());
         actions.sort_by_key(DelayedAction::due_ms);
         actions.iter_mut().for_each(|action| action.after_ms = 0);
         let text = "dropped actions, because too many delayed actions are waiting (rules.max_timers)";
         self.record_incident("timer_limit", text.to_owned());
     }
 
-    /// Notes in the state what the action leaves behind.
-    fn perform(&mut self, action: DelayedAction) -> Effect {
-        let has_state = self.rule.trigger.has_state() || self.rule.plugin.is_some();
-        let retry_scope = if has_state && !action.ends_sequence {
-            RetryScope::UntilTransition
-        } else if action.is_off_action() {
-            RetryScope::UntilReplaced
-        } else {
-            RetryScope::Moment
-        };
+    /// Notes what the action leaves behind. Returns `None` for a late command whose target has been set since.
+    pub(super) fn perform(&mut self, action: DelayedAction) -> Option<Effect> {
+        if action.effect.is_command() {
+            return self.request(&action).then_some(action.effect);
+        }
         let DelayedAction { mut effect, branch, .. } = action;
         let state = &mut self.instance.state;
         match &mut effect {
-            Effect::Set { target, to, timeout_ms } => {
-                state.last_commands.retain(|last| last.target != *target);
-                state.last_commands.push(LastCommand {
-                    target: target.clone(),
-                    to: to.clone(),
-                    timeout_ms: *timeout_ms,
-                    branch,
-                    retry_scope,
-                    retry: RetryState::Sent,
-                });
-                self.instance.reset_backoff();
-            }
             Effect::Alarm { device, severity, .. } => {
                 // A repetition does not undo an escalation.
                 for open in state.alarms.extract_if(.., |alarm| alarm.device == *device) {
@@ -202,35 +207,63 @@ impl InstanceStep<'_> {
                 state.alarms.push(OpenAlarm { device: device.clone(), severity: *severity, branch });
             }
             Effect::ClearAlarm { device, .. } => state.alarms.retain(|alarm| alarm.device != *device),
-            Effect::Publish { .. } | Effect::Event { .. } | Effect::Store { .. } => {}
+            _ => {}
         }
-        effect
+        Some(effect)
+    }
+
+    /// Passes a command to the reconciler, and returns whether to send it.
+    fn request(&mut self, planned: &DelayedAction) -> bool {
+        let DelayedAction { effect, branch, action, ends_sequence, .. } = planned;
+        let action = action.map(|index| &self.rule.actions[index]);
+        let lifetime = if action.is_some() || effect.has_target_of(self.rule, &self.instance.name) {
+            Lifetime::of(self.rule, action, *ends_sequence, effect.options())
+        } else {
+            Lifetime::Orphan
+        };
+        let desired = DesiredValue::new(effect.clone(), self.key.clone(), *branch, lifetime, self.due_ms);
+        let is_stored = self.environment.is_stored();
+        let admission = self.environment.reconciler.request(desired, is_stored, self.now_ms);
+        if admission == Admission::Untracked {
+            let text = "will not repeat a safe publication, because too many others are undelivered";
+            self.record_incident("action", text.to_owned());
+        }
+        admission != Admission::Superseded
     }
 
     pub(super) fn run_delayed(&mut self) {
         while self.is_due(self.instance.state.delayed.first().map(DelayedAction::due_ms)) {
-            let action = self.instance.state.delayed.remove(0);
-            let is_late = self.now_ms - action.due_ms() > self.rule.max_late_timer_ms;
-            if is_late && action.effect.is_command() && !action.is_off_action() && !self.rule.trigger.has_state() {
+            let mut action = self.instance.state.delayed.remove(0);
+            let is_late = self.is_late(action.due_ms());
+            let is_optional = action.effect.is_command() && !action.is_safe() && !self.rule.trigger.has_state();
+            if is_optional && is_late {
                 self.record_incident("missed_time", "skipped a command that was later than `maxLate`".to_owned());
                 continue;
             }
-            // After downtime, the "on" and the "off" of a sequence can both be due.
-            let mut also_due = self.instance.state.delayed.iter().take_while(|later| later.due_ms() <= self.now_ms);
-            if is_late && also_due.any(|later| later.effect.has_same_target(&action.effect)) {
+            if is_optional && !self.environment.is_stored() {
+                self.record_store_limit();
                 continue;
             }
+            action.effect.update_options(|options| options.must_be_repeatable |= is_late);
+            self.due_ms = action.due_ms();
             let branch = action.branch;
-            let effect = self.perform(action);
-            self.record_firing(Cause::Delay, branch, vec![effect]);
+            if let Some(effect) = self.perform(action) {
+                self.record_firing(Cause::Delay, branch, vec![effect]);
+            }
+            self.due_ms = self.now_ms;
         }
     }
 
-    /// Ends the repetition and the escalation.
+    /// Whether a time is beyond `maxLate`, or may have run before the database was restored.
+    pub(super) fn is_late(&self, due_ms: i64) -> bool {
+        self.now_ms - due_ms > self.rule.max_late_timer_ms || Some(due_ms) <= self.instance.restored_ms
+    }
+
+    /// Ends the escalation, and the repetition of everything but the commands that keep equipment in its state.
     pub(super) fn acknowledge(&mut self) {
         let state = &mut self.instance.state;
         if !state.alarms.is_empty() {
-            state.repeated_ms = None;
+            state.is_acknowledged = state.repeated_ms.is_some();
             state.delayed.retain(|delayed| !matches!(delayed.effect, Effect::Alarm { .. }));
         }
     }
@@ -242,9 +275,7 @@ impl InstanceStep<'_> {
         self.instance.last_step_ms = None;
         let state = &mut self.instance.state;
         state.delayed.retain(|delayed| delayed.effect.device() != Some(device));
-        state.last_commands.retain(|last| &*last.target.device != device);
         state.alarms.retain(|alarm| &*alarm.device != device);
-        state.failed.retain(|target| &*target.device != device);
         state.totals.retain(|total| &*total.address.device != device);
     }
 }

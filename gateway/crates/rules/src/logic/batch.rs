@@ -11,15 +11,14 @@ use tidegate_plugin::{DeviceValue, PluginFault, RuleTrigger};
 
 use super::engine::{RuleEngine, RunningRule};
 use super::evaluator::{Evaluator, ResultCache};
-use super::firing::{Cause, Effect, Outcome};
+use super::firing::{Effect, Firing, Outcome};
 use super::index::InstanceKey;
-use super::input::{CommandResult, Event, Freshness, Report, TimedEvent};
+use super::input::{Event, Freshness, Report, TimedEvent};
 use super::instance::next_multiple;
-use super::removal::last_attempt;
 use super::state::{DailyTotal, InstanceState};
 use super::triggers::Stimulus;
 use super::values::{LatestValues, MINUTE_MS};
-use crate::spec::{Name, Trigger, ValueRef, is_off};
+use crate::spec::{Name, Trigger, ValueRef};
 
 /// Limit on the rules in a row that trigger each other through `store`.
 const MAX_CHAIN_LENGTH: usize = 16;
@@ -27,6 +26,8 @@ const MAX_CHAIN_LENGTH: usize = 16;
 const MAX_CHAINED_VALUES: usize = 50_000;
 /// A condition on the time of day is evaluated each minute. This limits the minutes prefetched between two readings.
 const MAX_PREFETCHED_MINUTES: usize = 60;
+/// A command that is later than this is dropped if a later one for its target is due too.
+const MISSED_AFTER_MS: i64 = MINUTE_MS;
 
 impl RuleEngine {
     /// Handles the inputs, which are in the order of their times, and all timers up to `until_ms`.
@@ -46,7 +47,9 @@ impl RuleEngine {
             remaining = rest;
         }
         batch.run_timers(until_ms).await;
-        std::mem::take(&mut self.environment.outcome)
+        let mut outcome = std::mem::take(&mut self.environment.outcome);
+        drop_superseded_commands(&mut outcome.firings);
+        outcome
     }
 
     /// Creates the instance for a new device, and returns the instances that the report concerns.
@@ -57,7 +60,7 @@ impl RuleEngine {
         }
         let now_ms = self.environment.now_ms;
         if running.lacks_instance_for(report) {
-            if self.instance_count < self.environment.limits.instances {
+            if self.instance_count + running.rule.instance_weight() <= self.environment.limits.instances {
                 let state = InstanceState { totals: running.common_totals.clone(), ..InstanceState::default() };
                 self.add_instance(&InstanceKey { rule: rule.clone(), instance: report.device.clone() }, state, false);
             } else {
@@ -71,31 +74,18 @@ impl RuleEngine {
         running.keys(is_wildcard.then_some(&report.device))
     }
 
-    fn finish_command(&mut self, key: InstanceKey, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
-        let may_repeat = matches!(result, CommandResult::Failed { is_repeatable: true, .. } | CommandResult::Discarded);
-        if may_repeat && is_off(to) && !self.setters.contains(target) {
-            let firing = last_attempt(key, target, to, self.environment.now_ms);
-            self.environment.outcome.firings.push(firing);
-        } else {
-            self.step(&key, &[], |step| step.finish_command(target, to, result));
-        }
-    }
-
     fn announce_manual_set(&mut self, command: &Report) {
-        let mut keys: Vec<_> = command.addresses().flat_map(|device| self.setters.of_device(device)).cloned().collect();
         for (rule, is_wildcard) in self.index.find(command) {
-            keys.extend(self.rules[&rule].keys(is_wildcard.then_some(&command.device)));
+            for key in self.rules[&rule].keys(is_wildcard.then_some(&command.device)) {
+                self.step(&key, &[], |step| step.yield_to(command));
+            }
         }
-        for key in keys {
-            self.step(&key, &[], |step| step.yield_to(command));
-        }
+        self.environment.reconciler.on_manual_set(command, self.environment.now_ms);
     }
 
-    /// Notifies the other instances with the same target of a `set`.
-    fn announce_set(&mut self, key: &InstanceKey, target: &ValueRef, to: &DeviceValue, timeout_ms: Option<i64>) {
-        if let Some(previous) = self.setters.insert(target, key) {
-            self.step(&previous, &[], |step| step.release_target(target));
-        }
+    /// Notifies the instances with `manualOverride` of a `set` of their target.
+    fn announce_set(&mut self, target: &ValueRef, to: &DeviceValue, timeout_ms: Option<i64>) {
+        self.environment.reconciler.on_rule_set(target, to);
         let mut watchers = Vec::new();
         for (rule, is_wildcard) in self.index.get(&target.device, &target.value) {
             let running = &self.rules[rule];
@@ -106,6 +96,25 @@ impl RuleEngine {
         for watcher in watchers {
             self.step(&watcher, &[], |step| step.expect_command(target, to, timeout_ms));
         }
+    }
+}
+
+/// After downtime, the "on" and the "off" of one target can both be due. Sending both would make a relay click.
+fn drop_superseded_commands(firings: &mut [Firing]) {
+    let is_missed = |firing: &Firing| firing.time_ms - firing.due_ms > MISSED_AFTER_MS;
+    if !firings.iter().any(is_missed) {
+        return;
+    }
+    let mut latest_ms = FastHashMap::default();
+    for firing in firings.iter() {
+        for target in firing.effects.iter().filter_map(Effect::target) {
+            let time_ms = latest_ms.entry((firing.time_ms, target)).or_insert(firing.due_ms);
+            *time_ms = firing.due_ms.max(*time_ms);
+        }
+    }
+    for firing in firings.iter_mut().filter(|firing| is_missed(firing)) {
+        let Firing { effects, time_ms, due_ms, .. } = firing;
+        effects.retain(|effect| effect.target().is_none_or(|target| latest_ms[&(*time_ms, target)] == *due_ms));
     }
 }
 
@@ -181,14 +190,14 @@ impl<E: Evaluator> EventBatch<'_, E> {
             if rule.reads_clock && matches!(rule.trigger, Trigger::Condition) {
                 let minutes = (next_multiple(*time_ms, MINUTE_MS)..=now_ms).step_by(MINUTE_MS as usize);
                 for minute_ms in minutes.take(MAX_PREFETCHED_MINUTES) {
-                    self.cache.request(rule, &values.row(rule, totals, environment.calendar_if_set(), minute_ms));
+                    self.cache.request(rule, &values.row(rule, totals, &environment.calendar, minute_ms));
                 }
                 *time_ms = now_ms;
             }
             let arrivals = values.update(rule, name, totals, report, &environment.calendar, now_ms);
             let is_frequent = matches!(rule.trigger, Trigger::Interval { .. });
             if report.origin == Freshness::Live && (is_frequent || arrivals.can_trigger(rule)) {
-                self.cache.request(rule, &values.row(rule, totals, environment.calendar_if_set(), now_ms));
+                self.cache.request(rule, &values.row(rule, totals, &environment.calendar, now_ms));
             }
         };
         if is_wildcard {
@@ -200,7 +209,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
 
     async fn handle(&mut self, input: &TimedEvent) {
         // Timers that are overdue after a start need the stored values.
-        if !matches!(&input.event, Event::Report(Report { origin: Freshness::Stored, .. })) {
+        if !matches!(&input.event, Event::Report(Report { origin: Freshness::Stored, .. }) | Event::Started { .. }) {
             self.run_timers(input.at_ms).await;
         }
         self.engine.advance_time(input.at_ms);
@@ -208,12 +217,16 @@ impl<E: Evaluator> EventBatch<'_, E> {
         match &input.event {
             Event::Report(report) => {
                 self.deliver(report, 0, &mut chained).await;
-                self.notify_setters(report);
+                // This follows the rules' own reaction to the report, which may make a retry obsolete.
+                self.engine.environment.reconciler.on_report(report, self.engine.environment.now_ms);
             }
-            Event::CommandFinished { rule, instance, target, to, result } => {
-                let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
-                self.engine.finish_command(key, target, to, result);
+            Event::CommandFinished(finished) => {
+                self.engine.environment.reconciler.on_result(finished, self.engine.environment.now_ms);
+                self.engine.step(&finished.owner, &[], |step| {
+                    step.confirm_state_if_current();
+                });
             }
+            Event::Started { doubt, is_clock_trusted } => self.engine.review_after_start(*doubt, *is_clock_trusted),
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
@@ -222,24 +235,29 @@ impl<E: Evaluator> EventBatch<'_, E> {
                 });
             }
         }
+        self.engine.record_interventions();
         self.run_chain(chained).await;
     }
 
-    /// This follows the rules' own reaction to the report, which may make a retry obsolete.
-    fn notify_setters(&mut self, report: &Report) {
-        if report.origin != Freshness::Live {
-            return;
-        }
-        let setters = report.addresses().flat_map(|device| self.engine.setters.of_device(device));
-        for key in setters.cloned().collect::<Vec<_>>() {
-            self.engine.step(&key, &[], |step| step.notice_device(report));
-        }
-    }
-
+    /// The timers of instances go first, because what a rule decides now replaces what it has desired before.
     async fn run_timers(&mut self, until_ms: i64) {
-        while let Some((time_ms, key)) = self.engine.timers.first().filter(|timer| timer.0 <= until_ms).cloned() {
-            self.engine.advance_time(time_ms);
-            self.evaluate(&key, Stimulus::Timer).await;
+        loop {
+            let engine = &mut *self.engine;
+            let resend_ms = engine.environment.reconciler.table.next_timer().map(|(time_ms, _)| *time_ms);
+            let resend_ms = resend_ms.map(|time_ms| time_ms.max(engine.environment.now_ms));
+            let resend_ms = resend_ms.filter(|time_ms| *time_ms <= until_ms.max(engine.environment.now_ms));
+            let limit_ms = resend_ms.unwrap_or(until_ms);
+            if let Some((time_ms, key)) = engine.timers.first().filter(|timer| timer.0 <= limit_ms).cloned() {
+                engine.advance_time(time_ms);
+                self.evaluate(&key, Stimulus::Timer).await;
+            } else if let Some(time_ms) = resend_ms {
+                engine.advance_time(time_ms);
+                let is_stored = engine.environment.is_stored();
+                engine.environment.reconciler.run_next_timer(is_stored, time_ms);
+                engine.record_interventions();
+            } else {
+                return;
+            }
             self.run_chain(VecDeque::new()).await;
         }
     }
@@ -278,18 +296,13 @@ impl<E: Evaluator> EventBatch<'_, E> {
         let engine = &mut *self.engine;
         while let Some(firing) = engine.environment.outcome.firings.get(self.followed) {
             self.followed += 1;
-            if firing.cause == Cause::Removed {
-                continue;
-            }
             let key = InstanceKey { rule: firing.rule.clone(), instance: firing.instance.clone() };
             let time_ms = firing.time_ms;
             for effect in firing.effects.clone() {
                 match effect {
-                    Effect::Set { target, to, timeout_ms } => engine.announce_set(&key, &target, &to, timeout_ms),
+                    Effect::Set { target, to, timeout_ms, .. } => engine.announce_set(&target, &to, timeout_ms),
                     Effect::Store { target: ValueRef { device, value }, to, .. } if engine.wants(&device, &value) => {
-                        let values = vec![(value, to)];
-                        let origin = Freshness::Live;
-                        let report = Report { device, other_addresses: Vec::new(), values, time_ms, origin };
+                        let report = Report::new(device, vec![(value, to)], time_ms, Freshness::Live);
                         chained.push_back(ChainedValue { report, source: key.clone(), chain_length: chain_length + 1 });
                     }
                     _ => {}

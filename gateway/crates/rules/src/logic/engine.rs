@@ -7,9 +7,11 @@ use bytes::Bytes;
 use tidegate_base::fast_hash::FastHashMap;
 
 use super::evaluator::Evaluated;
+use super::failing_store::StoreCondition;
 use super::firing::{Firing, Outcome};
-use super::index::{InstanceKey, LastSetters, RuleIndex};
+use super::index::{InstanceKey, RuleIndex};
 use super::instance::Instance;
+use super::reconciler::{Intervention, Reconciler};
 use super::state::{DailyTotal, InstanceState};
 use super::step::{Environment, InstanceStep, Limits, SharedUsage};
 use super::values::LatestValues;
@@ -33,14 +35,16 @@ pub(super) struct RunningRule {
     pub(crate) common_totals: Vec<DailyTotal>,
     /// When a device last got no instance.
     pub(crate) refused_ms: Option<i64>,
+    /// Whether it comes from a copy of the database, which may lack instances that have fired since.
+    pub(crate) is_restored: bool,
 }
 
 pub(crate) struct RuleEngine {
     pub(super) environment: Environment,
     pub(super) rules: FastHashMap<Name, RunningRule>,
     pub(super) index: RuleIndex,
-    pub(super) setters: LastSetters,
     pub(super) timers: BTreeSet<(i64, InstanceKey)>,
+    /// A large instance counts as several.
     pub(super) instance_count: usize,
     /// The instances whose state may have changed.
     dirty: Vec<InstanceKey>,
@@ -49,22 +53,21 @@ pub(crate) struct RuleEngine {
 }
 
 impl RuleEngine {
-    pub(crate) fn new(calendar: Calendar, limits: Limits, is_clock_set: bool) -> Self {
+    pub(crate) fn new(calendar: Calendar, limits: Limits) -> Self {
         let usage = SharedUsage::default();
         let outcome = Outcome::default();
         Self {
             environment: Environment {
                 calendar,
-                is_clock_set,
-                is_store_full: false,
+                store: StoreCondition::Working,
                 now_ms: i64::MIN,
                 limits,
                 usage,
+                reconciler: Reconciler::default(),
                 outcome,
             },
             rules: FastHashMap::default(),
             index: RuleIndex::default(),
-            setters: LastSetters::default(),
             timers: BTreeSet::new(),
             instance_count: 0,
             dirty: Vec::new(),
@@ -87,15 +90,17 @@ impl RuleEngine {
 
     /// Whether a report of this value can have any effect.
     pub(crate) fn wants(&self, device: &str, value: &str) -> bool {
-        self.index.get(device, value).next().is_some() || self.setters.of_device(device).next().is_some()
+        self.index.get(device, value).next().is_some()
+            || self.environment.reconciler.table.of_device(device).next().is_some()
     }
 
     pub(crate) fn next_wake_ms(&self) -> Option<i64> {
-        if self.environment.outcome.firings.is_empty() {
-            self.timers.first().map(|(time_ms, _)| *time_ms)
-        } else {
-            Some(self.environment.now_ms)
+        if !self.environment.outcome.firings.is_empty() {
+            return Some(self.environment.now_ms);
         }
+        let of_instances = self.timers.first().map(|(time_ms, _)| *time_ms);
+        let of_reconciler = self.environment.reconciler.table.next_timer().map(|(time_ms, _)| *time_ms);
+        of_instances.into_iter().chain(of_reconciler).min()
     }
 
     /// Adds a rule with the stored states of its instances, or replaces the rule of that name and keeps its states.
@@ -126,6 +131,7 @@ impl RuleEngine {
             common_values: LatestValues::new(&rule),
             common_totals: Vec::new(),
             refused_ms: None,
+            is_restored: false,
         };
         self.rules.insert(rule.name.clone(), running);
         for (instance, (fingerprint, state)) in states {
@@ -147,7 +153,7 @@ impl RuleEngine {
     /// Removes the device's instances, and makes its values unknown to the other rules.
     pub(crate) fn remove_device(&mut self, device: &str, now_ms: i64) -> Vec<Firing> {
         self.advance_time(now_ms);
-        self.setters.remove_device(device);
+        self.environment.reconciler.remove_device(device);
         let mut affected = Vec::new();
         for running in self.rules.values_mut() {
             running.common_values.forget_device(&running.rule, device);
@@ -180,9 +186,9 @@ impl RuleEngine {
     }
 
     /// Durations ignore the jump, and times of day follow it. `now_ms` is the time after the jump.
-    pub(crate) fn clock_changed(&mut self, jump_ms: i64, is_set: bool, now_ms: i64) {
+    pub(crate) fn clock_changed(&mut self, jump_ms: i64, now_ms: i64) {
         self.environment.now_ms = now_ms;
-        self.environment.is_clock_set = is_set;
+        self.environment.reconciler.shift(jump_ms, now_ms);
         self.rules.values_mut().for_each(|running| running.common_values.shift(jump_ms));
         self.realign(|instance| instance.shift(jump_ms));
     }
@@ -205,6 +211,11 @@ impl RuleEngine {
         changes
     }
 
+    /// The key and the stored form of each desired value that has changed since the last call.
+    pub(crate) fn take_desired_changes(&mut self) -> Vec<(String, Bytes)> {
+        self.environment.reconciler.table.take_changes()
+    }
+
     /// Time never goes back, except through [`RuleEngine::clock_changed`].
     pub(super) fn advance_time(&mut self, now_ms: i64) {
         self.environment.now_ms = self.environment.now_ms.max(now_ms);
@@ -221,7 +232,8 @@ impl RuleEngine {
         let instance = instances.get_mut(&key.instance)?;
         let environment = &mut self.environment;
         environment.usage.subtract(&instance.state);
-        let result = change(&mut InstanceStep { now_ms: environment.now_ms, rule, instance, environment, results });
+        let now_ms = environment.now_ms;
+        let result = change(&mut InstanceStep { key, rule, instance, environment, results, now_ms, due_ms: now_ms });
         environment.usage.add(&instance.state);
         let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
         if wake_ms != instance.wake_ms {
@@ -234,26 +246,59 @@ impl RuleEngine {
             instance.is_dirty = true;
             self.dirty.push(key.clone());
         }
+        self.record_interventions();
         Some(result)
     }
 
-    pub(super) fn add_instance(&mut self, key: &InstanceKey, state: InstanceState, is_edited: bool) {
+    /// Turns what the reconciler has done into firings of the rules that it has acted for.
+    pub(super) fn record_interventions(&mut self) {
+        let now_ms = self.environment.now_ms;
+        for Intervention { owner, cause, branch, effect } in
+            std::mem::take(&mut self.environment.reconciler.interventions)
+        {
+            if self.has_instance(&owner) {
+                self.step(&owner, &[], |step| step.record_firing(cause, branch, vec![effect]));
+                continue;
+            }
+            let InstanceKey { rule, instance } = owner;
+            let (values, effects) = (Vec::new(), vec![effect]);
+            let firing = Firing { rule, instance, time_ms: now_ms, due_ms: now_ms, cause, branch, values, effects };
+            self.environment.outcome.firings.push(firing);
+        }
+        for (key, text) in std::mem::take(&mut self.environment.reconciler.displaced) {
+            self.step(&key, &[], |step| step.record_incident("action", text));
+        }
+    }
+
+    pub(super) fn has_instance(&self, key: &InstanceKey) -> bool {
+        self.rules.get(&key.rule).is_some_and(|running| running.instances.contains_key(&key.instance))
+    }
+
+    pub(super) fn add_instance(&mut self, key: &InstanceKey, mut state: InstanceState, is_edited: bool) {
         let Some(running) = self.rules.get_mut(&key.rule) else { return };
+        self.environment.reconciler.import_released(key, &mut state, self.environment.now_ms);
+        if !running.rule.declares_safety() {
+            // Version 0.3.0 did not store whether a delayed command is safe.
+            for delayed in &mut state.delayed {
+                let is_safe = delayed.ends_sequence || delayed.effect.switches_off();
+                delayed.effect.update_options(|options| options.is_safe |= is_safe);
+            }
+        }
         let values = running.common_values.clone();
         let mut instance = Instance::new(&running.rule, key.instance.clone(), values, state, self.environment.now_ms);
         instance.saved = self.removed.remove(key).unwrap_or_default();
         if is_edited {
             instance.adapt_to_edit(&running.rule);
         }
-        for last in &instance.state.last_commands {
-            self.setters.insert(&last.target, key);
-        }
-        self.instance_count += 1;
+        instance.must_secure = running.is_restored;
+        self.instance_count += running.rule.instance_weight();
         self.environment.usage.add(&instance.state);
         running.instances.insert(key.instance.clone(), Box::new(instance));
         self.step(key, &[], |step| {
-            step.instance.align_with_clock(step.rule, step.environment.calendar_if_set(), step.now_ms);
-            step.clear_obsolete_failures();
+            step.instance.align_with_clock(step.rule, &step.environment.calendar, step.now_ms);
+            if is_edited {
+                step.adapt_desired_values();
+            }
         });
     }
 
@@ -265,10 +310,10 @@ impl RuleEngine {
     }
 
     fn take_instance(&mut self, key: &InstanceKey) -> Option<InstanceState> {
-        let instance = *self.rules.get_mut(&key.rule)?.instances.remove(&key.instance)?;
-        self.instance_count -= 1;
+        let running = self.rules.get_mut(&key.rule)?;
+        let instance = *running.instances.remove(&key.instance)?;
+        self.instance_count -= running.rule.instance_weight();
         self.environment.usage.subtract(&instance.state);
-        instance.state.last_commands.iter().for_each(|last| self.setters.remove(&last.target));
         if let Some(wake_ms) = instance.wake_ms {
             self.timers.remove(&(wake_ms, key.clone()));
         }
@@ -303,7 +348,7 @@ impl RuleEngine {
         for key in keys {
             self.step(&key, &[], |step| {
                 change(step.instance);
-                step.instance.align_with_clock(step.rule, step.environment.calendar_if_set(), step.now_ms);
+                step.instance.align_with_clock(step.rule, &step.environment.calendar, step.now_ms);
             });
         }
     }

@@ -1,14 +1,19 @@
 //! What the engine decides.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
-use crate::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
+use super::state::is_default;
+use crate::spec::{Branch, Name, Rule, Severity, Upkeep, ValueRef, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
 pub(super) const RULE_TYPE: &str = "rule:";
 /// The start of the type of the alarm for a failed command.
 pub(super) const COMMAND_TYPE: &str = "rule-command:";
+/// The default of `commands.timeout_seconds`.
+const USUAL_TIMEOUT_MS: i64 = 30_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
@@ -25,6 +30,8 @@ pub(crate) struct Firing {
     /// The device that `*` stands for, or empty.
     pub(crate) instance: Name,
     pub(crate) time_ms: i64,
+    /// Earlier than `time_ms` for a time that was missed.
+    pub(crate) due_ms: i64,
     pub(crate) cause: Cause,
     pub(crate) branch: Branch,
     /// The known values, by alias.
@@ -44,8 +51,10 @@ pub(crate) enum Cause {
     Schedule,
     Delay,
     Repeat,
-    /// A failed `set` is sent again.
+    /// A command is sent again, because it has failed or the device has another value.
     Retry,
+    /// A value with `refresh` or `lease` is sent again. This happens too often to be recorded.
+    Refresh,
     /// The rule restores its values after a manual override or an edit.
     Resumed,
     CommandFailed,
@@ -64,11 +73,15 @@ pub(crate) enum Effect {
         target: ValueRef,
         to: DeviceValue,
         timeout_ms: Option<i64>,
+        #[serde(default, skip_serializing_if = "is_default")]
+        options: DeliveryOptions,
     },
     Publish {
         topic: String,
         payload: String,
         timeout_ms: Option<i64>,
+        #[serde(default, skip_serializing_if = "is_default")]
+        options: DeliveryOptions,
     },
     /// Also updates the text and severity of an open alarm of this type.
     Alarm {
@@ -96,17 +109,106 @@ pub(crate) enum Effect {
     },
 }
 
+/// How a command is delivered and kept. It is stored, so the serialized names must not change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DeliveryOptions {
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_safe: bool,
+    /// Whether the command may be late or a repetition, which rules out what is sent at most once.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) must_be_repeatable: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_computed: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) upkeep: Upkeep,
+}
+
+/// What a command changes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(super) enum Target {
+    Value(ValueRef),
+    Topic(String),
+}
+
+impl Target {
+    /// Neither names nor topics contain a NUL.
+    pub(super) fn storage_key(&self) -> String {
+        match self {
+            Self::Value(value) => format!("{}\0{}", value.device, value.value),
+            Self::Topic(topic) => topic.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Value(value) => value.fmt(formatter),
+            Self::Topic(topic) => topic.fmt(formatter),
+        }
+    }
+}
+
 impl Effect {
     pub(super) fn is_command(&self) -> bool {
         matches!(self, Self::Set { .. } | Self::Publish { .. })
     }
 
-    pub(super) fn switches_off(&self) -> bool {
+    pub(super) fn target(&self) -> Option<Target> {
         match self {
-            Self::Set { to, .. } | Self::Store { to, .. } => is_off(to),
-            Self::Publish { payload, .. } => is_off(&DeviceValue::Text(payload.as_str().into())),
-            Self::ClearAlarm { .. } => true,
-            Self::Alarm { .. } | Self::Event { .. } => false,
+            Self::Set { target, .. } => Some(Target::Value(target.clone())),
+            Self::Publish { topic, .. } => Some(Target::Topic(topic.clone())),
+            _ => None,
+        }
+    }
+
+    /// What it sets, stores or publishes.
+    pub(super) fn value(&self) -> Option<DeviceValue> {
+        match self {
+            Self::Set { to, .. } | Self::Store { to, .. } => Some(to.clone()),
+            Self::Publish { payload, .. } => Some(DeviceValue::Text(payload.as_str().into())),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn options(&self) -> DeliveryOptions {
+        match self {
+            Self::Set { options, .. } | Self::Publish { options, .. } => *options,
+            _ => DeliveryOptions::default(),
+        }
+    }
+
+    /// Does nothing unless this is a command.
+    pub(crate) fn update_options(&mut self, change: impl FnOnce(&mut DeliveryOptions)) {
+        if let Self::Set { options, .. } | Self::Publish { options, .. } = self {
+            change(options);
+        }
+    }
+
+    /// Makes the timeout of a command at least `min_ms`, unless the usual default is longer.
+    pub(super) fn extend_timeout(&mut self, min_ms: i64) {
+        if let Self::Set { timeout_ms, .. } | Self::Publish { timeout_ms, .. } = self
+            && min_ms > timeout_ms.unwrap_or(USUAL_TIMEOUT_MS)
+        {
+            *timeout_ms = Some(min_ms);
+        }
+    }
+
+    pub(crate) fn switches_off(&self) -> bool {
+        self.value().is_some_and(|value| is_off(&value))
+    }
+
+    pub(super) fn has_same_value(&self, other: &Self) -> bool {
+        self.has_same_target(other) && self.value().zip(other.value()).is_some_and(|(own, other)| own.matches(&other))
+    }
+
+    /// Whether an instance of `rule` has a command for this target.
+    pub(super) fn has_target_of(&self, rule: &Rule, instance: &Name) -> bool {
+        match self {
+            Self::Set { target, .. } => rule.sets(instance, target),
+            Self::Publish { topic, .. } => rule.publishes(topic),
+            _ => false,
         }
     }
 

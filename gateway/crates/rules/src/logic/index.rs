@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use tidegate_base::fast_hash::FastHashMap;
 
 use super::input::Report;
-use crate::spec::{Name, ValueRef, WILDCARD};
+use crate::spec::{Name, ValueRef, WILDCARD, name_as_text};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct InstanceKey {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct InstanceKey {
+    #[serde(with = "name_as_text")]
     pub(crate) rule: Name,
+    #[serde(with = "name_as_text")]
     pub(crate) instance: Name,
 }
 
@@ -56,43 +59,5 @@ impl RuleIndex {
         rules.sort_unstable();
         rules.dedup_by(|later, earlier| later.0 == earlier.0);
         rules
-    }
-}
-
-/// The instance that has set each value last. Only that one may repeat its command.
-#[derive(Default)]
-pub(super) struct LastSetters(FastHashMap<Name, Vec<(Name, InstanceKey)>>);
-
-impl LastSetters {
-    /// Returns the previous setter if it is another one.
-    pub(super) fn insert(&mut self, target: &ValueRef, key: &InstanceKey) -> Option<InstanceKey> {
-        let setters = self.0.entry(target.device.clone()).or_default();
-        match setters.binary_search_by(|(value, _)| value.cmp(&target.value)) {
-            Ok(index) => Some(std::mem::replace(&mut setters[index].1, key.clone())).filter(|old| old != key),
-            Err(index) => {
-                setters.insert(index, (target.value.clone(), key.clone()));
-                None
-            }
-        }
-    }
-
-    pub(super) fn remove(&mut self, target: &ValueRef) {
-        let Some(setters) = self.0.get_mut(&target.device) else { return };
-        setters.retain(|(value, _)| *value != target.value);
-        if setters.is_empty() {
-            self.remove_device(&target.device);
-        }
-    }
-
-    pub(super) fn contains(&self, target: &ValueRef) -> bool {
-        self.0.get(&target.device).into_iter().flatten().any(|(value, _)| *value == target.value)
-    }
-
-    pub(super) fn remove_device(&mut self, device: &str) {
-        self.0.remove(device);
-    }
-
-    pub(super) fn of_device<'a>(&'a self, device: &str) -> impl Iterator<Item = &'a InstanceKey> + use<'a> {
-        self.0.get(device).into_iter().flatten().map(|(_, key)| key)
     }
 }

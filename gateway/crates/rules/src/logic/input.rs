@@ -1,8 +1,16 @@
 //! What the engine reacts to.
 
+use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
+use super::firing::Effect;
+use super::index::InstanceKey;
+use super::reconciler::Doubt;
+use super::values::MINUTE_MS;
 use crate::spec::{Name, Rule, ValueRef};
+
+/// A report that may have waited longer than this says nothing about a pending command.
+pub(crate) const MAX_CURRENT_DELAY_MS: i64 = 2 * MINUTE_MS;
 
 #[derive(Clone, Debug)]
 pub(crate) struct TimedEvent {
@@ -14,13 +22,12 @@ pub(crate) struct TimedEvent {
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     Report(Report),
-    /// The result of a `set`. Repeating it is harmless.
-    CommandFinished {
-        rule: Name,
-        instance: Name,
-        target: ValueRef,
-        to: DeviceValue,
-        result: CommandResult,
+    /// Repeating it is harmless.
+    CommandFinished(Box<FinishedCommand>),
+    /// The gateway has started. It follows the stored reports, and precedes the overdue timers.
+    Started {
+        doubt: Doubt,
+        is_clock_trusted: bool,
     },
     /// A user or an uplink has asked for this value.
     ManualSet(Report),
@@ -32,17 +39,47 @@ pub(crate) enum Event {
 }
 
 #[derive(Clone, Debug)]
+pub(crate) struct FinishedCommand {
+    pub(crate) owner: InstanceKey,
+    pub(crate) command: Effect,
+    pub(crate) result: CommandResult,
+    /// `None` if the command has not got as far as its input.
+    pub(crate) traits: Option<TargetTraits>,
+}
+
+#[derive(Clone, Debug)]
 pub(crate) enum CommandResult {
-    Confirmed,
     /// A command that is sent at most once is not repeatable.
-    Failed {
-        reason: String,
+    Confirmed {
         is_repeatable: bool,
     },
-    /// Cancelled or replaced.
+    Failed(CommandFailure),
+    /// The request has not become a command.
+    Refused(CommandFailure),
+    /// A person has changed the value at the device.
+    Overridden,
     Cancelled,
     /// Not sent after a restart, because its age is unknown.
     Discarded,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct CommandFailure {
+    pub(crate) reason: String,
+    pub(crate) is_repeatable: bool,
+    /// Whether the command has reached the device.
+    pub(crate) was_received: bool,
+    /// Whether a driver has written it, so that only a reading of the value can justify another write.
+    pub(crate) needs_read_back: bool,
+}
+
+/// What the result of a command tells about its target. It is stored, so the serialized names must not change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TargetTraits {
+    /// The device's resolution.
+    pub(crate) step: Option<f64>,
+    /// The on/off value without which the target has no effect.
+    pub(crate) enabled_by: Option<String>,
 }
 
 /// The values in one message. Rules see them change together.
@@ -56,6 +93,8 @@ pub(crate) struct Report {
     /// When the values were measured.
     pub(crate) time_ms: i64,
     pub(crate) origin: Freshness,
+    /// How long the message may have waited at another broker.
+    pub(crate) max_delay_ms: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,25 +108,41 @@ pub(crate) enum Freshness {
 }
 
 impl Report {
+    /// A report that has not waited anywhere, from a device with one address.
+    pub(crate) fn new(device: Name, values: Vec<(Name, DeviceValue)>, time_ms: i64, origin: Freshness) -> Self {
+        Self { device, other_addresses: Vec::new(), values, time_ms, origin, max_delay_ms: 0 }
+    }
+
     pub(super) fn addresses(&self) -> impl Iterator<Item = &Name> {
         std::iter::once(&self.device).chain(&self.other_addresses)
     }
 
     /// Whether the report may trigger the rule.
     pub(super) fn is_live(&self, rule: &Rule, now_ms: i64) -> bool {
-        self.origin == Freshness::Live && now_ms - self.time_ms <= rule.max_late_reading_ms
+        self.origin == Freshness::Live && (now_ms - self.time_ms).max(self.max_delay_ms) <= rule.max_late_reading_ms
     }
 
-    pub(super) fn is_from(&self, device: &str) -> bool {
+    /// Whether the report may have waited at another broker for longer than the rule allows.
+    pub(super) fn is_backlog(&self, rule: &Rule) -> bool {
+        self.origin == Freshness::Live && self.max_delay_ms > rule.max_late_reading_ms
+    }
+
+    /// Whether the device has sent it just now, whatever its clock says.
+    pub(super) fn is_current(&self) -> bool {
+        self.origin == Freshness::Live && self.max_delay_ms <= MAX_CURRENT_DELAY_MS
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&DeviceValue> {
+        self.values.iter().rev().find(|(own, _)| &**own == name).map(|(_, value)| value)
+    }
+
+    fn is_from(&self, device: &str) -> bool {
         self.addresses().any(|address| &**address == device)
     }
 
     /// The value at `address`, in which `*` stands for `instance`.
     pub(super) fn value_of(&self, address: &ValueRef, instance: &str) -> Option<&DeviceValue> {
         let is_match = if address.is_wildcard() { &*self.device == instance } else { self.is_from(&address.device) };
-        if !is_match {
-            return None;
-        }
-        self.values.iter().rev().find(|(name, _)| *name == address.value).map(|(_, value)| value)
+        if is_match { self.get(&address.value) } else { None }
     }
 }

@@ -3,31 +3,18 @@
 //! A step handles everything that is due, so only times after the last step count as timers. Something that is due but
 //! must wait, such as `for` after a restart, therefore cannot make the engine spin.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-
 use bytes::Bytes;
-use tidegate_plugin::DeviceValue;
 
-use super::state::{DelayedAction, InstanceState, LastCommand, RetryState};
+use super::manual_override::WatchedTarget;
+use super::state::{DelayedAction, InstanceState};
 use super::values::{LatestValues, MINUTE_MS};
 use crate::calendar::Calendar;
-use crate::spec::{Branch, Name, Rule, Trigger, ValueRef};
+use crate::spec::{Branch, Name, Rule, Trigger};
 
-/// Keeps a device that answers each command with an error from being flooded.
-const RETRY_INTERVAL_MS: i64 = 5000;
-/// The backoff of a failed "off" grows to this, and its jitter adds as much again.
-const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;
+/// A backlog has ended if none of its messages has arrived for this long.
+pub(super) const BACKLOG_GAP_MS: i64 = 2_000;
 /// If the clock goes back by more than this, it was wrong, and times of day that have run may run again.
 const MAX_CLOCK_CORRECTION_MS: i64 = 3 * 60 * MINUTE_MS;
-
-/// A target of a rule with `manualOverride`.
-#[derive(Debug)]
-pub(super) struct WatchedTarget {
-    pub(crate) target: ValueRef,
-    pub(crate) reported: Option<DeviceValue>,
-    /// The commands of all rules that the device has not confirmed yet, oldest first, with their deadlines.
-    pub(crate) expected: Vec<(DeviceValue, i64)>,
-}
 
 #[derive(Debug)]
 pub(super) struct Instance {
@@ -43,14 +30,15 @@ pub(super) struct Instance {
     pub(crate) started_ms: i64,
     pub(crate) last_arrival_ms: i64,
     pub(crate) last_step_ms: Option<i64>,
-    pub(crate) last_retry_ms: Option<i64>,
-    /// When the "off" commands that have failed are repeated, if there are any.
-    backoff_end_ms: i64,
-    next_backoff_ms: i64,
+    pub(crate) backlog_end_ms: i64,
+    /// After a restore, the targets may be in any state although the rule seems never to have fired.
+    pub(crate) must_secure: bool,
     /// The instance's entry in the engine's timers.
     pub(crate) wake_ms: Option<i64>,
     /// The next time of `at` or `every`.
     pub(crate) occurrence_ms: Option<i64>,
+    /// After a restore, the times up to this one may have run already.
+    pub(crate) restored_ms: Option<i64>,
     pub(crate) rate_window_end_ms: i64,
     pub(crate) rate_window_firings: u32,
     pub(crate) watched: Vec<WatchedTarget>,
@@ -79,11 +67,11 @@ impl Instance {
             started_ms: now_ms,
             last_arrival_ms: now_ms,
             last_step_ms: None,
-            last_retry_ms: None,
-            backoff_end_ms: now_ms + RETRY_INTERVAL_MS,
-            next_backoff_ms: RETRY_INTERVAL_MS,
+            backlog_end_ms: now_ms + BACKLOG_GAP_MS,
+            must_secure: false,
             wake_ms: None,
             occurrence_ms: None,
+            restored_ms: None,
             rate_window_end_ms: now_ms,
             rate_window_firings: 0,
             watched,
@@ -95,9 +83,13 @@ impl Instance {
     /// Keeps what is still valid of the state of another definition of the rule.
     pub(super) fn adapt_to_edit(&mut self, rule: &Rule) {
         let state = &mut self.state;
-        state.reset_pending();
+        // A change that has begun is not forgotten, because a sensor that reports only changes would not renew it.
+        state.true_since_ms = rule.hold_ms.and(state.true_since_ms).map(|_| self.started_ms);
+        state.true_count = 0;
         state.scheduled_ms = None;
         if !rule.trigger.has_state() {
+            state.reset_pending();
+            state.has_withheld_actions = false;
             state.is_active = false;
             state.since_ms = None;
         }
@@ -109,15 +101,14 @@ impl Instance {
         state.overridden_ms = rule.override_ms.and(state.overridden_ms);
         state.delayed.iter_mut().for_each(|delayed| delayed.action = None);
         state.totals.retain(|total| rule.sources.iter().any(|source| total.belongs_to(source)));
-        state.last_commands.retain(|last| rule.sets(&self.name, &last.target));
     }
 
     /// Keeps all durations running as if the clock had not jumped.
     pub(super) fn shift(&mut self, jump_ms: i64) {
         let own =
-            [&mut self.started_ms, &mut self.last_arrival_ms, &mut self.rate_window_end_ms, &mut self.backoff_end_ms];
+            [&mut self.started_ms, &mut self.last_arrival_ms, &mut self.rate_window_end_ms, &mut self.backlog_end_ms];
         let expected = self.watched.iter_mut().flat_map(|watched| &mut watched.expected).map(|(_, until_ms)| until_ms);
-        let others = self.last_retry_ms.iter_mut().chain(self.incident.iter_mut().map(|(time_ms, _)| time_ms));
+        let others = self.incident.iter_mut().map(|(time_ms, _)| time_ms);
         for time_ms in self.state.start_times().chain(own).chain(expected).chain(others) {
             *time_ms += jump_ms;
         }
@@ -125,32 +116,41 @@ impl Instance {
         self.values.shift(jump_ms);
     }
 
-    /// Corrects times that are ahead of the clock, and plans the schedule. `calendar` is `None` if the clock is unset.
-    pub(super) fn align_with_clock(&mut self, rule: &Rule, calendar: Option<&Calendar>, now_ms: i64) {
+    /// Corrects times that are ahead of the clock, and plans the schedule.
+    pub(super) fn align_with_clock(&mut self, rule: &Rule, calendar: &Calendar, now_ms: i64) {
         let state = &mut self.state;
         state.start_times().for_each(|time_ms| *time_ms = now_ms.min(*time_ms));
         state.delayed.sort_by_key(DelayedAction::due_ms);
-        if let Some(calendar) = calendar {
-            for total in &mut state.totals {
-                total.day_end_ms = total.day_end_ms.min(calendar.next_midnight(now_ms));
-            }
+        for total in &mut state.totals {
+            total.day_end_ms = total.day_end_ms.min(calendar.next_midnight(now_ms));
         }
-        let scheduled_ms = state.scheduled_ms.filter(|time_ms| *time_ms <= now_ms + MAX_CLOCK_CORRECTION_MS);
-        match rule.trigger {
-            Trigger::Schedule(_) if calendar.is_some() => state.scheduled_ms = scheduled_ms.or(Some(now_ms)),
-            Trigger::Interval { .. } => state.scheduled_ms = Some(scheduled_ms.unwrap_or(now_ms).min(now_ms)),
-            _ => {}
+        // No time runs twice after a small correction. An interval must not pause for much longer than itself.
+        let max_correction_ms = match rule.trigger {
+            Trigger::Schedule(_) => Some(MAX_CLOCK_CORRECTION_MS),
+            Trigger::Interval { every_ms } => Some(every_ms.min(MAX_CLOCK_CORRECTION_MS)),
+            _ => None,
+        };
+        if let Some(max_correction_ms) = max_correction_ms {
+            let handled_ms = state.scheduled_ms.filter(|time_ms| *time_ms <= now_ms + max_correction_ms);
+            state.scheduled_ms = handled_ms.or(Some(now_ms));
         }
         self.last_step_ms = None;
-        self.plan_occurrence(rule, calendar);
+        self.plan_occurrence(rule, calendar, now_ms);
     }
 
-    pub(super) fn plan_occurrence(&mut self, rule: &Rule, calendar: Option<&Calendar>) {
-        self.occurrence_ms = self.state.scheduled_ms.and_then(|handled_ms| match &rule.trigger {
-            Trigger::Schedule(schedule) => schedule.next_after(calendar?, handled_ms),
+    /// Of several times that were missed, only the latest counts. Timers then run in the order of those times.
+    pub(super) fn plan_occurrence(&mut self, rule: &Rule, calendar: &Calendar, now_ms: i64) {
+        let next_ms = self.state.scheduled_ms.and_then(|handled_ms| match &rule.trigger {
+            Trigger::Schedule(schedule) => schedule.next_after(calendar, handled_ms),
             Trigger::Interval { every_ms } => Some(next_multiple(handled_ms, *every_ms)),
             _ => None,
         });
+        self.occurrence_ms = match &rule.trigger {
+            _ if next_ms.is_none_or(|next_ms| next_ms >= now_ms) => next_ms,
+            Trigger::Schedule(schedule) => schedule.latest_until(calendar, now_ms).max(next_ms),
+            Trigger::Interval { every_ms } => Some(next_multiple(now_ms, *every_ms) - every_ms),
+            _ => None,
+        };
     }
 
     pub(super) fn override_end_ms(&self, rule: &Rule) -> Option<i64> {
@@ -167,28 +167,6 @@ impl Instance {
 
     pub(super) fn repeat_ms(&self, rule: &Rule) -> Option<i64> {
         Some(self.state.repeated_ms? + rule.repeat_ms?)
-    }
-
-    pub(super) fn retry_ms(&self) -> Option<i64> {
-        let is_wanted = self.state.last_commands.iter().any(|last| last.retry == RetryState::AwaitsRetry);
-        is_wanted.then(|| self.last_retry_ms.map_or(self.started_ms, |last_ms| last_ms + RETRY_INTERVAL_MS))
-    }
-
-    pub(super) fn backoff_end_ms(&self) -> Option<i64> {
-        self.state.last_commands.iter().any(LastCommand::awaits_backoff).then_some(self.backoff_end_ms)
-    }
-
-    /// Without jitter, the commands that a rate limit has refused together would be refused together again.
-    pub(super) fn start_backoff(&mut self, rule: &Rule, now_ms: i64) {
-        let mut hasher = DefaultHasher::new();
-        (&rule.name, &self.name, now_ms).hash(&mut hasher);
-        let jitter_ms = hasher.finish().cast_signed().rem_euclid(self.next_backoff_ms);
-        self.backoff_end_ms = now_ms + self.next_backoff_ms + jitter_ms;
-        self.next_backoff_ms = MAX_BACKOFF_MS.min(2 * self.next_backoff_ms);
-    }
-
-    pub(super) fn reset_backoff(&mut self) {
-        self.next_backoff_ms = RETRY_INTERVAL_MS;
     }
 
     /// The end of the minimum time or cooldown that holds up a change of state.
@@ -227,8 +205,7 @@ impl Instance {
         offer(self.occurrence_ms, "schedule");
         offer(self.hold_end_ms(rule), "for");
         offer(self.repeat_ms(rule), "repeat");
-        offer(self.retry_ms(), "retry");
-        offer(self.backoff_end_ms(), "retry");
+        offer(self.state.has_backlog.then_some(self.backlog_end_ms), "backlog");
         offer(self.state.plugin_wake_ms, "plugin");
         if self.state.is_postponed {
             let blocked_ms = self.blocked_until_ms(rule).filter(|time_ms| Some(*time_ms) > self.last_step_ms);

@@ -6,22 +6,26 @@
 //! # Invariants
 //!
 //! - The firings depend only on the inputs and their times, not on how they are split into batches.
-//! - Only a live reading or a timer triggers a rule. Retained, late and stored readings only update its values.
-//! - No limit and no downtime drops an action that switches something off; it is postponed at most.
+//! - Only a live reading or a timer triggers a rule. Retained, late and stored readings only update its values. The
+//!   last one of a backlog triggers only what is harmless when late: alarms, events and safe commands.
+//! - No limit and no downtime drops a safe command; it is postponed at most.
+//! - A rule asks for a value once. Only the reconciler sends it again.
 //! - The stored state leaves out what the next readings restore, so an ordinary reading writes nothing.
 
 mod actions;
 mod batch;
-mod commands;
 mod engine;
 mod evaluator;
+mod failing_store;
 mod firing;
-mod full_store;
 mod index;
 mod input;
 mod instance;
+mod manual_override;
 mod plugin;
+mod reconciler;
 mod removal;
+mod startup;
 mod state;
 mod status;
 mod step;
@@ -32,8 +36,15 @@ mod values;
 
 pub(crate) use self::engine::{RuleEngine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
-pub(crate) use self::firing::{Cause, Effect, Firing, alarm_owner};
-pub(crate) use self::input::{CommandResult, Event, Freshness, Report, TimedEvent};
+pub(crate) use self::failing_store::StoreCondition;
+pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owner};
+pub(crate) use self::index::InstanceKey;
+pub(crate) use self::input::{
+    CommandFailure, CommandResult, Event, FinishedCommand, Freshness, MAX_CURRENT_DELAY_MS, Report, TargetTraits,
+    TimedEvent,
+};
+pub use self::reconciler::DesiredStatus;
+pub(crate) use self::reconciler::Doubt;
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::Limits;

@@ -24,7 +24,7 @@ impl InstanceStep<'_> {
         let trigger = if self.is_due(self.instance.state.plugin_wake_ms) {
             self.instance.state.plugin_wake_ms = None;
             RuleTrigger::Timer
-        } else if self.take_occurrence() {
+        } else if self.take_occurrence().is_some_and(|due_ms| !self.is_late(due_ms)) {
             RuleTrigger::Schedule
         } else {
             let previous_ms = self.instance.last_step_ms.replace(self.now_ms);

@@ -1,80 +1,89 @@
-//! Switches off what a deleted instance, or one that an edit takes a target from, would leave running.
-//!
-//! No instance is left to repeat these last commands, so they get a long deadline. Their firings have the cause
-//! [`Cause::Removed`], and the caller does not report their results.
+//! Leaves the targets of a deleted or edited instance in a safe state.
 
-use tidegate_plugin::DeviceValue;
-
-use super::firing::{COMMAND_TYPE, Cause, Effect, Firing, RULE_TYPE};
-use super::index::InstanceKey;
-use super::state::{DelayedAction, LastCommand, RetryState};
+use super::firing::{Cause, Effect, RULE_TYPE};
+use super::reconciler::{DesiredValue, Lifetime};
+use super::state::DelayedAction;
 use super::step::InstanceStep;
-use super::values::MINUTE_MS;
-use crate::spec::{Action, Branch, Rule, ValueRef};
-
-const LAST_COMMAND_TIMEOUT_MS: i64 = 24 * 60 * MINUTE_MS;
+use crate::spec::{Action, Branch, Rule, Upkeep, is_off};
 
 impl InstanceStep<'_> {
-    /// Before the instance is removed, runs its delayed off actions, switches off, and clears its alarms.
+    /// Before the instance is removed, runs its waiting safe actions, switches off, and clears its alarms.
     pub(super) fn finish(&mut self) {
-        let state = self.instance.state.clone();
-        let off_actions = state.delayed.into_iter().filter(DelayedAction::is_off_action);
-        let mut effects: Vec<_> = off_actions.map(|action| action.effect).collect();
-        for off in state.last_commands.iter().filter_map(|last| self.missing_off(last)) {
-            if !effects.iter().any(|effect| effect.has_same_target(&off)) {
-                effects.push(off);
-            }
+        let mut waiting = std::mem::take(&mut self.instance.state.delayed);
+        let safe_branch = self.rule.preferred_branch();
+        if self.instance.state.is_postponed && self.instance.branch() != safe_branch {
+            waiting.extend(self.plan_branch(safe_branch, |action| action.is_safe() && !action.is_in_sequence));
         }
-        effects.extend(state.alarms.into_iter().map(|alarm| self.clearing(RULE_TYPE, alarm.device)));
-        effects.extend(state.failed.into_iter().map(|target| self.clearing(COMMAND_TYPE, target.device)));
+        waiting.retain(DelayedAction::is_safe);
+        let mut effects: Vec<_> = waiting.into_iter().filter_map(|action| self.perform(action)).collect();
+        effects.extend(self.abandon_targets(|_| true));
+        let alarms = std::mem::take(&mut self.instance.state.alarms);
+        effects.extend(alarms.into_iter().map(|alarm| self.clearing(RULE_TYPE, alarm.device)));
         self.record_removal(effects);
     }
 
-    /// Before an edit, switches off the targets that the rule will no longer set, and keeps them off.
+    /// Before an edit, switches off the targets that the rule will no longer have.
     pub(super) fn leave_targets(&mut self, edited: &Rule) {
-        let name = &self.instance.name;
+        let name = self.instance.name.clone();
         self.instance.state.delayed.retain(|delayed| match &delayed.effect {
-            Effect::Set { target, .. } => delayed.is_off_action() || edited.sets(name, target),
+            Effect::Set { target, .. } => delayed.is_safe() || edited.sets(&name, target),
             _ => true,
         });
-        let left = self.instance.state.last_commands.iter().filter(|last| !edited.sets(name, &last.target));
-        let effects = left.filter_map(|last| self.missing_off(last)).collect();
+        let effects = self.abandon_targets(|desired| !desired.command.has_target_of(edited, &name));
         self.record_removal(effects);
     }
 
-    /// The "off" that has failed, or the rule's "off" for a target that it has switched on.
-    fn missing_off(&self, last: &LastCommand) -> Option<Effect> {
-        if last.is_off_action() {
-            let has_failed = matches!(last.retry, RetryState::AwaitsDevice | RetryState::AwaitsRetry);
-            return has_failed.then(|| last.effect());
+    /// Returns the "off" for each selected target that the instance has switched on, other than for its safe state.
+    fn abandon_targets(&mut self, select: impl Fn(&DesiredValue) -> bool) -> Vec<Effect> {
+        let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
+        let selected = owned.filter(|desired| select(desired)).map(|desired| desired.command.clone());
+        let is_running = |command: &Effect| !command.options().is_safe && !command.switches_off();
+        let running: Vec<_> = selected.filter(is_running).collect();
+        let is_constant_off =
+            |action: &Action| !action.is_in_sequence && action.constant().is_some_and(|to| is_off(&to));
+        let mut offs = self.plan_branch(Branch::Else, is_constant_off);
+        offs.extend(self.plan_branch(Branch::Then, is_constant_off));
+        let mut effects = Vec::new();
+        for command in running {
+            let Some(mut off) = offs.iter().find(|off| off.effect.has_same_target(&command)).cloned() else { continue };
+            off.effect.update_options(|options| {
+                options.is_safe = true;
+                options.upkeep = Upkeep::default();
+            });
+            effects.extend(self.perform(off));
         }
-        let mut offs = self.rule.actions.iter().filter(|action| action.switches_off()).filter_map(Action::constant_set);
-        let (_, to) = offs.find(|(target, _)| target.for_instance(&self.instance.name) == last.target)?;
-        Some(Effect::Set { target: last.target.clone(), to: to.clone(), timeout_ms: last.timeout_ms })
+        self.environment.reconciler.abandon(self.key, select, self.now_ms);
+        effects
     }
 
-    fn record_removal(&mut self, mut effects: Vec<Effect>) {
-        for effect in &mut effects {
-            if let Effect::Set { timeout_ms, .. } | Effect::Publish { timeout_ms, .. } = effect {
-                *timeout_ms = Some(LAST_COMMAND_TIMEOUT_MS).max(*timeout_ms);
-            }
-        }
+    fn record_removal(&mut self, effects: Vec<Effect>) {
         if !effects.is_empty() {
             self.record_firing(Cause::Removed, Branch::Else, effects);
         }
     }
-}
 
-/// Repeats an "off" that was pending when its instance left the target, and has failed since.
-pub(super) fn last_attempt(key: InstanceKey, target: &ValueRef, to: &DeviceValue, time_ms: i64) -> Firing {
-    let off = Effect::Set { target: target.clone(), to: to.clone(), timeout_ms: Some(LAST_COMMAND_TIMEOUT_MS) };
-    Firing {
-        rule: key.rule,
-        instance: key.instance,
-        time_ms,
-        cause: Cause::Removed,
-        branch: Branch::Else,
-        values: Vec::new(),
-        effects: vec![off],
+    /// After an edit, keeps each desired value as the rule's action for that target now says.
+    pub(super) fn adapt_desired_values(&mut self) {
+        let rule = self.rule;
+        let name = &self.instance.name;
+        self.environment.reconciler.adapt(self.key, |desired| {
+            let mut command = desired.command.clone();
+            let Effect::Set { target, to, options, .. } = &mut command else {
+                return (command, if rule.trigger.has_state() { Lifetime::State } else { Lifetime::Command });
+            };
+            let has_target =
+                |action: &&Action| action.set_target().is_some_and(|own| own.for_instance(name) == *target);
+            let candidates = || rule.actions.iter().filter(|action| action.branch == desired.branch).filter(has_target);
+            let unchanged = candidates().find(|action| action.constant().is_none_or(|constant| constant.matches(to)));
+            let Some(action) = unchanged.or_else(|| candidates().next()) else {
+                options.upkeep = Upkeep::default();
+                return (command, Lifetime::Command);
+            };
+            // The old value is kept until the next reading sets the new one. A lease fits only its own value.
+            options.upkeep = Upkeep { lease_ms: unchanged.and(action.upkeep.lease_ms), ..action.upkeep };
+            options.is_safe |= unchanged.is_some() && action.is_safe_with(Some(to));
+            let lifetime = Lifetime::of(rule, Some(action), action.ends_sequence, *options);
+            (command, lifetime)
+        });
     }
 }

@@ -10,10 +10,10 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidegate_plugin::DeviceValue;
 
 use super::firing::Effect;
-use crate::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
+use super::reconciler::ReleasedCommand;
+use crate::spec::{Branch, Name, Severity, ValueRef, name_as_text};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceState {
@@ -46,16 +46,25 @@ pub(super) struct InstanceState {
     /// The targets may differ from what the current branch sets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_resume: bool,
+    /// A backlog has changed the state, and the actions that are not harmless wait for a live reading.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) has_withheld_actions: bool,
+    /// The last reading was part of a backlog, and the rule has not been evaluated for it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) has_backlog: bool,
+    /// The alarm of this activation has been acknowledged, so `repeat` leaves it out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_acknowledged: bool,
     /// Ordered by the time at which they are due.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) delayed: Vec<DelayedAction>,
-    #[serde(rename = "held", default, skip_serializing_if = "is_default")]
-    pub(crate) last_commands: Vec<LastCommand>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) alarms: Vec<OpenAlarm>,
-    /// The targets for which the alarm for a failed command is open.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) failed: Vec<ValueRef>,
+    /// Only version 0.3.0 wrote these two. The reconciler takes them over when the state is loaded.
+    #[serde(rename = "held", default, skip_serializing)]
+    pub(crate) released_commands: Vec<ReleasedCommand>,
+    #[serde(rename = "failed", default, skip_serializing)]
+    pub(crate) released_failures: Vec<ValueRef>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) totals: Vec<DailyTotal>,
     /// Base64.
@@ -85,8 +94,13 @@ impl DelayedAction {
     }
 
     /// Whether dropping the action could leave something running.
-    pub(super) fn is_off_action(&self) -> bool {
-        self.ends_sequence || self.effect.switches_off()
+    pub(super) fn is_safe(&self) -> bool {
+        match &self.effect {
+            Effect::Set { options, .. } | Effect::Publish { options, .. } => options.is_safe,
+            Effect::Store { .. } => self.effect.switches_off(),
+            Effect::ClearAlarm { .. } => true,
+            Effect::Alarm { .. } | Effect::Event { .. } => false,
+        }
     }
 }
 
@@ -101,54 +115,6 @@ pub(super) fn count_timers(actions: &[DelayedAction]) -> usize {
     };
     let delayed = actions.iter().filter(|action| action.after_ms > 0);
     delayed.map(|action| 1 + text_bytes(&action.effect) / TEXT_BYTES_PER_TIMER).sum()
-}
-
-/// The last value that the instance has set a target to.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct LastCommand {
-    pub(crate) target: ValueRef,
-    pub(crate) to: DeviceValue,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) timeout_ms: Option<i64>,
-    pub(crate) branch: Branch,
-    #[serde(rename = "validity")]
-    pub(crate) retry_scope: RetryScope,
-    #[serde(rename = "delivery", default, skip_serializing_if = "is_default")]
-    pub(crate) retry: RetryState,
-}
-
-impl LastCommand {
-    /// Whether it comes from an off action.
-    pub(super) fn is_off_action(&self) -> bool {
-        self.retry_scope == RetryScope::UntilReplaced || is_off(&self.to)
-    }
-
-    /// A device that is online may send nothing for hours, so a failed "off" does not wait for it.
-    pub(super) fn awaits_backoff(&self) -> bool {
-        self.retry == RetryState::AwaitsDevice && self.is_off_action()
-    }
-}
-
-/// For how long a failed `set` is worth repeating.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum RetryScope {
-    /// A press of a button must not switch something on hours later.
-    Moment,
-    UntilTransition,
-    UntilReplaced,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum RetryState {
-    /// Pending or confirmed. Telling them apart would cost a write for each confirmation.
-    #[default]
-    Sent,
-    /// The device has reconnected, and may have restarted. Its next report of the value decides.
-    Unverified,
-    AwaitsDevice,
-    /// The decision is of unknown age, so a live reading must show that it still holds.
-    AwaitsReading,
-    AwaitsRetry,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -172,7 +138,7 @@ pub(super) struct DailyTotal {
     pub(crate) day_end_ms: i64,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

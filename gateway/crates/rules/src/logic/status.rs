@@ -9,7 +9,9 @@ use tidegate_plugin::DeviceValue;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::engine::{RuleEngine, RunningRule};
+use super::index::InstanceKey;
 use super::instance::Instance;
+use super::reconciler::DesiredStatus;
 use super::values::{MINUTE_MS, Row};
 use crate::spec::{Name, Rule, Trigger};
 
@@ -126,9 +128,14 @@ impl RuleEngine {
     pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleSummary> {
         let running = self.rules.get(rule)?;
         let rule = &*running.rule;
-        let calendar = self.environment.calendar_if_set();
+        let calendar = &self.environment.calendar;
         let row = |instance: &Instance| instance.values.row(rule, &instance.state.totals, calendar, now_ms);
         let instances = || running.instances.values();
+        let next_timer = |instance: &Instance| {
+            let of_reconciler = self.environment.reconciler.next_timer_of(&key_of(rule, instance));
+            let of_reconciler = of_reconciler.map(|(time_ms, reason)| (time_ms.max(now_ms), reason));
+            instance.next_timer(rule).into_iter().chain(of_reconciler).min()
+        };
         let mut ranked: Vec<_> = instances().map(|it| (state_of(rule, it, &row(it)), it)).collect();
         ranked.sort_by_key(|&(state, instance)| (state, &instance.name));
         let listed = ranked.iter().take(max_instances);
@@ -137,8 +144,10 @@ impl RuleEngine {
             problem: self.problem_of(running, now_ms),
             instance_count: ranked.len(),
             active_count: instances().filter(|instance| instance.state.is_active).count(),
-            next_timer: instances().filter_map(|instance| instance.next_timer(rule)).min().map(TimerStatus::new),
-            instances: listed.map(|(_, instance)| describe(rule, instance, row(instance), now_ms)).collect(),
+            next_timer: instances().filter_map(|instance| next_timer(instance)).min().map(TimerStatus::new),
+            instances: listed
+                .map(|(_, instance)| describe(rule, instance, row(instance), next_timer(instance), now_ms))
+                .collect(),
         })
     }
 
@@ -150,11 +159,18 @@ impl RuleEngine {
         problems
     }
 
+    /// The safe commands of ended instances that do not arrive, each with the name of its rule.
+    pub(crate) fn orphaned_problems(&self, now_ms: i64) -> Vec<(Name, String)> {
+        self.environment.reconciler.orphaned_problems(|owner| !self.has_instance(owner), now_ms)
+    }
+
+    /// The values that rules desire of a device with this address.
+    pub(crate) fn desired_values(&self, address: &str) -> Vec<DesiredStatus> {
+        self.environment.reconciler.describe_device(address)
+    }
+
     fn problem_of(&self, running: &RunningRule, now_ms: i64) -> Option<String> {
         let is_recent = |time_ms: i64| (now_ms - time_ms).abs() < INCIDENT_DISPLAY_MS;
-        if running.rule.needs_clock() && !self.environment.is_clock_set {
-            return Some("waits until the clock is set".to_owned());
-        }
         if running.rule.needs_location() && !self.environment.calendar.has_location() {
             return Some("needs the site's latitude and longitude".to_owned());
         }
@@ -164,11 +180,16 @@ impl RuleEngine {
         let problems = running.instances.values().filter_map(|instance| {
             let incident = instance.incident.as_ref().filter(|(time_ms, _)| is_recent(*time_ms));
             let text = instance.fault.as_ref().or(incident.map(|(_, text)| text)).cloned();
-            let text = text.or_else(|| Some(format!("could not set {}", instance.state.failed.first()?)))?;
+            let text =
+                text.or_else(|| self.environment.reconciler.problem_of(&key_of(&running.rule, instance), now_ms))?;
             Some(if instance.name.is_empty() { text } else { format!("{}: {text}", instance.name) })
         });
         problems.min()
     }
+}
+
+fn key_of(rule: &Rule, instance: &Instance) -> InstanceKey {
+    InstanceKey { rule: rule.name.clone(), instance: instance.name.clone() }
 }
 
 fn state_of(rule: &Rule, instance: &Instance, row: &Row) -> RuleState {
@@ -190,7 +211,13 @@ fn state_of(rule: &Rule, instance: &Instance, row: &Row) -> RuleState {
     }
 }
 
-fn describe(rule: &Rule, instance: &Instance, row: Row, now_ms: i64) -> InstanceStatus {
+fn describe(
+    rule: &Rule,
+    instance: &Instance,
+    row: Row,
+    next_timer: Option<(i64, &'static str)>,
+    now_ms: i64,
+) -> InstanceStatus {
     let state = &instance.state;
     let mut status = InstanceStatus {
         device: rule.has_wildcard().then(|| instance.name.to_string()),
@@ -200,7 +227,7 @@ fn describe(rule: &Rule, instance: &Instance, row: Row, now_ms: i64) -> Instance
         missing: Vec::new(),
         too_old: Vec::new(),
         waits_for_reading: matches!(rule.trigger, Trigger::Condition) && !instance.is_live && !row.contains(&None),
-        next_timer: instance.next_timer(rule).map(TimerStatus::new),
+        next_timer: next_timer.map(TimerStatus::new),
     };
     for ((source, value), expiry_ms) in rule.sources.iter().zip(row).zip(instance.values.expiry_times(rule)) {
         if value.is_none() {

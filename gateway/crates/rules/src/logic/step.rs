@@ -1,8 +1,11 @@
 //! One instance at one moment, with everything that it needs to decide.
 
 use super::evaluator::Evaluated;
+use super::failing_store::StoreCondition;
 use super::firing::{Cause, Effect, Firing, Outcome};
+use super::index::InstanceKey;
 use super::instance::Instance;
+use super::reconciler::Reconciler;
 use super::state::{InstanceState, count_timers};
 use super::values::{MINUTE_MS, Row};
 use crate::calendar::Calendar;
@@ -39,32 +42,31 @@ impl SharedUsage {
 /// What all instances of an engine share.
 pub(super) struct Environment {
     pub(crate) calendar: Calendar,
-    pub(crate) is_clock_set: bool,
-    pub(crate) is_store_full: bool,
+    pub(crate) store: StoreCondition,
     pub(crate) now_ms: i64,
     pub(crate) limits: Limits,
     /// During a step, this leaves out the step's instance.
     pub(crate) usage: SharedUsage,
+    pub(crate) reconciler: Reconciler,
     pub(crate) outcome: Outcome,
 }
 
 impl Environment {
-    pub(super) fn calendar_if_set(&self) -> Option<&Calendar> {
-        self.is_clock_set.then_some(&self.calendar)
-    }
-
     pub(super) fn row(&self, rule: &Rule, instance: &Instance) -> Row {
-        instance.values.row(rule, &instance.state.totals, self.calendar_if_set(), self.now_ms)
+        instance.values.row(rule, &instance.state.totals, &self.calendar, self.now_ms)
     }
 }
 
 pub(super) struct InstanceStep<'a> {
+    pub(crate) key: &'a InstanceKey,
     pub(crate) rule: &'a Rule,
     pub(crate) instance: &'a mut Instance,
     pub(crate) environment: &'a mut Environment,
     /// One for each of the rule's expressions, or none if they were not evaluated.
     pub(crate) results: &'a [Evaluated],
     pub(crate) now_ms: i64,
+    /// When the actions that run now were due. It is earlier than `now_ms` while a missed time is handled.
+    pub(crate) due_ms: i64,
 }
 
 impl InstanceStep<'_> {
@@ -86,6 +88,7 @@ impl InstanceStep<'_> {
             rule: self.rule.name.clone(),
             instance: self.instance.name.clone(),
             time_ms: self.now_ms,
+            due_ms: self.due_ms,
             cause,
             branch,
             values: values.filter_map(|(source, value)| Some((source.alias.clone(), value?))).collect(),

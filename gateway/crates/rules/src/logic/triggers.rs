@@ -7,11 +7,10 @@ use tidegate_plugin::{DeviceValue, RuleSituation};
 use super::actions::describe_fault;
 use super::firing::Cause;
 use super::input::{Freshness, Report};
-use super::instance::next_multiple;
-use super::state::RetryScope;
+use super::instance::BACKLOG_GAP_MS;
 use super::step::InstanceStep;
 use super::values::Arrivals;
-use crate::spec::{Branch, Trigger};
+use crate::spec::{Action, ActionKind, Branch, Trigger};
 
 /// Why an instance is evaluated.
 #[derive(Clone, Copy)]
@@ -20,6 +19,26 @@ pub(super) enum Stimulus {
     Reading(Arrivals),
     /// A value has changed without a live reading. That can interrupt `for` and `times`, but starts nothing.
     Update,
+}
+
+/// Which actions of a branch run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    All,
+    /// Alarms, events and safe commands, because the readings are of unknown age.
+    Harmless,
+}
+
+/// What a decision about the state rests on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    /// A live reading has arrived.
+    Reading,
+    /// The last reading of a backlog has arrived.
+    Backlog,
+    /// A manual override has ended.
+    Resumption,
+    Timer,
 }
 
 impl InstanceStep<'_> {
@@ -43,10 +62,14 @@ impl InstanceStep<'_> {
         }
         if is_live {
             instance.fault = None;
+            instance.state.has_backlog = false;
             return Some(Stimulus::Reading(arrivals));
         }
         let is_pending = instance.state.true_since_ms.is_some() || instance.state.true_count > 0;
-        if report.origin == Freshness::Live {
+        if report.is_backlog(self.rule) {
+            instance.state.has_backlog = self.rule.plugin.is_none();
+            instance.backlog_end_ms = self.now_ms + BACKLOG_GAP_MS;
+        } else if report.origin == Freshness::Live {
             let age = format_ms((self.now_ms - report.time_ms) / 1000 * 1000);
             let text =
                 format!("did not act on a reading that was {age} old; check the device's clock, or raise `maxLate`");
@@ -71,24 +94,49 @@ impl InstanceStep<'_> {
             return None;
         }
         let has_resumed = self.instance.state.overridden_ms.take().is_some();
-        // The state comes first, because a transition cancels delayed actions and retries.
+        let basis = self.take_basis(arrivals, has_resumed);
+        // The state comes first, because a transition cancels delayed actions.
         if self.rule.trigger.has_state() {
-            self.update_state(!arrivals.is_empty(), has_resumed);
+            self.update_state(basis);
         }
         self.run_delayed();
-        self.retry_failed_sets();
+        self.confirm_state_if_current();
         if self.rule.plugin.is_some() {
             return self.plugin_situation(arrivals, has_resumed);
         }
         self.instance.last_step_ms = Some(self.now_ms);
         if self.rule.trigger.has_state() {
             self.repeat();
-        } else if self.take_occurrence() {
-            self.fire(Cause::Schedule);
+        } else if let Some(due_ms) = self.take_occurrence() {
+            self.due_ms = due_ms;
+            self.fire(Cause::Schedule, Reach::All);
         } else if !arrivals.is_empty() {
-            self.fire(Cause::Arrival);
+            self.fire(Cause::Arrival, Reach::All);
+        } else if basis == Basis::Backlog {
+            self.fire(Cause::Arrival, Reach::Harmless);
         }
         None
+    }
+
+    fn take_basis(&mut self, arrivals: Arrivals, has_resumed: bool) -> Basis {
+        let has_backlog_ended = self.instance.state.has_backlog && self.is_due(Some(self.instance.backlog_end_ms));
+        self.instance.state.has_backlog &= !has_backlog_ended;
+        if has_resumed {
+            Basis::Resumption
+        } else if !arrivals.is_empty() {
+            Basis::Reading
+        } else if has_backlog_ended {
+            Basis::Backlog
+        } else {
+            Basis::Timer
+        }
+    }
+
+    /// Lets the reconciler send the values that wait for proof that the rule still wants them.
+    pub(super) fn confirm_state_if_current(&mut self) {
+        if self.instance.is_live || matches!(self.rule.trigger, Trigger::Silence { .. }) {
+            self.environment.reconciler.confirm_state(self.key, self.now_ms);
+        }
     }
 
     /// `None` is unknown.
@@ -120,26 +168,51 @@ impl InstanceStep<'_> {
         }
     }
 
-    fn update_state(&mut self, is_reading: bool, has_resumed: bool) {
+    /// | The values are | The state may change |
+    /// |---|---|
+    /// | Live, or the rule follows the time, or an override has ended | With all actions |
+    /// | Stored or late, and a change has begun: a postponed safe branch, or a `for` with only harmless actions | With all actions |
+    /// | From a backlog | With the harmless actions; the others wait for a live reading |
+    /// | Stored or late otherwise | Not at all |
+    fn update_state(&mut self, basis: Basis) {
         if self.environment.is_blind(self.rule, self.instance) {
             return self.enter_safe_state();
         }
         let Some(wanted) = self.wanted_state() else { return self.handle_unknown() };
         let follows_time = self.rule.uses_local_time() || matches!(self.rule.trigger, Trigger::Silence { .. });
-        let is_overdue = self.instance.state.is_postponed && Branch::of(wanted) == self.rule.safe_branch();
-        let may_act = self.instance.is_live || follows_time || has_resumed || is_overdue;
+        let is_current = self.instance.is_live || follows_time || basis == Basis::Resumption;
+        let may_act = is_current || self.may_complete(wanted);
         if wanted == self.instance.state.is_active {
             self.instance.state.reset_pending();
-        } else if may_act && (!wanted || self.has_held_long_enough(is_reading)) {
-            self.change_state(wanted);
+        } else if may_act || (basis == Basis::Backlog && self.has_harmless_effect(Branch::of(wanted))) {
+            let is_reading = matches!(basis, Basis::Reading | Basis::Backlog);
+            if !wanted || self.has_held_long_enough(is_reading) {
+                self.change_state(wanted, if may_act { Reach::All } else { Reach::Harmless });
+            }
         }
         if may_act && !self.instance.state.is_postponed {
             // A controller cannot assume that its target starts in the cleared state.
             if self.rule.on_unknown.is_some() && self.instance.state.since_ms.is_none() && !wanted {
-                self.transition(false, Cause::Cleared);
+                self.transition(false, Cause::Cleared, Reach::All);
             }
             self.resume();
         }
+    }
+
+    /// Whether a change of state that has begun may end without a live reading.
+    fn may_complete(&self, wanted: bool) -> bool {
+        let state = &self.instance.state;
+        let is_overdue = state.is_postponed && Branch::of(wanted) == self.rule.preferred_branch();
+        is_overdue || (wanted && state.true_since_ms.is_some() && self.is_activation_harmless())
+    }
+
+    fn is_activation_harmless(&self) -> bool {
+        self.rule.actions.iter().filter(|action| action.branch == Branch::Then).all(is_always_harmless)
+    }
+
+    fn has_harmless_effect(&self, branch: Branch) -> bool {
+        let mut of_branch = self.rule.actions.iter().filter(|action| action.branch == branch);
+        of_branch.any(is_always_harmless) || self.has_alarm_to_clear(branch)
     }
 
     fn has_held_long_enough(&mut self, is_reading: bool) -> bool {
@@ -154,17 +227,18 @@ impl InstanceStep<'_> {
             return false;
         }
         // Only a live reading shows that the condition has outlasted a restart.
-        self.rule.hold_ms.is_none() || self.instance.is_live && self.is_due(self.instance.hold_end_ms(self.rule))
+        let is_confirmed = self.instance.is_live || self.is_activation_harmless();
+        self.rule.hold_ms.is_none() || is_confirmed && self.is_due(self.instance.hold_end_ms(self.rule))
     }
 
-    fn change_state(&mut self, is_active: bool) {
+    fn change_state(&mut self, is_active: bool, reach: Reach) {
         self.instance.state.is_postponed = true;
         if self.is_ahead(self.instance.blocked_until_ms(self.rule)) {
             return;
         }
         // The branches alternate, so holding up one of them limits both.
-        if self.admit_firing() || Branch::of(is_active) == self.rule.safe_branch() {
-            self.transition(is_active, if is_active { Cause::Activated } else { Cause::Cleared });
+        if self.admit_firing() || Branch::of(is_active) == self.rule.preferred_branch() {
+            self.transition(is_active, if is_active { Cause::Activated } else { Cause::Cleared }, reach);
         }
     }
 
@@ -172,11 +246,12 @@ impl InstanceStep<'_> {
         let is_active = self.instance.state.is_active;
         if let Some(safe) = self.rule.on_unknown.filter(|_| !self.awaits_first_values()) {
             if safe != is_active || self.instance.state.since_ms.is_none() {
-                self.transition(safe, Cause::Unknown);
+                self.transition(safe, Cause::Unknown, Reach::All);
             }
             self.resume();
-        } else if self.instance.state.is_postponed && self.instance.branch() != self.rule.safe_branch() {
-            return self.change_state(!is_active);
+            self.environment.reconciler.confirm_state(self.key, self.now_ms);
+        } else if self.instance.state.is_postponed && self.instance.branch() != self.rule.preferred_branch() {
+            return self.change_state(!is_active, Reach::All);
         }
         self.instance.state.reset_pending();
     }
@@ -186,36 +261,59 @@ impl InstanceStep<'_> {
         self.results.is_empty() && !has_expired && self.is_ahead(self.instance.grace_end_ms(self.rule))
     }
 
-    pub(super) fn transition(&mut self, is_active: bool, cause: Cause) {
+    pub(super) fn transition(&mut self, is_active: bool, cause: Cause, reach: Reach) {
         let now_ms = Some(self.now_ms);
         let state = &mut self.instance.state;
         state.reset_pending();
         state.is_active = is_active;
         state.since_ms = now_ms;
         state.must_resume = false;
+        state.is_acknowledged = false;
+        state.has_withheld_actions = reach == Reach::Harmless;
         state.repeated_ms = self.rule.repeat_ms.and(now_ms).filter(|_| is_active);
         if is_active {
             state.fired_ms = self.rule.cooldown_ms.and(now_ms);
         }
-        for last in state.last_commands.iter_mut().filter(|last| last.retry_scope == RetryScope::UntilTransition) {
-            last.stop_repeating();
-        }
-        state.delayed.retain(|delayed| delayed.ends_sequence);
+        self.leave_other_branch(reach);
         let branch = Branch::of(is_active);
-        let actions = self.plan_branch(branch, |_| true);
+        let mut actions = self.plan_branch(branch, |_| true);
+        actions.retain(|action| reach == Reach::All || self.is_harmless(action));
         self.start(cause, branch, actions);
     }
 
-    /// Sets the targets of the current branch again where they may differ.
-    pub(super) fn resume(&mut self) {
-        if !std::mem::take(&mut self.instance.state.must_resume) {
-            return;
-        }
+    /// Ends what the previous state has desired and planned. Only current values end its safe commands.
+    fn leave_other_branch(&mut self, reach: Reach) {
         let branch = self.instance.branch();
-        let mut actions = self.plan_branch(branch, |action| action.set_target().is_some() && !action.is_in_sequence);
-        let state = &self.instance.state;
-        actions.retain(|action| state.last_commands.iter().all(|last| last.effect() != action.effect));
-        actions.retain(|action| state.delayed.iter().all(|delayed| delayed.effect != action.effect));
+        let keeps_safe = reach == Reach::Harmless;
+        let delayed = &mut self.instance.state.delayed;
+        delayed.retain(|action| action.ends_sequence || action.branch == branch || (keeps_safe && action.is_safe()));
+        let reconciler = &mut self.environment.reconciler;
+        reconciler.release(self.key, |desired| desired.branch != branch && !(keeps_safe && desired.options().is_safe));
+    }
+
+    /// Catches up on what the current branch has left undone after a backlog, a restore, an override or an edit.
+    pub(super) fn resume(&mut self) {
+        let branch = self.instance.branch();
+        let mut actions = Vec::new();
+        if std::mem::take(&mut self.instance.state.has_withheld_actions) {
+            self.leave_other_branch(Reach::All);
+            actions = self.plan_branch(branch, |_| true);
+            actions.retain(|action| !self.is_harmless(action));
+        }
+        let is_unfired = std::mem::take(&mut self.instance.must_secure) && self.instance.state.since_ms.is_none();
+        if is_unfired {
+            actions = self.plan_branch(branch, |action| action.is_safe() && !action.is_in_sequence);
+            let table = &self.environment.reconciler.table;
+            actions.retain(|action| action.effect.target().is_some_and(|target| table.get(&target).is_none()));
+        }
+        if std::mem::take(&mut self.instance.state.must_resume) {
+            let mut sets = self.plan_branch(branch, |action| action.set_target().is_some() && !action.is_in_sequence);
+            let desired = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| &desired.command);
+            let planned = self.instance.state.delayed.iter().chain(&actions).map(|action| &action.effect);
+            let covered: Vec<_> = desired.chain(planned).collect();
+            sets.retain(|set| !covered.iter().any(|command| command.has_same_value(&set.effect)));
+            actions.extend(sets);
+        }
         if !actions.is_empty() {
             self.start(Cause::Resumed, branch, actions);
         }
@@ -225,49 +323,66 @@ impl InstanceStep<'_> {
         if !self.is_due(self.instance.repeat_ms(self.rule)) {
             return;
         }
-        self.instance.state.repeated_ms = Some(self.now_ms);
-        if self.admit_firing() {
-            let actions = self.plan_branch(Branch::Then, |action| action.after_ms.is_none() && !action.is_in_sequence);
-            self.start(Cause::Repeat, Branch::Then, actions);
+        let state = &self.instance.state;
+        let (is_acknowledged, has_withheld_actions) = (state.is_acknowledged, state.has_withheld_actions);
+        let is_repeated = |action: &Action| {
+            let keeps_equipment = action.set_target().is_some() || action.is_safe();
+            action.after_ms.is_none() && !action.is_in_sequence && (keeps_equipment || !is_acknowledged)
+        };
+        let has_actions = self.rule.actions.iter().any(|action| action.branch == Branch::Then && is_repeated(action));
+        self.instance.state.repeated_ms = (has_actions || !is_acknowledged).then_some(self.now_ms);
+        if has_actions {
+            let mut actions = self.plan_branch(Branch::Then, is_repeated);
+            actions.retain(|action| !has_withheld_actions || self.is_harmless(action));
+            self.start_within_rate_limit(Cause::Repeat, Branch::Then, actions);
         }
     }
 
-    /// Whether a time of `at` or `every` has come. Of several that were missed, only the latest counts.
-    pub(super) fn take_occurrence(&mut self) -> bool {
-        let Some(first_ms) = self.instance.occurrence_ms.filter(|time_ms| *time_ms <= self.now_ms) else {
-            return false;
-        };
-        let latest_ms = match &self.rule.trigger {
-            Trigger::Schedule(schedule) => schedule.latest_until(&self.environment.calendar, self.now_ms),
-            Trigger::Interval { every_ms } => Some(next_multiple(self.now_ms, *every_ms) - every_ms),
-            _ => None,
-        };
-        let latest_ms = latest_ms.unwrap_or(first_ms);
+    /// Returns the time of `at` or `every` that has come, if any.
+    pub(super) fn take_occurrence(&mut self) -> Option<i64> {
+        self.instance.occurrence_ms.filter(|time_ms| *time_ms <= self.now_ms)?;
+        // Further times may have passed since it was planned.
+        self.instance.plan_occurrence(self.rule, &self.environment.calendar, self.now_ms);
+        let due_ms = self.instance.occurrence_ms?;
         self.instance.state.scheduled_ms = Some(self.now_ms);
-        self.instance.plan_occurrence(self.rule, self.environment.calendar_if_set());
-        let is_timely = self.now_ms - latest_ms <= self.rule.max_late_timer_ms;
-        if !is_timely {
-            let text = format!("skipped {}, which was longer ago than `maxLate`", timestamps::format_ms(latest_ms));
+        self.instance.plan_occurrence(self.rule, &self.environment.calendar, self.now_ms);
+        if self.is_late(due_ms) && !self.rule.actions.iter().all(|action| action.is_safe() && !action.is_in_sequence) {
+            let text = format!("skipped {}, which was longer ago than `maxLate`", timestamps::format_ms(due_ms));
             self.record_incident("missed_time", text);
         }
-        is_timely
+        Some(due_ms)
     }
 
     /// Fires a rule that has no state.
-    fn fire(&mut self, cause: Cause) {
+    fn fire(&mut self, cause: Cause, reach: Reach) {
         self.instance.fault = None;
         let Some(is_true) = self.rule.when.map_or(Some(true), |when| self.truth(when)) else { return };
         if is_true && self.is_ahead(self.instance.cooldown_end_ms(self.rule)) {
             return;
         }
         let branch = Branch::of(is_true);
-        let actions = self.plan_branch(branch, |_| true);
-        if actions.is_empty() && !self.has_alarm_to_clear(branch) {
+        let mut actions = self.plan_branch(branch, |_| true);
+        actions.retain(|action| reach == Reach::All || self.is_harmless(action));
+        let is_missed = cause == Cause::Schedule && self.is_late(self.due_ms);
+        if is_missed {
+            actions.retain(|action| self.is_safe_alone(action));
+            for action in &mut actions {
+                action.after_ms = (self.due_ms + action.after_ms - self.now_ms).max(0);
+                action.effect.update_options(|options| options.must_be_repeatable = true);
+            }
+        }
+        if actions.is_empty() && (is_missed || !self.has_alarm_to_clear(branch)) {
             return;
         }
-        if is_true {
+        if is_true && reach == Reach::All && !is_missed {
             self.instance.state.fired_ms = self.rule.cooldown_ms.and(Some(self.now_ms));
         }
         self.start_within_rate_limit(cause, branch, actions);
     }
+}
+
+/// Whether the action only notifies or is safe, whatever the readings are.
+fn is_always_harmless(action: &Action) -> bool {
+    matches!(action.kind, ActionKind::Alarm { .. } | ActionKind::Event { .. })
+        || (action.is_safe() && !action.is_in_sequence)
 }

@@ -56,6 +56,8 @@ impl Arrivals {
 struct Slot {
     latest: Option<DeviceValue>,
     time_ms: i64,
+    /// The time between the last two readings.
+    interval_ms: i64,
     /// The time of a retained reading is only that of its arrival, so it makes no other reading out of order.
     is_retained: bool,
     rate_points: VecDeque<(i64, f64)>,
@@ -100,6 +102,7 @@ impl LatestValues {
             }
             // Readings that cannot switch a heater off must not keep its rule from the safe state either.
             if rule.on_unknown.is_none() || slot.latest.is_none() || report.is_live(rule, now_ms) {
+                slot.interval_ms = if slot.latest.is_some() { time_ms - slot.time_ms } else { 0 };
                 slot.time_ms = time_ms;
             }
             slot.latest = Some(value.clone());
@@ -109,12 +112,11 @@ impl LatestValues {
         arrivals
     }
 
-    /// `calendar` is `None` while the clock is not set.
-    pub(super) fn row(&self, rule: &Rule, totals: &[DailyTotal], calendar: Option<&Calendar>, now_ms: i64) -> Row {
+    pub(super) fn row(&self, rule: &Rule, totals: &[DailyTotal], calendar: &Calendar, now_ms: i64) -> Row {
         let mut row: Row = self.0.iter().zip(&rule.sources).map(|(slot, of)| slot.value(of, totals, now_ms)).collect();
         if rule.reads_clock {
             let instant = jiff::Timestamp::from_millisecond(now_ms).ok();
-            let local = calendar.zip(instant).map(|(calendar, instant)| calendar.zone().to_datetime(instant));
+            let local = instant.map(|instant| calendar.zone().to_datetime(instant));
             let hour = local.map(|time| f64::from(time.hour()) + f64::from(time.minute()) / 60.0);
             let weekday = local.map(|time| f64::from(time.weekday().to_monday_one_offset()));
             row.extend([hour, weekday].map(|number| number.map(DeviceValue::Number)));
@@ -127,8 +129,9 @@ impl LatestValues {
         self.0.iter().zip(&rule.sources).map(|(slot, source)| slot.expiry_ms(source))
     }
 
-    pub(super) fn has_value_older_than(&self, time_ms: i64) -> bool {
-        self.0.iter().any(|slot| slot.time_ms < time_ms)
+    /// Whether a value has missed three of its usual readings, and at least a minute has passed.
+    pub(super) fn has_overdue_value(&self, now_ms: i64) -> bool {
+        self.0.iter().any(|slot| now_ms - slot.time_ms > (3 * slot.interval_ms).clamp(MINUTE_MS, 60 * MINUTE_MS))
     }
 
     pub(super) fn forget_device(&mut self, rule: &Rule, device: &str) {

@@ -1,10 +1,8 @@
 //! Turns the effects that rules decide on into commands, alarms, events and values.
 
 use serde_json::json;
-use tidegate_base::message::Tenant;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_base::text::shorten;
-use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
@@ -13,7 +11,7 @@ use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
 use tidegate_core::reported::{Arrival, Reaction};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{WriteError, WriterHealthError};
-use tidegate_input::command::{CommandAction, CommandIssuer, CommandRequest, CommandState, RuleResult, StagedCommands};
+use tidegate_input::command::{CommandAction, StagedCommands};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::WriteEffect;
@@ -21,111 +19,154 @@ use tidegate_store::WriteEffect;
 use super::context::RuleContext;
 use super::devices::{find, find_or_create, missing_device};
 use super::firings::ActionOutcome;
-use crate::logic::{Cause, CommandResult, Effect, Event, Firing};
-use crate::spec::{Action, FALLBACK_DEVICE, Rule, ValueRef};
+use super::results::request_for;
+use super::store_outage::UnsavedWork;
+use crate::logic::{Cause, Effect, Firing};
+use crate::spec::{FALLBACK_DEVICE, ValueRef};
 
 /// The `type` of measurements with computed values.
 const MEASUREMENT_TYPE: &str = "tidegate_Computed";
 const MAX_STORED_TEXT_CHARS: usize = 255;
 
-pub(super) fn is_store_full(app: &App) -> bool {
-    !app.writer.accepts_growth()
-        && app.writer.health() == Err(WriterHealthError::RejectingWrites(WriteError::StoreFull))
-}
-
 /// Collects the actions of one step.
 pub(super) struct StagedActions<'a> {
-    pub(super) context: &'a RuleContext,
-    pub(super) caller: &'a Caller,
+    context: &'a RuleContext,
+    caller: &'a Caller,
     pub(super) request: &'a mut PipelineRequest,
     pub(super) reaction: Reaction,
+    /// In the order in which they must be activated.
     pub(super) commands: Vec<StagedCommands>,
+    pub(super) has_stored_commands: bool,
 }
 
-impl StagedActions<'_> {
-    /// Stages the effects of the firings, and returns an outcome for each effect.
-    pub(super) async fn stage(&mut self, firings: &[Firing]) -> Result<Vec<Vec<ActionOutcome>>, ApiError> {
+impl<'a> StagedActions<'a> {
+    pub(super) fn new(context: &'a RuleContext, caller: &'a Caller, request: &'a mut PipelineRequest) -> Self {
+        Self {
+            context,
+            caller,
+            request,
+            reaction: Reaction::default(),
+            commands: Vec::new(),
+            has_stored_commands: false,
+        }
+    }
+
+    /// Stages the effects of the firings, and returns an outcome for each effect. With `unsaved`, nothing is added to
+    /// the request: alarms are kept there, and commands are not stored.
+    pub(super) async fn stage(
+        &mut self,
+        firings: &[Firing],
+        mut unsaved: Option<&mut UnsavedWork>,
+    ) -> Result<Vec<Vec<ActionOutcome>>, ApiError> {
+        let is_stored = unsaved.is_none();
         let mut outcomes = Vec::with_capacity(firings.len());
-        let mut requests = Vec::new();
-        let mut positions = Vec::new();
+        let mut unstored = Vec::new();
+        let mut stored = Vec::new();
         for (firing_index, firing) in firings.iter().enumerate() {
             outcomes.push(vec![ActionOutcome::default(); firing.effects.len()]);
             for (effect_index, effect) in firing.effects.iter().enumerate() {
-                match self.stage_effect(firing, effect).await {
+                if unsaved.as_mut().is_some_and(|unsaved| unsaved.keep_alarm(effect, firing.time_ms)) {
+                    continue;
+                }
+                match self.stage_effect(effect, firing.time_ms, is_stored).await {
                     Ok(None) => {}
-                    Ok(Some(request)) => {
-                        requests.push(request);
-                        positions.push((firing_index, effect_index));
+                    Ok(Some(action)) => {
+                        let list =
+                            if is_stored && firing.cause != Cause::Refresh { &mut stored } else { &mut unstored };
+                        list.push(((firing_index, effect_index), request_for(firing, effect, action)));
                     }
                     // The step fails and is repeated, so that the action is not lost.
-                    Err(error) if error.is_temporary() && error != WriteError::StoreFull.into() => return Err(error),
+                    Err(error) if is_stored && is_worth_repeating(&error) => return Err(error),
                     Err(error) => outcomes[firing_index][effect_index] = ActionOutcome::failed(error.to_string()),
                 }
             }
         }
-        if requests.is_empty() {
-            return Ok(outcomes);
-        }
-        let staged = self.context.commands.stage(&self.caller.principal.tenant, requests, self.request).await?;
-        for ((firing_index, effect_index), result) in positions.into_iter().zip(staged.outcomes()) {
-            outcomes[firing_index][effect_index] = match result {
-                Ok(id) => ActionOutcome { command: Some(*id), ..ActionOutcome::default() },
-                Err(error) => ActionOutcome::failed(error.to_string()),
+        // A refresh never follows a new command for its target in the same step, so it goes first.
+        for (list, is_stored) in [(unstored, false), (stored, true)].into_iter().filter(|(list, _)| !list.is_empty()) {
+            let (positions, requests): (Vec<_>, Vec<_>) = list.into_iter().unzip();
+            let commands = &self.context.commands;
+            let tenant = &self.caller.principal.tenant;
+            let staged = if is_stored {
+                commands.stage(tenant, requests, self.request).await?
+            } else {
+                commands.stage_unstored(tenant, requests).await?
             };
+            for ((firing_index, effect_index), result) in positions.into_iter().zip(staged.outcomes()) {
+                outcomes[firing_index][effect_index] = match result {
+                    Ok(id) => ActionOutcome { command: Some(*id), ..ActionOutcome::default() },
+                    Err(error) => ActionOutcome::failed(error.to_string()),
+                };
+            }
+            self.has_stored_commands |= is_stored;
+            self.commands.push(staged);
         }
-        self.commands.push(staged);
         Ok(outcomes)
     }
 
+    /// Stages the alarms that have waited for the store. One that has no device to go to is dropped.
+    pub(super) async fn stage_unsaved(&mut self, unsaved: &UnsavedWork) -> Result<(), ApiError> {
+        for (effect, time_ms) in unsaved.alarms() {
+            if let Err(error) = self.stage_effect(effect, *time_ms, true).await
+                && is_worth_repeating(&error)
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
     /// Adds an effect to the reaction, or returns its command.
-    async fn stage_effect(&mut self, firing: &Firing, effect: &Effect) -> Result<Option<CommandRequest>, ApiError> {
+    async fn stage_effect(
+        &mut self,
+        effect: &Effect,
+        time_ms: i64,
+        is_stored: bool,
+    ) -> Result<Option<CommandAction>, ApiError> {
         let app = &self.context.app;
         let tenant = &self.caller.principal.tenant;
-        // No instance is left to take the result, or to repeat a refused command.
-        let is_last = firing.cause == Cause::Removed;
-        let command = |action, timeout_ms, tag| {
-            let tag = if is_last { String::new() } else { tag };
-            let origin = CommandIssuer::Rule { name: firing.rule.to_string(), tag };
-            Ok(Some(CommandRequest { action, timeout_ms, origin, skips_rate_limit: is_last }))
-        };
         match effect {
-            Effect::Set { target, to, timeout_ms } => {
+            Effect::Set { target, to, .. } => {
                 let device = find(app, tenant, &target.device).await?.ok_or_else(|| missing_device(&target.device))?;
-                let action = CommandAction::Set { device, name: target.value.to_string(), value: to.clone() };
-                // The result must name the device as the rule does.
-                return command(action, *timeout_ms, json!([&*firing.instance, &*target.device]).to_string());
+                return Ok(Some(CommandAction::Set { device, name: target.value.to_string(), value: to.clone() }));
             }
-            Effect::Publish { topic, payload, timeout_ms } => {
-                let action = CommandAction::Publish { topic: topic.clone(), payload: payload.clone() };
-                return command(action, *timeout_ms, String::new());
+            Effect::Publish { topic, payload, .. } => {
+                return Ok(Some(CommandAction::Publish { topic: topic.clone(), payload: payload.clone() }));
             }
+            _ if !is_stored => return Err(self.store_error().into()),
             Effect::Alarm { device, kind, severity, text } => {
                 let device = self.device_or_fallback(device).await?;
                 let body = json!({"type": kind, "severity": severity.as_str(), "text": text});
-                self.add_object(device, Api::Alarms, &body, firing.time_ms)?;
+                self.add_object(device, Api::Alarms, &body, time_ms)?;
             }
             Effect::ClearAlarm { device, kind } => {
                 let body = json!({"type": kind, "severity": "MAJOR", "text": "", "status": "CLEARED"});
                 // The device may have appeared since the alarm was raised.
                 let fallback = app.inventory.find_external_id(tenant, SERIAL_TYPE, FALLBACK_DEVICE);
                 for device in find(app, tenant, device).await?.into_iter().chain(fallback) {
-                    self.add_object(device, Api::Alarms, &body, firing.time_ms)?;
+                    self.add_object(device, Api::Alarms, &body, time_ms)?;
                 }
             }
             Effect::Event { device, kind, text } => {
                 self.allow_growth()?;
                 let device = self.device_or_fallback(device).await?;
-                self.add_object(device, Api::Events, &json!({"type": kind, "text": text}), firing.time_ms)?;
+                self.add_object(device, Api::Events, &json!({"type": kind, "text": text}), time_ms)?;
             }
-            Effect::Store { target, to, unit } => self.store_value(target, to, unit.as_deref(), firing.time_ms).await?,
+            Effect::Store { target, to, unit } => self.store_value(target, to, unit.as_deref(), time_ms).await?,
         }
         Ok(None)
     }
 
+    fn store_error(&self) -> WriteError {
+        match self.context.app.writer.health() {
+            Err(WriterHealthError::RejectingWrites(error)) => error,
+            _ => WriteError::Unwritable,
+        }
+    }
+
     /// Fails in a full store, where history would keep the step's commands from being committed.
     fn allow_growth(&mut self) -> Result<(), WriteError> {
-        if is_store_full(&self.context.app) {
-            return Err(WriteError::StoreFull);
+        if self.context.app.writer.is_rejecting() {
+            return Err(self.store_error());
         }
         self.request.change.effect = WriteEffect::Grows;
         Ok(())
@@ -176,65 +217,9 @@ impl StagedActions<'_> {
         self.reaction.reports.push((device, report));
         Ok(())
     }
-
-    /// The event for a `set` that has not become a command.
-    pub(super) async fn refusal(
-        &mut self,
-        firing: &Firing,
-        target: &ValueRef,
-        to: &DeviceValue,
-        reason: &str,
-    ) -> Event {
-        let is_repeatable = is_repeatable(self.context, &self.caller.principal.tenant, target).await.unwrap_or(true);
-        Event::CommandFinished {
-            rule: firing.rule.clone(),
-            instance: firing.instance.clone(),
-            target: target.clone(),
-            to: to.clone(),
-            result: CommandResult::Failed { reason: reason.to_owned(), is_repeatable },
-        }
-    }
 }
 
-/// `None` if the value cannot be set yet.
-async fn is_repeatable(context: &RuleContext, tenant: &Tenant, target: &ValueRef) -> Option<bool> {
-    let device = find(&context.app, tenant, &target.device).await.ok()??;
-    let route = context.inputs.command_route(tenant, device, &target.value).await.ok()??;
-    Some(!route.settable.at_most_once)
-}
-
-/// Whether a command of the rule switches something on, other than at the end of a sequence such as a power cycle.
-pub(super) fn switches_on(rule: &Rule, command: &CommandAction) -> bool {
-    let is_on = |value: &DeviceValue| value.as_on_off() == Some(true);
-    match command {
-        CommandAction::Set { name, value, .. } => {
-            let mut ends = rule.actions.iter().filter(|action| action.ends_sequence).filter_map(Action::constant_set);
-            is_on(value) && !ends.any(|(target, to)| *target.value == **name && to == value)
-        }
-        CommandAction::Publish { payload, .. } => is_on(&DeviceValue::Text(payload.as_str().into())),
-    }
-}
-
-/// The event for the result of a `set`, if an instance waits for it.
-pub(super) fn finished_event(finished: &RuleResult) -> Option<Event> {
-    let CommandAction::Set { name, value, .. } = &finished.action else { return None };
-    let (instance, address): (String, String) = serde_json::from_str(&finished.tag).ok()?;
-    let reason = finished.reason.clone().unwrap_or_default();
-    let result = match finished.state {
-        CommandState::Pending => return None,
-        CommandState::Confirmed | CommandState::Sent => CommandResult::Confirmed,
-        CommandState::Replaced | CommandState::Cancelled => CommandResult::Cancelled,
-        CommandState::Discarded => CommandResult::Discarded,
-        CommandState::Failed | CommandState::Unknown => {
-            CommandResult::Failed { reason, is_repeatable: !finished.at_most_once }
-        }
-    };
-    let target = ValueRef::new(&address, name);
-    Some(Event::CommandFinished {
-        rule: finished.rule.as_str().into(),
-        instance: instance.into(),
-        target,
-        to: value.clone(),
-        result,
-    })
+/// A full store will refuse the action again.
+fn is_worth_repeating(error: &ApiError) -> bool {
+    error.is_temporary() && *error != WriteError::StoreFull.into()
 }

@@ -47,7 +47,7 @@ impl Addresses {
     }
 }
 
-fn external_ids(app: &App, id: u64) -> Vec<Name> {
+pub(super) fn external_ids(app: &App, id: u64) -> Vec<Name> {
     let mut values = Vec::new();
     app.inventory.for_each_external_id(id, |value| values.push(value.into()));
     values
@@ -66,11 +66,12 @@ impl KnownDevices {
         &mut self,
         app: &App,
         tenant: &Tenant,
-        ValueReport { device, time_ms, values, .. }: ValueReport,
+        ValueReport { device, time_ms, values, arrival }: ValueReport,
         origin: Freshness,
     ) -> sqlx::Result<Report> {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
-        Ok(Report { device: usual.clone(), other_addresses: others.clone(), values, time_ms, origin })
+        let max_delay_ms = if arrival.max_delay_ms == u32::MAX { i64::MAX } else { arrival.max_delay_ms.into() };
+        Ok(Report { device: usual.clone(), other_addresses: others.clone(), values, time_ms, origin, max_delay_ms })
     }
 
     /// Whether this is still the usual address of a device.

@@ -8,7 +8,6 @@ use tidegate_core::mixed_batch::store_reaction;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_store::WriteEffect;
 
-use super::actions::switches_on;
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
 use crate::calendar::{Calendar, SiteSettings};
@@ -89,11 +88,17 @@ impl TenantRules {
         // New rules start from the stored values, which must include those that were queued while nobody watched them.
         self.flush(steps).await?;
         let mut live = self.begin_step(steps).await?;
+        // An edit must be stored, also in a full store.
+        if let Err(error) = self.save(steps, &mut live).await {
+            steps.live = Some(live);
+            return Err(error);
+        }
+        live.unsaved = None;
         live.edit(before, after, changed).await?;
         // This precedes the commit, so that a restart does not find the "on" of a rule that is gone.
         let ended = changed.iter().filter(|name| !live.engine.has_rule(name));
         for rule in ended.filter_map(|name| before.definitions.get(name)?.active()) {
-            self.context.commands.cancel_of_rule(self.tenant(), &rule.name, |command| !switches_on(rule, command));
+            self.context.commands.cancel_of_rule(self.tenant(), &rule.name);
         }
         let mut rows = vec![after.site_statement(self.tenant(), self.site_id)];
         rows.extend(changed.iter().map(|name| after.rule_statement(self.tenant(), name)));
@@ -102,7 +107,7 @@ impl TenantRules {
         if after.definitions.len() > before.definitions.len() {
             request.change.effect = WriteEffect::Grows;
         }
-        let reaction = self.finish_step(steps, live, after, rows, &mut request).await?;
+        let reaction = self.finish_step(steps, live, after, rows, &mut request, Vec::new()).await?;
         let stored = store_reaction(&self.context.app, &self.caller, request, reaction).await;
         if stored.is_err() {
             steps.live = None;

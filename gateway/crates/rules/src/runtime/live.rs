@@ -11,38 +11,35 @@ use tidegate_core::error::ApiError;
 use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::writer::WriteError;
-use tidegate_input::command::{CommandState, RuleResult};
+use tidegate_input::command::{CommandAction, CommandState, RuleResult, delete_statements};
 use tidegate_plugin::RuleMode;
+use tidegate_store::PreviousRun;
 
-use super::actions::{StagedActions, finished_event};
+use super::actions::StagedActions;
 use super::context::RuleContext;
-use super::devices::KnownDevices;
+use super::devices::{KnownDevices, external_ids, find};
 use super::firings::{ActionOutcome, FiringRecord};
+use super::results::{finished_event, refused_event};
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
+use super::store_outage::UnsavedWork;
 use super::watched::WatchedValues;
 use super::{current_values, firing_times};
-use crate::logic::{Cause, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent};
+use crate::logic::{
+    Cause, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent,
+};
 use crate::spec::{Name, Rule};
 
 /// A refused `set` goes back to its rule within the step. If that causes further refusals, they wait for the next one.
 const MAX_ROUNDS: usize = 4;
 
-#[derive(Clone, Copy, PartialEq)]
-struct ClockState {
-    /// The sum of the wall clock's jumps, including those between two runs.
-    offset_ms: i64,
-    is_set: bool,
-}
-
-/// Returns the wall time and the state of the clock, with no jump between them.
-fn read_clock(app: &App) -> (i64, ClockState) {
+/// Returns the wall time and the sum of its jumps, including those between two runs, with no jump between the two.
+fn read_clock(app: &App) -> (i64, i64) {
     loop {
         let offset_ms = app.topics.to_wall_ms(0);
-        let is_set = app.clock.unset_system_ms().is_none();
         let now_ms = app.clock.now_ms();
         if app.topics.to_wall_ms(0) == offset_ms {
-            return (now_ms, ClockState { offset_ms, is_set });
+            return (now_ms, offset_ms);
         }
     }
 }
@@ -62,15 +59,20 @@ pub(super) struct LiveRules {
     evaluator: SandboxEvaluator,
     pub(super) states: StateStore,
     devices: KnownDevices,
-    clock: ClockState,
+    /// The sum of the clock's jumps that the engine knows.
+    clock_offset_ms: i64,
     /// What the next step shows to the engine.
     pub(super) events: Vec<Event>,
     /// The commands of users and uplinks, which the next step turns into events.
     pub(super) manual_sets: Vec<ValueReport>,
     /// What the engine has decided outside a step, for removed rules and devices.
     firings: Vec<Firing>,
-    /// By rule, why an action of its last firing has failed. The engine knows that only of a `set`.
+    /// By rule, why an action of its last firing has failed. The engine knows that only of what it repeats.
     pub(super) failed_actions: HashMap<Name, String>,
+    /// The stored commands whose results the next step handles.
+    finished_commands: Vec<u64>,
+    /// Present while steps run only in memory.
+    pub(super) unsaved: Option<UnsavedWork>,
 }
 
 impl LiveRules {
@@ -85,13 +87,15 @@ impl LiveRules {
         let mut instances = states.instances();
         let addresses: BTreeSet<Name> = instances.values().flatten().map(|(address, _)| address.clone()).collect();
         // The rules start on the clock with which they were stored, and then follow its jumps since.
-        let (now_ms, clock) = read_clock(app);
-        let offset_ms = states.clock_offset_ms().unwrap_or(clock.offset_ms);
+        let (now_ms, current_offset_ms) = read_clock(app);
+        let offset_ms = states.clock_offset_ms().unwrap_or(current_offset_ms);
         states.set_clock_offset_ms(offset_ms);
-        let mut engine = RuleEngine::new(set.calendar.clone(), limits(context, tenant), clock.is_set);
+        let mut engine = RuleEngine::new(set.calendar.clone(), limits(context, tenant));
+        let start_ms = now_ms - current_offset_ms + offset_ms;
+        engine.restore_desired(states.desired_values(), start_ms);
         for rule in set.active() {
             let stored = instances.remove(&rule.name).unwrap_or_default();
-            engine.insert_rule(rule.clone(), stored, now_ms - clock.offset_ms + offset_ms);
+            engine.insert_rule(rule.clone(), stored, start_ms);
         }
         let mut live = Self {
             context: context.clone(),
@@ -100,11 +104,13 @@ impl LiveRules {
             evaluator: SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Live),
             states,
             devices: KnownDevices::default(),
-            clock: ClockState { offset_ms, ..clock },
+            clock_offset_ms: offset_ms,
             events: Vec::new(),
             manual_sets: Vec::new(),
             firings: Vec::new(),
             failed_actions: HashMap::new(),
+            finished_commands: Vec::new(),
+            unsaved: None,
         };
         for address in addresses {
             if !address.is_empty() && !live.devices.is_current(app, tenant, &address).await? {
@@ -116,13 +122,24 @@ impl LiveRules {
         Ok(live)
     }
 
+    /// Lets the next step check what the end of the previous run calls into question.
+    pub(super) fn review_start(&mut self, previous_run: PreviousRun) {
+        let app = &self.context.app;
+        let doubt = match previous_run {
+            PreviousRun::Clean => Doubt::None,
+            PreviousRun::Unclean => Doubt::SafeValues,
+            PreviousRun::Copy => Doubt::AnyValue,
+        };
+        self.events.push(Event::Started { doubt, is_clock_trusted: app.clock.is_trusted() });
+    }
+
     /// Returns the time, after informing the engine of any change of the clock.
     fn sync_clock(&mut self) -> i64 {
-        let (now_ms, clock) = read_clock(&self.context.app);
-        if clock != self.clock {
-            self.engine.clock_changed(clock.offset_ms - self.clock.offset_ms, clock.is_set, now_ms);
-            self.states.set_clock_offset_ms(clock.offset_ms);
-            self.clock = clock;
+        let (now_ms, offset_ms) = read_clock(&self.context.app);
+        if offset_ms != self.clock_offset_ms {
+            self.engine.clock_changed(offset_ms - self.clock_offset_ms, now_ms);
+            self.states.set_clock_offset_ms(offset_ms);
+            self.clock_offset_ms = offset_ms;
         }
         now_ms
     }
@@ -185,16 +202,24 @@ impl LiveRules {
     }
 
     pub(super) fn add_result(&mut self, result: &RuleResult) {
-        if let Some(event) = finished_event(result) {
-            self.events.push(event);
-            return;
+        self.events.extend(finished_event(result));
+        if result.is_stored {
+            self.finished_commands.push(result.id);
         }
-        if result.state == CommandState::Failed && self.engine.has_rule(&result.rule) {
+        let is_publication = matches!(result.action, CommandAction::Publish { .. });
+        if is_publication
+            && !result.is_safe
+            && result.state == CommandState::Failed
+            && self.engine.has_rule(&result.rule)
+        {
             self.note_failed_action(result.rule.as_str().into(), result.reason.as_deref().unwrap_or_default());
         }
-        // A publication has no operation in which to look up its result later.
-        let outcome = ActionOutcome { command: None, result: Some(result.state.into()), reason: result.reason.clone() };
-        self.states.set_outcome(&result.rule, result.id, &outcome);
+        // These have no operation in which to look up their result later.
+        if is_publication || !result.is_stored {
+            let outcome =
+                ActionOutcome { command: None, result: Some(result.state.into()), reason: result.reason.clone() };
+            self.states.set_outcome(&result.rule, result.id, &outcome);
+        }
     }
 
     pub(super) async fn forget_removed_devices(&mut self) -> Result<(), ApiError> {
@@ -202,6 +227,15 @@ impl LiveRules {
             self.remove_device(&address);
         }
         Ok(())
+    }
+
+    /// The values that rules desire of a device.
+    pub(super) fn desired_values(&self, device: u64) -> Vec<DesiredStatus> {
+        let mut addresses = external_ids(&self.context.app, device);
+        addresses.push(format!("id:{device}").into());
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses.iter().flat_map(|address| self.engine.desired_values(address)).collect()
     }
 
     pub(super) fn secure_blind_instances(&mut self) {
@@ -225,13 +259,13 @@ impl LiveRules {
         }
         for _ in 0..MAX_ROUNDS {
             let firings = self.decide(now_ms).await?;
-            let outcomes = actions.stage(&firings).await?;
+            let outcomes = actions.stage(&firings, self.unsaved.as_mut()).await?;
             let mut fired: Vec<_> = firings.into_iter().zip(outcomes).collect();
-            // A deleted rule still clears its alarms, but leaves no record.
-            fired.retain(|(firing, _)| set.definitions.contains_key(&firing.rule));
             for (firing, outcomes) in &fired {
-                self.note_failures(firing, outcomes, actions).await;
+                self.note_failures(firing, outcomes).await;
             }
+            // A deleted rule still finishes its safe commands and clears its alarms, but leaves no record.
+            fired.retain(|(firing, _)| firing.cause != Cause::Refresh && set.definitions.contains_key(&firing.rule));
             self.record(fired);
             if self.events.is_empty() {
                 break;
@@ -240,7 +274,16 @@ impl LiveRules {
         for change in self.engine.take_changes() {
             self.states.set_instance(change);
         }
-        self.states.write(&mut actions.request.change.statements);
+        for (key, bytes) in self.engine.take_desired_changes() {
+            self.states.set_desired(&key, bytes);
+        }
+        if let Some(unsaved) = &mut self.unsaved {
+            unsaved.finished_commands.append(&mut self.finished_commands);
+        } else {
+            let statements = &mut actions.request.change.statements;
+            statements.extend(delete_statements(mem::take(&mut self.finished_commands)));
+            self.states.write(statements);
+        }
         let (instances, timers) = self.engine.usage();
         self.context.instances.set_used(&self.tenant, instances);
         self.context.timers.set_used(&self.tenant, timers);
@@ -261,21 +304,28 @@ impl LiveRules {
         Ok(mem::take(&mut self.firings))
     }
 
-    async fn note_failures(&mut self, firing: &Firing, outcomes: &[ActionOutcome], actions: &mut StagedActions<'_>) {
-        if !firing.effects.is_empty() {
+    async fn note_failures(&mut self, firing: &Firing, outcomes: &[ActionOutcome]) {
+        if !firing.effects.is_empty() && firing.cause != Cause::Refresh {
             self.failed_actions.remove(&firing.rule);
         }
         for (effect, outcome) in firing.effects.iter().zip(outcomes) {
             let Some(reason) = &outcome.reason else { continue };
-            if let Effect::Set { target, to, .. } = effect
-                && firing.cause != Cause::Removed
-            {
+            if matches!(effect, Effect::Set { .. }) || effect.options().is_safe {
                 rule_faults("action").increment(1);
-                self.events.push(actions.refusal(firing, target, to, reason).await);
-            } else {
+                let is_repeatable = !self.is_at_most_once(effect).await.unwrap_or(false);
+                self.events.push(refused_event(firing, effect, reason, is_repeatable));
+            } else if self.engine.has_rule(&firing.rule) {
                 self.note_failed_action(firing.rule.clone(), reason);
             }
         }
+    }
+
+    /// `None` if the effect sets no value, or one that cannot be set yet.
+    async fn is_at_most_once(&self, effect: &Effect) -> Option<bool> {
+        let Effect::Set { target, to, .. } = effect else { return None };
+        let device = find(&self.context.app, &self.tenant, &target.device).await.ok()??;
+        let route = self.context.inputs.command_route(&self.tenant, device, &target.value).await.ok()??;
+        Some(route.settable.is_at_most_once_for(Some(to)))
     }
 
     fn note_failed_action(&mut self, rule: Name, reason: &str) {

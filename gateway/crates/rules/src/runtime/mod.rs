@@ -15,7 +15,9 @@
 //! - Values that no rule uses never wait for that lock (`watched.rs`).
 //! - The order of locks is: edits, steps, objects. The subscription lock is taken only outside a step.
 //! - An action that cannot be done is recorded in its firing, and fails neither the step nor the reading.
-//! - A full store refuses readings, but not steps: they are then committed alone, without events and computed values.
+//! - While the store is full or failing, steps run in memory and their commands leave at once. States and alarms are
+//!   saved as soon as the store takes them (`unstored.rs`).
+//! - The command for a `refresh` or a `lease` is never stored, because that would wear out the disk.
 //!
 //! `migrations/0037_rules.sql` and `state_store.rs` describe what is stored.
 
@@ -29,14 +31,16 @@ mod firings;
 mod live;
 mod observer;
 mod registry;
+mod results;
 mod rule_set;
 mod state_store;
 mod status;
 mod store_outage;
 mod tenant;
+mod unstored;
 mod watched;
 
 pub use self::firings::{ActionRecord, FiringRecord};
 pub use self::registry::Rules;
 pub use self::status::RuleStatus;
-pub use crate::logic::{InstanceStatus, RuleSummary, TimerStatus};
+pub use crate::logic::{DesiredStatus, InstanceStatus, RuleSummary, TimerStatus};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
-use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
@@ -14,7 +13,7 @@ use tidegate_plugin::DeviceValue;
 use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
-use crate::logic::{Event, alarm_owner};
+use crate::logic::{Event, MAX_CURRENT_DELAY_MS, alarm_owner};
 
 impl Rules {
     fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
@@ -26,9 +25,7 @@ impl Rules {
     }
 
     fn confirm_commands(&self, device: u64, values: ReportedValues<'_>) {
-        let Some(report) = values.extract(device, |_| true).filter(|report| !report.arrival.is_retained) else {
-            return;
-        };
+        let Some(report) = values.extract(device, |_| true) else { return };
         for (name, value) in &report.values {
             self.context.commands.observe(device, name, value, report.arrival.received_ms);
         }
@@ -51,16 +48,24 @@ impl ValueObserver for Rules {
     fn observe(&self, tenant: &Tenant, reported: &mut ReportedIter<'_>) -> Vec<ValueReport> {
         let watched = self.watched(tenant);
         let mut reports = Vec::new();
+        let is_store_failing = self.context.app.writer.is_rejecting();
         for (device, values) in reported {
-            if self.context.commands.awaits(device) {
+            let arrival = values.arrival();
+            let is_old = arrival.is_retained || i64::from(arrival.max_delay_ms) > MAX_CURRENT_DELAY_MS;
+            if is_old || is_store_failing {
+                self.context.commands.note_unreliable_report(device, arrival.received_ms);
+            }
+            if !is_old && self.context.commands.awaits(device) {
                 self.confirm_commands(device, values);
             }
             if let Some(watch) = self.watch_of(watched.as_deref(), device) {
                 // One value, whichever it is, shows that a target's device is back.
                 let mut needs_any = watch.is_target();
-                reports.extend(values.extract(device, |name| {
-                    std::mem::take(&mut needs_any) || watch.contains(name) || (watch.is_target() && name == ONLINE)
-                }));
+                // These include its availability, and whether a limit is enabled.
+                let needs_all = watch.is_target() && matches!(values, ReportedValues::Discrete(_));
+                reports.extend(
+                    values.extract(device, |name| std::mem::take(&mut needs_any) || needs_all || watch.contains(name)),
+                );
             }
         }
         merge_by_message(&mut reports);
@@ -77,6 +82,17 @@ impl ValueObserver for Rules {
             match self.of_tenant(tenant) {
                 Some(rules) => rules.react(reports, request).await,
                 None => Ok(Reaction::default()),
+            }
+        };
+        reacting.boxed()
+    }
+
+    fn react_unstored<'a>(&'a self, tenant: &'a Tenant, reports: Vec<ValueReport>) -> BoxFuture<'a, ()> {
+        let reacting = async move {
+            if let Some(rules) = self.of_tenant(tenant)
+                && let Err(error) = rules.react_unstored(reports).await
+            {
+                tracing::debug!(%error, "rules cannot act on a reading");
             }
         };
         reacting.boxed()

@@ -99,7 +99,8 @@ impl Rules {
             for result in self.context.commands.rule_results().await {
                 match self.of_tenant(&result.tenant) {
                     Some(rules) => rules.notify(Notification::CommandResult(result)),
-                    None => orphaned.push(result.id),
+                    None if result.is_stored => orphaned.push(result.id),
+                    None => {}
                 }
             }
             if !orphaned.is_empty() {

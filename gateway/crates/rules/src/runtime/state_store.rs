@@ -11,6 +11,7 @@
 //! | 1 | `RULE/NUMBER` | A [`FiringRecord`] as JSON. A rule's firings have ascending numbers. |
 //! | 2 | empty | The sum of the clock's jumps that the states include, in ms, as a big-endian `i64` |
 //! | 3 | `RULE/NUMBER` | A block of firing times (`firing_times.rs`). A rule's blocks are numbered from 0. |
+//! | 4 | The target | A desired value, as the logic encodes it |
 
 use std::collections::HashMap;
 use std::mem;
@@ -18,7 +19,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sqlx::SqlitePool;
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
+use tidegate_engine::plugin_state::{PreparedStates, SourceState, StateChanges, StateKey, StateTable};
 use tidegate_store::{Statement, StoreError};
 
 use super::firing_times::TimeBlocks;
@@ -30,6 +31,7 @@ const INSTANCES: usize = 0;
 const FIRINGS: usize = 1;
 const CLOCK: usize = 2;
 const TIMES: usize = 3;
+const DESIRED: usize = 4;
 
 pub(super) const MAX_FIRINGS_PER_RULE: usize = 20;
 /// While a tenant's firings exceed this size, a rule that fires keeps only its newest one.
@@ -102,6 +104,25 @@ impl StateStore {
     pub(super) fn write(&mut self, statements: &mut Vec<Statement>) {
         let prepared = self.table.prepare(mem::take(&mut self.changes), statements);
         self.table.apply(prepared);
+    }
+
+    /// Like [`StateStore::write`], but the changes are kept unless the result goes to [`StateStore::mark_saved`].
+    pub(super) fn prepare_save(&self, statements: &mut Vec<Statement>) -> PreparedStates {
+        self.table.prepare(self.changes.clone(), statements)
+    }
+
+    /// Nothing may have changed since [`StateStore::prepare_save`].
+    pub(super) fn mark_saved(&mut self, prepared: PreparedStates) {
+        self.changes = StateChanges::default();
+        self.table.apply(prepared);
+    }
+
+    pub(super) fn desired_values(&self) -> impl Iterator<Item = &Bytes> {
+        self.table.iter().filter(|(key, _)| key.0 == DESIRED).map(|(_, bytes)| bytes)
+    }
+
+    pub(super) fn set_desired(&mut self, key: &str, bytes: Bytes) {
+        self.set((DESIRED, key.into()), bytes);
     }
 
     /// The instances of each rule, with their states.

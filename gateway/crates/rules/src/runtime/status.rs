@@ -1,5 +1,6 @@
 //! What rules show of themselves: their states, timers, problems and last firings.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -17,12 +18,14 @@ use super::live::LiveRules;
 use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
-use crate::logic::{RuleState, RuleSummary};
-use crate::spec::{ActionKind, Name, Rule, Trigger};
+use crate::logic::{DesiredStatus, RuleState, RuleSummary};
+use crate::spec::{ActionKind, Name, Rule, SafeState, Trigger};
 
 const MAX_LISTED_INSTANCES: usize = 100;
 /// A step can wait for a disk that hangs, which is when users need an answer most.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A device is also requested for its values alone, which must not wait for the rules.
+const DESIRED_VALUES_TIMEOUT: Duration = Duration::from_millis(250);
 const NOT_LOADED: &str = "it is still starting, or waiting for the store";
 
 /// The status of one rule.
@@ -32,6 +35,9 @@ pub struct RuleStatus {
     /// The state of the rule and of its instances.
     #[serde(flatten)]
     pub summary: RuleSummary,
+    /// What the rule treats as safe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub safe: Option<SafeState>,
     /// The time of the newest firing.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
@@ -72,10 +78,23 @@ impl<'a> Snapshot<'a> {
         state
     }
 
-    fn status(&self, name: &str, definition: &Definition, max_instances: usize) -> RuleStatus {
-        let summary = self.state(name, definition, max_instances);
+    /// By rule, the failure of a safe command that has outlasted its instance, or the whole rule.
+    fn orphaned_problems(&self) -> BTreeMap<Name, String> {
+        self.live().into_iter().flat_map(|live| live.engine.orphaned_problems(self.now_ms)).collect()
+    }
+
+    fn status(
+        &self,
+        name: &str,
+        definition: &Definition,
+        max_instances: usize,
+        orphaned: &BTreeMap<Name, String>,
+    ) -> RuleStatus {
+        let mut summary = self.state(name, definition, max_instances);
+        summary.problem = summary.problem.or_else(|| orphaned.get(name).cloned());
         let last_fired = self.firings(name).next().map(|firing| firing.time);
-        RuleStatus { summary, last_fired, firings: None }
+        let safe = definition.rule.as_ref().ok().and_then(|rule| rule.safe_state());
+        RuleStatus { summary, safe, last_fired, firings: None }
     }
 }
 
@@ -95,7 +114,8 @@ impl Rules {
         let Some(rules) = self.of_tenant(tenant) else { return names.iter().map(|_| None).collect() };
         let snapshot = Snapshot::take(&rules).await;
         let set = rules.committed();
-        names.iter().map(|name| Some(snapshot.status(name, set.definitions.get(name)?, 0))).collect()
+        let orphaned = snapshot.orphaned_problems();
+        names.iter().map(|name| Some(snapshot.status(name, set.definitions.get(name)?, 0, &orphaned))).collect()
     }
 
     /// The complete status of a rule, with the current results of its commands.
@@ -104,7 +124,7 @@ impl Rules {
         let snapshot = Snapshot::take(&rules).await;
         let set = rules.committed();
         let Some(definition) = set.definitions.get(name) else { return Ok(None) };
-        let status = snapshot.status(name, definition, MAX_LISTED_INSTANCES);
+        let status = snapshot.status(name, definition, MAX_LISTED_INSTANCES, &snapshot.orphaned_problems());
         let mut firings: Vec<_> = snapshot.firings(name).collect();
         drop(snapshot);
 
@@ -119,6 +139,13 @@ impl Rules {
             }
         }
         Ok(Some(RuleStatus { firings: Some(firings), ..status }))
+    }
+
+    /// The values that rules want a device to have. `None` while the rules are busy or not loaded.
+    pub async fn desired_values(&self, tenant: &Tenant, device: u64) -> Option<Vec<DesiredStatus>> {
+        let Some(rules) = self.of_tenant(tenant) else { return Some(Vec::new()) };
+        let snapshot = timeout(DESIRED_VALUES_TIMEOUT, Snapshot::take(&rules)).await.ok()?;
+        Some(snapshot.live()?.desired_values(device))
     }
 
     /// When the rules have fired that read or set one of `values`, which are `DEVICE/VALUE` as the rules write them.
@@ -169,6 +196,8 @@ impl Rules {
                     problems.push((rules.tenant().clone(), name.to_string(), problem));
                 }
             }
+            let orphaned = snapshot.orphaned_problems().into_iter();
+            problems.extend(orphaned.map(|(name, text)| (rules.tenant().clone(), name.to_string(), text)));
         }
         problems.sort();
         problems

@@ -2,10 +2,10 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_core::error::ApiError;
@@ -13,20 +13,20 @@ use tidegate_core::mixed_batch::store_reaction;
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_core::reported::{Reaction, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
-use tidegate_engine::writer::{ChainLink, CommitChain};
-use tidegate_input::command::{RuleResult, StagedCommands, delete_statements};
+use tidegate_engine::writer::CommitChain;
+use tidegate_input::command::{RuleResult, StagedCommands};
 use tidegate_server::http::caller::Caller;
-use tidegate_store::{Statement, WriteEffect};
-use tokio::sync::Notify;
+use tidegate_store::{PreviousRun, Statement, WriteEffect};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::actions::{StagedActions, is_store_full};
+use super::actions::StagedActions;
 use super::context::RuleContext;
 use super::live::LiveRules;
 use super::rule_set::RuleSet;
-use super::store_outage::StoreOutage;
+use super::store_outage::{StoreOutage, UnsavedWork};
 use super::watched::WatchedValues;
 use crate::logic::Event;
 
@@ -42,8 +42,18 @@ pub(super) struct TenantRules {
     pub(super) edit_lock: tokio::sync::Mutex<()>,
     pub(super) steps: Arc<tokio::sync::Mutex<StepState>>,
     inbox: Mutex<Vec<Notification>>,
+    commits: Arc<CommitRecord>,
     wakeup: Notify,
     pub(super) stop: CancellationToken,
+}
+
+/// What the tasks that wait for commits tell the next load.
+#[derive(Default)]
+struct CommitRecord {
+    /// Whether a step of this run has been committed.
+    has_succeeded: AtomicBool,
+    /// The reports of the steps that have failed since the last load, oldest first.
+    failed_reports: Mutex<Vec<ValueReport>>,
 }
 
 /// What can be read without waiting for a step.
@@ -75,13 +85,13 @@ pub(super) struct StepState {
     /// A step takes it out, so that an error cannot leave it half updated.
     pub(super) live: Option<Box<LiveRules>>,
     chain: CommitChain,
-    outage: StoreOutage,
+    pub(super) outage: StoreOutage,
+    /// Whether commands may have been sent that the committed states do not show.
+    pub(super) has_unsaved_commands: bool,
     /// Ends once all steps so far have failed, or have been committed and their commands released.
     last_commit: Option<JoinHandle<()>>,
     /// When the timer task runs next.
     wake_ms: i64,
-    /// By device, the arrival of the last report that rules have acted on in a full store.
-    refused_until_ms: FastHashMap<u64, i64>,
 }
 
 /// A request for a step that has no reading.
@@ -108,6 +118,7 @@ impl TenantRules {
             edit_lock: tokio::sync::Mutex::default(),
             steps: Arc::default(),
             inbox: Mutex::default(),
+            commits: Arc::default(),
             wakeup: Notify::new(),
             stop,
         }
@@ -128,32 +139,66 @@ impl TenantRules {
 
     /// Commits what the tenant has queued, so that a query sees it, and waits until its commands are released.
     pub(super) async fn flush(&self, steps: &mut StepState) -> Result<(), ApiError> {
-        self.context.app.pipeline.submit(self.tenant(), own_request()).await?;
+        let app = &self.context.app;
+        if let Err(error) = app.pipeline.submit(self.tenant(), own_request()).await
+            && !app.writer.is_rejecting()
+        {
+            return Err(error.into());
+        }
         if let Some(last_commit) = steps.last_commit.take() {
             let _ = last_commit.await;
         }
         Ok(())
     }
 
-    /// Returns the rules in memory. They are loaded for the first step, and after a failure.
+    /// Returns the rules in memory, with `unsaved` set if the step cannot be stored.
     pub(super) async fn begin_step(&self, steps: &mut StepState) -> Result<Box<LiveRules>, ApiError> {
         let app = &self.context.app;
+        let is_rejecting = app.writer.is_rejecting();
+        let was_stored = steps.live.as_ref().is_some_and(|live| live.unsaved.is_none());
+        if is_rejecting && was_stored {
+            // If a queued step failed later, loading the committed states would lose what is decided from now on.
+            self.flush(steps).await?;
+        }
         let mut live = self.take_or_load(steps).await?;
-        live.engine.set_store_full(steps.outage.update(is_store_full(app), app.clock.monotonic_ms()));
+        if is_rejecting {
+            live.unsaved.get_or_insert_with(UnsavedWork::default);
+        } else if live.unsaved.is_some() && self.save(steps, &mut live).await.is_ok() {
+            live.unsaved = None;
+        }
+        live.engine.set_store_condition(steps.outage.update(live.unsaved.is_some(), app.clock.monotonic_ms()));
         Ok(live)
     }
 
+    /// The rules are loaded for the first step, and after a failure.
     async fn take_or_load(&self, steps: &mut StepState) -> Result<Box<LiveRules>, ApiError> {
         if let Some(live) = steps.live.take().filter(|_| !steps.chain.is_broken()) {
             return Ok(live);
         }
         self.flush(steps).await?;
         steps.chain = CommitChain::default();
-        Ok(Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &self.committed()).await?))
+        let mut live = Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &self.committed()).await?);
+        if mem::take(&mut steps.has_unsaved_commands) {
+            live.review_start(PreviousRun::Copy);
+        } else if !self.commits.has_succeeded.load(Ordering::Acquire) {
+            live.review_start(self.context.app.previous_run);
+        }
+        // A sensor may not repeat the reading that the failing store has refused.
+        let failed_reports = mem::take(&mut *self.commits.failed_reports.lock());
+        if self.context.app.writer.is_rejecting() {
+            live.unsaved = Some(UnsavedWork::default());
+            steps.outage.record_handled(&failed_reports);
+            live.add_reports(failed_reports).await?;
+        }
+        Ok(live)
+    }
+
+    pub(super) fn record_commit(&self) {
+        self.commits.has_succeeded.store(true, Ordering::Release);
     }
 
     /// Runs the rules and adds their changes to `request`. If it gets a link, it must be queued before the next step.
-    /// `rows` are committed only if the earlier steps are.
+    /// `rows` are committed only if the earlier steps are. `reports` are the readings of this step.
     pub(super) async fn finish_step(
         &self,
         steps: &mut StepState,
@@ -161,29 +206,30 @@ impl TenantRules {
         set: &RuleSet,
         rows: Vec<Statement>,
         request: &mut PipelineRequest,
+        reports: Vec<ValueReport>,
     ) -> Result<Reaction, ApiError> {
         let earlier_statements = request.change.statements.len();
         let earlier_effect = request.change.effect;
         request.change.statements.extend(rows);
-        let mut actions = StagedActions {
-            context: &self.context,
-            caller: &self.caller,
-            request,
-            reaction: Reaction::default(),
-            commands: Vec::new(),
-        };
+        live.add_reports(reports.clone()).await?;
+        let mut actions = StagedActions::new(&self.context, &self.caller, request);
         live.step(set, &mut actions).await?;
-        let StagedActions { reaction, commands, .. } = actions;
-        if !commands.is_empty() {
+        let StagedActions { reaction, commands, has_stored_commands, .. } = actions;
+        steps.has_unsaved_commands |= live.unsaved.is_some() && !commands.is_empty();
+        if has_stored_commands {
             // The store may have become full unnoticed, and an event must not make it refuse the commands.
             request.change.effect = earlier_effect;
         }
         if !commands.is_empty() || !reaction.objects.is_empty() || !reaction.reports.is_empty() {
             request.change.defer_until = None;
         }
-        // Each action comes with a statement, for the record of its firing or the deletion of its rule.
+        // Each stored action comes with a statement, for the record of its firing or a change of a desired value.
         if request.change.statements.len() > earlier_statements {
-            request.change.link = Some(self.release_after_commit(steps, commands));
+            let (link, committed) = steps.chain.extend();
+            request.change.link = Some(link);
+            self.release_commands(steps, commands, Some((committed, reports)));
+        } else if !commands.is_empty() {
+            self.release_commands(steps, commands, None);
         }
         if live.engine.next_wake_ms().is_some_and(|wake_ms| wake_ms < steps.wake_ms) {
             self.wakeup.notify_one();
@@ -192,19 +238,27 @@ impl TenantRules {
         Ok(reaction)
     }
 
-    /// Returns the link for a step's change. Its commands leave after that commit, and after those of earlier steps.
-    fn release_after_commit(&self, steps: &mut StepState, commands: Vec<StagedCommands>) -> ChainLink {
-        let (link, committed) = steps.chain.extend();
+    /// Lets a step's commands leave after those of earlier steps, and after its commit if it has one.
+    fn release_commands(
+        &self,
+        steps: &mut StepState,
+        commands: Vec<StagedCommands>,
+        commit: Option<(oneshot::Receiver<()>, Vec<ValueReport>)>,
+    ) {
         let previous = steps.last_commit.take();
+        let record = self.commits.clone();
         steps.last_commit = Some(tokio::spawn(supervised("rule commands", async move {
             if let Some(previous) = previous {
                 let _ = previous.await;
             }
-            if committed.await.is_ok() {
-                commands.into_iter().for_each(StagedCommands::activate);
+            if let Some((committed, reports)) = commit {
+                if committed.await.is_err() {
+                    return record.failed_reports.lock().extend(reports);
+                }
+                record.has_succeeded.store(true, Ordering::Release);
             }
+            commands.into_iter().for_each(StagedCommands::activate);
         })));
-        link
     }
 
     /// Runs a step for the values of `request`.
@@ -213,39 +267,17 @@ impl TenantRules {
         mut reports: Vec<ValueReport>,
         request: &mut PipelineRequest,
     ) -> Result<Reaction, ApiError> {
-        let app = &self.context.app;
         let mut steps = self.steps.clone().lock_owned().await;
-        steps.skip_repeated(&mut reports, app.clock.now_ms());
-        if is_store_full(app) {
-            self.react_in_full_store(&mut steps, reports).await?;
-            return Ok(Reaction::default());
+        let live = self.begin_step(&mut steps).await?;
+        steps.outage.skip_handled(&mut reports, self.context.app.clock.now_ms());
+        if live.unsaved.is_some() {
+            steps.outage.record_handled(&reports);
         }
-        let mut reaction = self.step_with_reports(&mut steps, reports, request).await?;
+        let mut reaction = self.finish_step(&mut steps, live, &self.committed(), Vec::new(), request, reports).await?;
         if request.change.link.is_some() {
             reaction.order_guard = Some(Box::new(steps));
         }
         Ok(reaction)
-    }
-
-    async fn step_with_reports(
-        &self,
-        steps: &mut StepState,
-        reports: Vec<ValueReport>,
-        request: &mut PipelineRequest,
-    ) -> Result<Reaction, ApiError> {
-        let mut live = self.begin_step(steps).await?;
-        live.add_reports(reports).await?;
-        self.finish_step(steps, live, &self.committed(), Vec::new(), request).await
-    }
-
-    /// The reading will probably be refused, and a heater must be switched off all the same.
-    async fn react_in_full_store(&self, steps: &mut StepState, reports: Vec<ValueReport>) -> Result<(), ApiError> {
-        let arrivals: Vec<_> = reports.iter().map(|report| (report.device, report.arrival.received_ms)).collect();
-        let mut request = own_request();
-        let reaction = self.step_with_reports(steps, reports, &mut request).await?;
-        store_reaction(&self.context.app, &self.caller, request, reaction).await?;
-        steps.refused_until_ms.extend(arrivals);
-        Ok(())
     }
 
     /// Runs timers and notifications until the gateway stops or the tenant is removed.
@@ -269,18 +301,19 @@ impl TenantRules {
         live.forget_removed_devices().await?;
         live.secure_blind_instances();
         let notifications = mem::take(&mut *self.inbox.lock());
-        let acknowledgements = deliver(&notifications, &mut live);
+        deliver(&notifications, &mut live);
         let mut request = own_request();
         // Without actions, nobody waits for the step, and a restart would repeat all of it but a manual set.
         request.change.defer_until = live.manual_sets.is_empty().then(|| app.writer.deferred_commit_at());
         let mut reaction =
-            match self.finish_step(&mut steps, live, &self.committed(), acknowledgements, &mut request).await {
+            match self.finish_step(&mut steps, live, &self.committed(), Vec::new(), &mut request, Vec::new()).await {
                 Ok(reaction) => reaction,
                 Err(error) => {
                     self.put_back(notifications);
                     return Err(error);
                 }
             };
+        self.save_if_due(&mut steps).await;
         let delay_ms = steps.plan_wakeup(app.clock.now_ms());
         if request.change.link.is_some() {
             reaction.order_guard = Some(Box::new(steps));
@@ -307,6 +340,7 @@ impl TenantRules {
     /// Waits until the steps so far are committed, and their commands released.
     pub(super) async fn settle(&self) {
         let mut steps = self.steps.lock().await;
+        self.save_if_due(&mut steps).await;
         if let Some(last_commit) = steps.last_commit.take() {
             self.context.app.pipeline.expedite(self.tenant()).await;
             let _ = last_commit.await;
@@ -314,36 +348,17 @@ impl TenantRules {
     }
 }
 
-/// Returns the statements that record the notifications as delivered.
-fn deliver(notifications: &[Notification], live: &mut LiveRules) -> Vec<Statement> {
-    let mut finished_commands = Vec::new();
+fn deliver(notifications: &[Notification], live: &mut LiveRules) {
     for notification in notifications {
         match notification {
             Notification::ManualSet(command) => live.manual_sets.push(command.clone()),
             Notification::Event(event) => live.events.push(event.clone()),
-            Notification::CommandResult(result) => {
-                live.add_result(result);
-                finished_commands.push(result.id);
-            }
+            Notification::CommandResult(result) => live.add_result(result),
         }
     }
-    delete_statements(finished_commands)
 }
 
 impl StepState {
-    /// Removes the reports that an input submits again after a full store has refused them.
-    fn skip_repeated(&mut self, reports: &mut Vec<ValueReport>, now_ms: i64) {
-        reports.retain(|report| {
-            let Some(&until_ms) = self.refused_until_ms.get(&report.device) else { return true };
-            // If that time is in the future, the clock has been set back.
-            let is_new = report.arrival.received_ms > until_ms || until_ms > now_ms;
-            if is_new {
-                self.refused_until_ms.remove(&report.device);
-            }
-            is_new
-        });
-    }
-
     fn plan_wakeup(&mut self, now_ms: i64) -> i64 {
         let next_timer_ms = self.live.as_ref().and_then(|live| live.engine.next_wake_ms());
         self.wake_ms = next_timer_ms.unwrap_or(i64::MAX).clamp(now_ms + 1, now_ms + POLL_INTERVAL_MS);

@@ -1,5 +1,7 @@
 //! Validates the actions of a rule.
 
+use std::ops::RangeInclusive;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
@@ -9,11 +11,14 @@ use tidegate_plugin::DeviceValue;
 
 use super::fields::{ActionSpec, MAX_ACTIONS, RuleSpec, Severity, parse_duration, refuse_combination, refuse_present};
 use super::template::TextTemplate;
-use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part, is_off};
+use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part};
 
 /// Gets the alarms and events that have no other device.
 pub(crate) const FALLBACK_DEVICE: &str = "tidegate-rules";
 const MAX_TEXT_CHARS: usize = 255;
+const MIN_REFRESH_MS: i64 = 1_000;
+/// A lease is renewed after half of its time.
+const LEASE_MS: RangeInclusive<i64> = 2 * MIN_REFRESH_MS..=86_400_000;
 
 /// One of a rule's two lists of actions. A plugin's actions count as `then`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -65,17 +70,56 @@ pub enum Write<'a> {
     Event,
 }
 
+/// How a `set` keeps its value once the device has it. It is stored, so the serialized names must not change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Upkeep {
+    /// Whether a report of another value is answered with a new command.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub enforces: bool,
+    /// The interval at which the value is sent again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refresh_ms: Option<i64>,
+    /// The time after which the device switches back by itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<i64>,
+}
+
+impl Upkeep {
+    fn parse(spec: &ActionSpec) -> Result<Self, InvalidInput> {
+        let refresh_ms = parse_duration("refresh", &spec.refresh)?;
+        if refresh_ms.is_some_and(|refresh_ms| refresh_ms < MIN_REFRESH_MS) {
+            return Err(InvalidInput::new("refresh", format!("must be at least {}", format_ms(MIN_REFRESH_MS))));
+        }
+        let lease_ms = parse_duration("lease", &spec.lease)?;
+        if lease_ms.is_some_and(|lease_ms| !LEASE_MS.contains(&lease_ms)) {
+            let reason = format!("must be from {} to {}", format_ms(*LEASE_MS.start()), format_ms(*LEASE_MS.end()));
+            return Err(InvalidInput::new("lease", reason));
+        }
+        Ok(Self { enforces: spec.enforce, refresh_ms, lease_ms })
+    }
+
+    /// The time between two commands that keep the value from expiring.
+    pub(crate) fn interval_ms(self) -> Option<i64> {
+        self.refresh_ms.or(self.lease_ms.map(|lease_ms| lease_ms / 2))
+    }
+}
+
 /// One validated step of a rule's `then` or `else`, or one that its plugin can choose.
 #[derive(Debug)]
 pub struct Action {
     /// Such as `then[0]` or `actions.heat`.
-    pub(crate) path: String,
+    pub path: String,
     /// The list that it belongs to.
     pub branch: Branch,
     pub(crate) kind: ActionKind,
     /// The delay between the firing and the action.
     pub after_ms: Option<i64>,
     pub(crate) timeout_ms: Option<i64>,
+    /// What a `set` does to keep its value.
+    pub upkeep: Upkeep,
+    /// `None` if neither the rule nor any of its actions has `safe`.
+    pub(super) declared_safe: Option<bool>,
     /// Whether the branch has an earlier command for the same target, and no later one: the "off" of an off delay.
     pub(crate) ends_sequence: bool,
     /// Whether the branch has commands for the same target at other times.
@@ -88,26 +132,31 @@ impl Action {
         self.path.strip_prefix("actions.").unwrap_or_default()
     }
 
-    pub(crate) fn set_target(&self) -> Option<&ValueRef> {
+    /// The value that a `set` changes.
+    pub fn set_target(&self) -> Option<&ValueRef> {
         match &self.kind {
             ActionKind::Set { target, .. } => Some(target),
             _ => None,
         }
     }
 
-    pub(super) fn is_computed(&self) -> bool {
+    pub(crate) fn is_computed(&self) -> bool {
         let (ActionKind::Set { to, .. } | ActionKind::Store { to, .. }) = &self.kind else { return false };
         matches!(to, Operand::Computed(_))
     }
 
-    /// The target and the value of a `set` with `to`.
-    pub(crate) fn constant_set(&self) -> Option<(&ValueRef, &DeviceValue)> {
-        let ActionKind::Set { target, to: Operand::Constant(to) } = &self.kind else { return None };
-        Some((target, to))
+    /// Whether it is a `set` or a `publish`.
+    pub fn is_command(&self) -> bool {
+        matches!(self.kind, ActionKind::Set { .. } | ActionKind::Publish { .. })
     }
 
-    pub(crate) fn switches_off(&self) -> bool {
-        !self.is_in_sequence && self.constant_set().is_some_and(|(_, to)| is_off(to))
+    /// The value of a `set` with `to`, or the payload of a `publish` without placeholders.
+    pub fn constant(&self) -> Option<DeviceValue> {
+        match &self.kind {
+            ActionKind::Set { to: Operand::Constant(to), .. } => Some(to.clone()),
+            ActionKind::Publish { payload, .. } => Some(DeviceValue::Text(payload.constant()?.into())),
+            _ => None,
+        }
     }
 
     /// What the action changes, with the path of the field that says so.
@@ -123,7 +172,7 @@ impl Action {
         (format!("{}.{field}", self.path), write)
     }
 
-    fn has_same_target(&self, other: &Self) -> bool {
+    pub(super) fn has_same_target(&self, other: &Self) -> bool {
         match (&self.kind, &other.kind) {
             (ActionKind::Set { target, .. }, ActionKind::Set { target: other, .. }) => target == other,
             (ActionKind::Publish { topic, .. }, ActionKind::Publish { topic: other, .. }) => topic == other,
@@ -136,6 +185,7 @@ impl Action {
 pub(super) struct ActionParser<'a> {
     spec: &'a RuleSpec,
     sources: &'a [ValueSource],
+    declares_safety: bool,
     /// The rule's own device, for `{device}`, alarms and events.
     pub(crate) device: Option<Name>,
     /// The path and the source of each expression.
@@ -148,11 +198,13 @@ impl<'a> ActionParser<'a> {
             let target = action.set.as_ref().or(action.store.as_ref())?;
             Some(ValueRef::parse("", target, action.device.as_deref()).ok()?.device)
         };
+        let all_actions = || spec.then.iter().chain(&spec.otherwise).chain(spec.actions.values());
         let device = match sources.iter().find(|source| source.address.is_wildcard()).or(sources.first()) {
             Some(source) => Some(source.address.device.clone()),
-            None => spec.then.iter().chain(&spec.otherwise).chain(spec.actions.values()).find_map(target_device),
+            None => all_actions().find_map(target_device),
         };
-        Self { spec, sources, device, expressions: Vec::new() }
+        let declares_safety = spec.safe.is_some() || all_actions().any(|action| action.safe.is_some());
+        Self { spec, sources, declares_safety, device, expressions: Vec::new() }
     }
 
     /// Returns the index of the expression.
@@ -194,8 +246,21 @@ impl<'a> ActionParser<'a> {
             return Err(InvalidInput::new("timeout", format!("must be at most {}", format_ms(MAX_TIMEOUT_MS))));
         }
         let after_ms = parse_duration("after", &spec.after)?;
-        let path = path.to_owned();
-        Ok(Action { path, branch, kind, after_ms, timeout_ms, ends_sequence: false, is_in_sequence: false })
+        let mut action = Action {
+            path: path.to_owned(),
+            branch,
+            kind,
+            after_ms,
+            timeout_ms,
+            upkeep: Upkeep::parse(spec)?,
+            declared_safe: None,
+            ends_sequence: false,
+            is_in_sequence: false,
+        };
+        if self.declares_safety {
+            action.declared_safe = Some(action.is_command() && spec.safe.unwrap_or(self.spec.safe == Some(branch)));
+        }
+        Ok(action)
     }
 
     fn parse_kind(&mut self, path: &str, spec: &'a ActionSpec) -> Result<ActionKind, InvalidInput> {
@@ -280,8 +345,16 @@ fn check_fields(spec: &ActionSpec) -> Result<(), InvalidInput> {
         refuse_present(&[("device", spec.device.is_some())], "cannot be combined with `publish`")?;
     } else {
         refuse_present(&[("payload", spec.payload.is_some())], "needs `publish`")?;
-        refuse_present(&[("timeout", spec.timeout.is_some() && spec.set.is_none())], "needs `set` or `publish`")?;
     }
+    if spec.set.is_none() && spec.publish.is_none() {
+        let fields = [("timeout", spec.timeout.is_some()), ("safe", spec.safe.is_some())];
+        refuse_present(&fields, "needs `set` or `publish`")?;
+    }
+    let upkeep = [("enforce", spec.enforce), ("refresh", spec.refresh.is_some()), ("lease", spec.lease.is_some())];
+    if spec.set.is_none() {
+        refuse_present(&upkeep, "needs `set`")?;
+    }
+    refuse_combination(&upkeep[1..], "the gateway renews a lease by itself")?;
     refuse_present(&[("severity", spec.severity.is_some() && spec.alarm.is_none())], "needs `alarm`")?;
     refuse_present(&[("unit", spec.unit.is_some() && spec.store.is_none())], "needs `store`")
 }

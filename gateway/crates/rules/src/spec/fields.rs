@@ -9,6 +9,8 @@ use tidegate_base::time::duration;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::DeviceValue;
 
+use super::action::Branch;
+
 /// Limit on each of `then`, `else` and `actions`.
 pub(super) const MAX_ACTIONS: usize = 64;
 
@@ -78,13 +80,16 @@ pub struct RuleSpec {
     /// The shortest time that the rule stays cleared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) min_off: Option<DurationText>,
-    /// What happens while the condition is unknown. Default: `keep`.
+    /// The branch whose `set` and `publish` actions give the safe state. Default: commands for "off" count as safe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) safe: Option<Branch>,
+    /// What happens while the condition is unknown. Default: the branch in `safe` if there is a `maxAge`, else `keep`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) on_unknown: Option<OnUnknown>,
     /// The shortest time between two runs of `then`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) cooldown: Option<DurationText>,
-    /// Repeats `then` at this interval, until the rule clears or its alarm is acknowledged.
+    /// Repeats `then` at this interval, until the rule clears. Acknowledging its alarm never stops a `set`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) repeat: Option<DurationText>,
     /// Suspends the rule for this long when a value that it sets changes without a command from a rule.
@@ -242,6 +247,18 @@ pub(super) struct ActionSpec {
     /// Delays the action. If the rule fires again, the delay starts again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) after: Option<DurationText>,
+    /// Whether this `set` or `publish` gives the safe state. It overrides the rule's `safe`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) safe: Option<bool>,
+    /// Sets the value again whenever the device reports another.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) enforce: bool,
+    /// Sets the value again at this interval, for equipment that reverts by itself. At least `1s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) refresh: Option<DurationText>,
+    /// Makes the device switch back by itself after this time, unless the gateway renews it. From `2s` to `1d`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) lease: Option<DurationText>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

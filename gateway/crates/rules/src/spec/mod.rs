@@ -5,21 +5,25 @@
 //! compiles, are left to the caller.
 
 mod action;
+mod conflicts;
 mod fields;
 mod loops;
 mod rule;
+mod safety;
 mod template;
 #[cfg(test)]
 pub(super) mod tests;
 mod trigger;
 mod values;
 
-pub(crate) use self::action::{Action, ActionKind, FALLBACK_DEVICE, Operand};
-pub use self::action::{Branch, Write};
+pub use self::action::{Action, Branch, Upkeep, Write};
+pub(crate) use self::action::{ActionKind, FALLBACK_DEVICE, Operand};
+pub use self::conflicts::{SharedTarget, find_shared_targets};
 pub use self::fields::RuleSpec;
 pub(crate) use self::fields::Severity;
 pub use self::loops::find_loop;
 pub use self::rule::{Rule, check_name};
+pub use self::safety::SafeState;
 pub(crate) use self::template::TextTemplate;
 pub(crate) use self::trigger::Trigger;
 pub(crate) use self::values::{Derivation, ValueSource, WILDCARD, is_off, name_as_text};

@@ -4,17 +4,23 @@ use siphasher::sip::SipHasher13;
 use tidegate_base::json::InvalidInput;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::Expression;
+use tidegate_server::mqtt::topics::filters_overlap;
 
-use super::action::{Action, ActionParser, Branch, Write};
+use super::action::{Action, ActionKind, ActionParser, Branch, Write};
 use super::fields::{OnUnknown, RuleSpec, parse_duration};
+use super::safety::branch_with_safe_commands;
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
-use super::values::{Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
+use super::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
 
 const MAX_NAME_CHARS: usize = 64;
 /// The parameters that follow the aliases if an expression uses one of them.
 const CLOCK_PARAMETERS: [&str; 2] = ["hour", "weekday"];
 const DEFAULT_MAX_LATE_READING_MS: i64 = 2 * 60_000;
 const DEFAULT_MAX_LATE_TIMER_MS: i64 = 15 * 60_000;
+/// The memory that one unit of `rules.max_instances` allows, and what a value and the readings of a rate can take of it.
+const BYTES_PER_INSTANCE: usize = 4_096;
+const BYTES_PER_VALUE: usize = 400;
+const BYTES_PER_RATE: usize = 2_048;
 
 /// A name has no colon, which separates it from the instance in the type of an alarm.
 pub fn check_name(name: &str) -> Result<(), InvalidInput> {
@@ -53,6 +59,8 @@ pub struct Rule {
     pub(crate) min_off_ms: Option<i64>,
     /// Whether the rule is active while its condition is unknown. `None` keeps the state.
     pub(crate) on_unknown: Option<bool>,
+    /// As declared, else that of `onUnknown`, else the one that switches something off.
+    pub(crate) safe_branch: Option<Branch>,
     pub(crate) cooldown_ms: Option<i64>,
     pub(crate) repeat_ms: Option<i64>,
     pub(crate) override_ms: Option<i64>,
@@ -74,7 +82,7 @@ impl Rule {
         let parameters = parameters(&sources, &parser.expressions);
         let expressions = parser.expressions.into_iter().map(|(path, text)| (path, Expression::new(text, &parameters)));
         let max_late_ms = parse_duration("maxLate", &spec.max_late)?;
-        let rule = Self {
+        let mut rule = Self {
             name: name.into(),
             enabled: spec.enabled,
             plugin: spec.plugin.clone(),
@@ -91,6 +99,7 @@ impl Rule {
             min_on_ms: parse_duration("minOn", &spec.min_on)?,
             min_off_ms: parse_duration("minOff", &spec.min_off)?,
             on_unknown: spec.on_unknown.filter(|mode| *mode != OnUnknown::Keep).map(|mode| mode == OnUnknown::Then),
+            safe_branch: None,
             cooldown_ms: parse_duration("cooldown", &spec.cooldown)?,
             repeat_ms: parse_duration("repeat", &spec.repeat)?,
             override_ms: parse_duration("manualOverride", &spec.manual_override)?,
@@ -98,8 +107,31 @@ impl Rule {
             expressions: expressions.collect(),
             sources,
         };
+        rule.choose_safe_branch(spec)?;
         rule.check_effectiveness()?;
+        rule.check_leases()?;
         Ok(rule)
+    }
+
+    fn choose_safe_branch(&mut self, spec: &RuleSpec) -> Result<(), InvalidInput> {
+        if let Some(branch) = spec.safe
+            && !self.actions.iter().any(|action| action.branch == branch && action.is_command())
+        {
+            return Err(InvalidInput::new("safe", "must name a branch that has a `set` or a `publish`"));
+        }
+        let with_safe_commands = branch_with_safe_commands(&self.actions);
+        let declared = spec.safe.or(with_safe_commands.filter(|_| self.declares_safety()));
+        self.safe_branch = declared.or(self.on_unknown.map(Branch::of)).or(with_safe_commands);
+
+        let can_be_unknown = matches!(self.trigger, Trigger::Condition) && self.has_max_age();
+        if let Some(branch) = declared.filter(|_| can_be_unknown && spec.on_unknown.is_none()) {
+            self.on_unknown = Some(branch == Branch::Then);
+        }
+        Ok(())
+    }
+
+    fn has_max_age(&self) -> bool {
+        self.sources.iter().any(|source| source.max_age_ms.is_some())
     }
 
     /// Refuses fields that could never take effect.
@@ -107,13 +139,13 @@ impl Rule {
         if matches!(self.trigger, Trigger::Condition) && self.sources.is_empty() && !self.reads_clock {
             return Err(InvalidInput::new("when", "needs `values`, such as { t = \"inside/temperature\" }"));
         }
-        if self.on_unknown.is_some() && self.sources.iter().all(|source| source.max_age_ms.is_none()) {
+        if self.on_unknown.is_some() && !self.has_max_age() {
             return Err(InvalidInput::new("onUnknown", "needs `maxAge`, the age at which a value becomes unknown"));
         }
         if let Some(branch) = self.on_unknown.map(Branch::of)
             && let Some(action) = self.actions.iter().find(|action| action.branch == branch && action.is_computed())
         {
-            let reason = "cannot be evaluated when `onUnknown` runs this action; use `to`";
+            let reason = "cannot be evaluated when `onUnknown` runs this action; use `to`, or `onUnknown = \"keep\"`";
             return Err(InvalidInput::new("compute", reason).within(&action.path));
         }
         if self.override_ms.is_some() && self.set_targets().next().is_none() {
@@ -156,6 +188,22 @@ impl Rule {
         self.set_targets().any(|own| own.for_instance(instance) == *target)
     }
 
+    /// Whether one of its `publish` actions can have this topic.
+    pub(crate) fn publishes(&self, topic: &str) -> bool {
+        self.actions.iter().any(|action| match &action.kind {
+            ActionKind::Publish { topic: template, .. } => filters_overlap(&template.topic_filter(), topic),
+            _ => false,
+        })
+    }
+
+    /// How many instances one of this rule counts as, so that their limit also bounds memory.
+    pub(crate) fn instance_weight(&self) -> usize {
+        let rates = self.sources.iter().filter(|source| matches!(source.derivation, Derivation::Rate { .. }));
+        let bytes =
+            BYTES_PER_VALUE * (self.sources.len() + self.set_targets().count()) + BYTES_PER_RATE * rates.count();
+        bytes.div_ceil(BYTES_PER_INSTANCE).max(1)
+    }
+
     /// What each action changes, with the path of its field.
     pub fn writes(&self) -> Vec<(String, Write<'_>)> {
         self.actions.iter().map(Action::write).collect()
@@ -175,20 +223,11 @@ impl Rule {
         matches!(&self.trigger, Trigger::Schedule(schedule) if schedule.needs_location())
     }
 
-    pub(crate) fn needs_clock(&self) -> bool {
-        self.reads_clock || matches!(self.trigger, Trigger::Schedule(_))
-    }
-
     /// Whether it depends on the site's time zone: through a schedule, the hour or weekday, or a daily value.
     pub fn uses_local_time(&self) -> bool {
-        self.needs_clock() || self.sources.iter().any(ValueSource::is_daily)
-    }
-
-    /// The branch that neither the rate limit nor a restart holds up. Without `onUnknown`, it is `else`, unless only
-    /// `then` switches something off.
-    pub(crate) fn safe_branch(&self) -> Branch {
-        let switches_off = |branch| self.actions.iter().any(|action| action.branch == branch && action.switches_off());
-        Branch::of(self.on_unknown.unwrap_or_else(|| switches_off(Branch::Then) && !switches_off(Branch::Else)))
+        self.reads_clock
+            || matches!(self.trigger, Trigger::Schedule(_))
+            || self.sources.iter().any(ValueSource::is_daily)
     }
 }
 

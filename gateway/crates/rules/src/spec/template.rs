@@ -102,6 +102,11 @@ impl TextTemplate {
         Ok(template)
     }
 
+    /// The text, if it has no placeholders.
+    pub(super) fn constant(&self) -> Option<&str> {
+        self.placeholders.is_empty().then_some(&self.suffix)
+    }
+
     fn escape_as_json(&mut self) {
         let mut is_in_string = false;
         for placeholder in &mut self.placeholders {
@@ -119,6 +124,10 @@ impl TextTemplate {
 
     pub(super) fn names_device(&self) -> bool {
         self.placeholders.iter().any(|placeholder| placeholder.value.is_none())
+    }
+
+    pub(super) fn names_value(&self) -> bool {
+        self.placeholders.iter().any(|placeholder| placeholder.value.is_some())
     }
 
     /// A filter that matches every topic that this template can give.

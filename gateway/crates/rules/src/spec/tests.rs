@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::collections::HashMap;
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
@@ -7,7 +9,9 @@ use tidegate_base::spec;
 use tidegate_plugin::DeviceValue;
 use tidegate_server::mqtt::topics::filters_overlap;
 
-use super::{ActionKind, Rule, RuleSpec, ValueRef, Write, find_loop};
+use super::{ActionKind, Branch, Rule, RuleSpec, SafeState, ValueRef, Write, find_loop, find_shared_targets};
+
+const LEASED_HEATER: &str = "then = [{ set = 'a/b', to = true, lease = '1m' }]; else = [{ set = 'a/b', to = false }]";
 
 /// Parses TOML in which `;` also ends a line.
 pub(crate) fn fields(text: &str) -> Value {
@@ -76,6 +80,22 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         ("then = [{ publish = 's/us' }]", "then[0].publish", "reserved"),
         ("then = [{ publish = 'a', payload = '{t:{temp}}' }]", "then[0].payload", "like JSON"),
         ("then = [{ event = '{temp.toFixed(1)}' }]", "then[0].event", "{temp:.1f} to round"),
+        ("safe = true", "safe", "then"),
+        ("safe = 'else'", "safe", "a `set` or a `publish`"),
+        ("then = [{ alarm = 'x', safe = true }]", "then[0].safe", "needs `set` or `publish`"),
+        ("then = [{ publish = 'a', enforce = true }]", "then[0].enforce", "needs `set`"),
+        ("then = [{ store = 'a/b', to = 1, refresh = '1m' }]", "then[0].refresh", "needs `set`"),
+        ("then = [{ publish = 'a', lease = '1m' }]", "then[0].lease", "needs `set`"),
+        ("then = [{ set = 'a/b', to = 1, refresh = '999ms' }]", "then[0].refresh", "at least 1s"),
+        ("then = [{ set = 'a/b', to = 1, refresh = 30 }]", "then[0].refresh", "such as \"90s\""),
+        ("then = [{ set = 'a/b', to = true, lease = '1s' }]", "then[0].lease", "from 2s to 1d"),
+        ("then = [{ set = 'a/b', to = true, lease = '25h' }]", "then[0].lease", "from 2s to 1d"),
+        ("then = [{ set = 'a/b', to = true, lease = '1m', refresh = '1m' }]", "then[0].lease", "renews a lease"),
+        ("then = [{ set = 'a/b', to = 50, lease = '1m' }]", "then[0].lease", "`to = true`"),
+        ("then = [{ set = 'a/b', compute = 'temp', lease = '1m' }]", "then[0].lease", "`to = true`"),
+        ("then = [{ set = 'a/b', to = true, lease = '1m' }]", "then[0].lease", "safe state"),
+        (&format!("{LEASED_HEATER}; safe = 'then'"), "then[0].lease", "safe state"),
+        ("maxAge = '1m'; safe = 'else'; else = [{ set = 'a/b', compute = '0' }]", "else[0].compute", "use `to`"),
         (&many_values, "values", "at most 64"),
         (&many_actions, "then", "at most 64"),
         (&many_placeholders, "then[0].event", "at most 128"),
@@ -85,6 +105,76 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
     }
     let forgotten = parse("rule", &fields("values.t = 'a/t'; then = [{ set = 'a/b', to = 1 }]")).unwrap_err();
     assert_eq!(forgotten.field, "when");
+}
+
+#[test]
+fn the_safe_state_is_declared_or_else_guessed() {
+    let pulse = "then = [{ publish = 'a', payload = 'go' }, { publish = 'a', payload = 'halt', after = '1s' }]";
+    let switch = "then = [{ set = 'a/b', to = true }, { event = 'x' }]; else = [{ set = 'a/b', to = false }]";
+    let with_button = "safe = 'else'; else = [{ set = 'a/b', to = 30 }, { set = 'a/beep', to = true, safe = false }]";
+    for (changes, expected) in [
+        (LEASED_HEATER, (false, Some(Branch::Else), "else[0]")),
+        (pulse, (false, None, "then[1]")),
+        (&format!("{switch}; safe = 'then'"), (true, Some(Branch::Then), "then[0]")),
+        (&switch.replace("true", "true, safe = true"), (true, Some(Branch::Then), "then[0]")),
+        (with_button, (true, Some(Branch::Else), "else[0]")),
+    ] {
+        let SafeState { declared, branch, actions } = changed(changes).unwrap().safe_state().unwrap();
+        assert_eq!((declared, branch, &*actions.join(" ")), expected, "{changes}");
+    }
+    assert!(
+        changed("then = [{ set = 'a/b', to = 50, enforce = true, refresh = '1s' }]").unwrap().safe_state().is_none()
+    );
+}
+
+#[test]
+fn a_publication_that_switches_differs_from_one_that_informs() {
+    for (changes, expected) in [
+        ("then = [{ publish = 'a', payload = '1' }]", true),
+        (r#"then = [{ publish = 'a', payload = '{"state":"ON","t":{temp}}' }]"#, true),
+        ("then = [{ publish = 'a', payload = 'open' }]; else = [{ publish = 'a', payload = 'close' }]", true),
+        ("then = [{ publish = 'a', payload = 'open' }, { publish = 'a', payload = 'close', after = '1m' }]", true),
+        (r#"then = [{ publish = 'a', payload = '{"zone":1,"office":{temp}}' }]"#, false),
+        ("then = [{ publish = 'a', payload = 'day' }]; else = [{ publish = 'b', payload = 'night' }]", false),
+    ] {
+        let rule = changed(changes).unwrap();
+        assert_eq!(rule.publishes_switch(&rule.actions[0]), expected, "{changes}");
+    }
+}
+
+#[test]
+fn rules_with_one_target_conflict_only_if_they_enforce_different_values() {
+    let device_ids = HashMap::from([("fan".into(), 7), ("id:7".into(), 7), ("pump".into(), 8)]);
+    let on = "then = [{ set = 'fan/p', to = true, enforce = true }]";
+    let off = &on.replace("true,", "false,");
+    let computed = &on.replace("to = true", "compute = 'temp'");
+    let both =
+        "then = [{ set = 'fan/p', to = 'ON', enforce = true }]; else = [{ set = 'fan/p', to = 0, enforce = true }]";
+    let each = |rule: &str| format!("values.temp = '*/t'; {}", rule.replace("fan", "*"));
+    let publish = |topic: &str| format!("then = [{{ publish = '{topic}' }}]");
+    for (first, second, expected) in [
+        (on, &**off, Some(("then[0].enforce", true))),
+        (on, &off.replace("fan", "id:7"), Some(("then[0].enforce", true))),
+        (&on.replace("fan", "new"), &off.replace("fan", "new"), Some(("then[0].enforce", true))),
+        (computed, computed, Some(("then[0].enforce", true))),
+        (on, both, Some(("else[0].enforce", true))),
+        (both, on, Some(("then[0].enforce", true))),
+        (&each(on), &each(off), Some(("then[0].enforce", true))),
+        (&each(on), off, Some(("then[0].set", false))),
+        (on, &each(off), Some(("then[0].set", false))),
+        (on, on, Some(("then[0].set", false))),
+        (on, &off.replace("enforce = true", "refresh = '1m'"), Some(("then[0].set", false))),
+        (&publish("x/a"), &publish("x/{device}"), Some(("then[0].publish", false))),
+        (&publish("x/{temp}"), &publish("x/{temp}"), None),
+        (on, &off.replace("fan", "pump"), None),
+        (&format!("{on}; enabled = false"), off, None),
+    ] {
+        let found = find_shared_targets(&[&changed(first).unwrap(), &changed(second).unwrap()], &device_ids);
+        let found: Vec<_> = found.iter().map(|shared| (&*shared.explanation.field, shared.is_conflict)).collect();
+        assert_eq!(found, expected.as_slice(), "{first} and {second}");
+    }
+    let rule = changed(on).unwrap();
+    assert_eq!(find_shared_targets(&vec![&rule; 20_000], &device_ids).len(), 19_999);
 }
 
 #[test]

@@ -123,6 +123,7 @@ fn check_plugin_fields(spec: &RuleSpec) -> Result<(), InvalidInput> {
         ("when", spec.when.is_some()),
         ("silent", spec.silent.is_some()),
         ("cooldown", spec.cooldown.is_some()),
+        ("safe", spec.safe.is_some()),
         ("then", !spec.then.is_empty()),
         ("else", !spec.otherwise.is_empty()),
     ];

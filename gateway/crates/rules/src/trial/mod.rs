@@ -132,8 +132,7 @@ impl Trial {
             firings_per_minute: settings.firings_per_minute,
         };
         let report = RuleTrialReport::new(&source, calendar.zone_name());
-        let simulation =
-            Simulation::new(RuleEngine::new(calendar, limits, true), evaluator, Arc::new(rule), source, report)?;
+        let simulation = Simulation::new(RuleEngine::new(calendar, limits), evaluator, Arc::new(rule), source, report)?;
         Ok(Self { simulation, time_limit: app.long_reads.time_limit() * TIME_LIMIT_FACTOR })
     }
 

@@ -13,7 +13,7 @@ use tidegate_store::StoreError;
 
 use super::report::RuleTrialReport;
 use super::sample::SampleSource;
-use crate::logic::{Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
+use crate::logic::{Cause, Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::spec::{Rule, Trigger};
 
 /// The most reports in a step, and about the most timers.
@@ -101,7 +101,7 @@ impl Simulation {
         }
         self.inputs.clear();
         self.now_ms = Some(until_ms);
-        for firing in &outcome.firings {
+        for firing in outcome.firings.iter().filter(|firing| firing.cause != Cause::Refresh) {
             self.report.add_firing(firing);
         }
         if !outcome.faults.is_empty() {
@@ -147,8 +147,7 @@ impl Simulation {
             return;
         }
         let time_ms = sample.time_ms;
-        let report =
-            Report { device: series.device.clone(), other_addresses: Vec::new(), values: vec![value], time_ms, origin };
+        let report = Report::new(series.device.clone(), vec![value], time_ms, origin);
         self.inputs.push(TimedEvent { at_ms: time_ms.max(self.source.period.from_ms), event: Event::Report(report) });
     }
 

@@ -3,11 +3,21 @@
 use tidegate_plugin::PluginFault;
 
 use super::site::{LIMITS, Site, report};
-use crate::logic::{CommandResult, Freshness, Limits};
+use crate::logic::{CommandFailure, CommandResult, Freshness, Limits, StoreCondition};
 use crate::spec::tests::fields;
 
+pub(super) const CONFIRMED: CommandResult = CommandResult::Confirmed { is_repeatable: true };
+
+/// A command that has reached nobody.
 pub(super) fn failure(is_repeatable: bool) -> CommandResult {
-    CommandResult::Failed { reason: "no answer".to_owned(), is_repeatable }
+    let reason = "no subscriber".to_owned();
+    CommandResult::Failed(CommandFailure { reason, is_repeatable, was_received: false, needs_read_back: false })
+}
+
+/// A command that the device has received, but not confirmed.
+pub(super) fn unconfirmed() -> CommandResult {
+    let reason = "no answer".to_owned();
+    CommandResult::Failed(CommandFailure { reason, is_repeatable: true, was_received: true, needs_read_back: false })
 }
 
 #[test]
@@ -79,6 +89,7 @@ fn a_failing_condition_is_unknown_and_affects_only_its_rule() {
     site.read("inside/temperature", &[(1, "error")]);
     site.expect(1, &["1 heater off", r#"1 clean/inside {"temperature":"error"}"#]);
     assert_eq!(site.status(1, "heat")["problem"], "until: TypeError");
+    site.finish(1, "heat", "heater", false, CONFIRMED);
     site.read("inside/temperature", &[(2, 20)]);
     assert!(site.status(2, "heat")["problem"].is_null());
 }
@@ -197,7 +208,7 @@ fn a_full_store_switches_off_until_a_reading_arrives() {
     let mut site = Site::from_guide(&["heat"]);
     site.read("inside/temperature", &[(0, 18)]);
     let start_ms = site.engine.environment.now_ms;
-    site.engine.set_store_full(true);
+    site.engine.set_store_condition(StoreCondition::LongFailing);
     site.engine.secure_blind_instances(start_ms + 60_000);
     site.expect(1, &["0 heater on"]);
     site.engine.secure_blind_instances(start_ms + 120_000);

@@ -8,3 +8,4 @@ mod properties;
 mod restarts;
 mod site;
 mod switching_off;
+mod upkeep;

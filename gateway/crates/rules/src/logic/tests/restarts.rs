@@ -1,6 +1,7 @@
 //! Restarts, clock changes, edits and deletions.
 
 use super::site::{DAY, Site, ms};
+use crate::logic::Doubt;
 use crate::logic::state::InstanceState;
 use crate::spec::tests::{fields, guide_rules};
 
@@ -37,15 +38,82 @@ fn only_the_latest_missed_time_runs_and_only_within_the_limit() {
 }
 
 #[test]
-fn schedules_wait_for_the_clock_and_durations_ignore_its_jumps() {
+fn schedules_follow_the_jumps_of_the_clock_and_durations_ignore_them() {
     let mut site = Site::from_guide(&["morning", "hall"]);
-    site.engine.clock_changed(0, false, ms(0));
     site.read("hall/occupancy", &[(500, true)]);
-    assert_eq!(site.status(500, "morning")["problem"], "waits until the clock is set");
-    site.engine.clock_changed(ms(1861) - ms(501), true, ms(1861));
-    site.expect(1862, &["500 lamp on", "1861 lights on", "1861 house/mode day"]);
-    site.engine.clock_changed(ms(1800) - ms(1862), true, ms(1800));
+    site.expect(500, &["420 lights on", "420 house/mode day", "500 lamp on"]);
+    site.engine.clock_changed(ms(1861) - ms(501), ms(1861));
+    site.expect(1862, &["1861 lights on", "1861 house/mode day"]);
+    site.engine.clock_changed(ms(1800) - ms(1862), ms(1800));
     site.expect(1900, &["1803 lamp off"]);
+}
+
+#[test]
+fn a_duration_ends_after_downtime_without_a_reading_if_its_actions_are_harmless() {
+    for (then, expected) in [
+        ("{ alarm = 'open' }", &["9 MAJOR open"][..]),
+        ("{ set = 'pump/POWER', to = false }", &["9 pump off"][..]),
+        ("{ alarm = 'open' }, { set = 'siren/POWER', to = true }", &[][..]),
+    ] {
+        let mut site = Site::with(&format!("values.open = 'door/open'; when = 'open'; for = '5m'; then = [{then}]"));
+        site.read("door/open", &[(0, true)]);
+        site.restart(9);
+        site.expect(99, expected);
+    }
+}
+
+fn daily_heater(on_max_late: &str) -> Site {
+    let mut site = Site::from_guide(&[]);
+    let on = format!("at = '06:00'; maxLate = '{on_max_late}'; then = [{{ publish = 'heater', payload = 'ON' }}]");
+    site.put(0, "on", &fields(&on));
+    site.put(0, "off", &fields("at = '07:00'; then = [{ publish = 'heater', payload = 'OFF' }]"));
+    site
+}
+
+#[test]
+fn of_the_missed_times_for_a_target_the_latest_wins_and_only_a_safe_one_runs_late() {
+    for (on_max_late, minute, expected) in [
+        ("15m", 9 * 60, "540 heater OFF"),
+        ("1d", 9 * 60, "540 heater OFF"),
+        ("15m", DAY + 6 * 60 + 5, "1805 heater ON"),
+        ("15m", DAY + 6 * 60 + 30, "1830 heater OFF"),
+    ] {
+        let mut site = daily_heater(on_max_late);
+        site.restart(minute);
+        site.restart(minute + 1);
+        site.expect(minute + 2, &[expected]);
+    }
+}
+
+#[test]
+fn a_restore_sets_the_targets_again_and_repeats_no_time() {
+    let mut site = Site::from_guide(&["heat", "humid"]);
+    site.put(0, "gate", &fields("at = '00:30'; then = [{ set = 'gate/open', to = true }]"));
+    site.read("inside/temperature", &[(20, 18)]);
+    site.read("heater/POWER", &[(21, true)]);
+    site.expect(21, &["20 heater on"]);
+    site.start(31, Doubt::AnyValue);
+    site.expect(32, &[]);
+    site.read("inside/temperature", &[(33, 18)]);
+    site.read("bath/humidity", &[(34, 50), (35, 50)]);
+    site.expect(35, &["33 heater on", "34 extractor off"]);
+}
+
+#[test]
+fn an_unclean_stop_checks_only_safe_values_and_keeps_a_manual_change() {
+    for (doubt, before, expected) in [
+        (Doubt::SafeValues, false, &["6 heater off"][..]),
+        (Doubt::SafeValues, true, &[][..]),
+        (Doubt::None, false, &[][..]),
+    ] {
+        let mut site = Site::from_guide(&["heat"]);
+        site.read("inside/temperature", &[(0, 22)]);
+        site.read("heater/POWER", &[(1, false), (2, before)]);
+        site.expect(2, &["0 heater off"]);
+        site.start(5, doubt);
+        site.read("heater/POWER", &[(6, true)]);
+        site.expect(6, expected);
+    }
 }
 
 #[test]
@@ -79,7 +147,8 @@ fn deletions_leave_no_alarm_timer_or_state_behind() {
     site.firings.extend(site.engine.remove_rule("hall", ms(1)));
     site.firings.extend(site.engine.remove_rule("battery", ms(1)));
     site.expect(9, &["1 lamp off", "1 clear rule:battery:b"]);
-    assert!(site.stored.is_empty());
+    site.finish(9, "hall", "lamp", false, super::faults::CONFIRMED);
+    assert!(site.stored.is_empty() && site.desired.is_empty());
     assert_eq!(site.engine.usage(), (0, 0));
     assert!(!site.engine.wants("lamp", "POWER") && !site.engine.wants("b", "battery"));
 }
@@ -106,13 +175,29 @@ fn the_stored_format_is_stable() {
         "fired_ms":4,"repeated_ms":5,"scheduled_ms":6,"overridden_ms":7,"must_resume":true,
         "delayed":[{"effect":{"action":"set","target":{"device":"a","value":"b"},"to":false,"timeoutMs":null},
             "branch":"then","action":1,"decided_ms":8,"after_ms":9,"ends_sequence":true}],
-        "held":[{"target":{"device":"a","value":"b"},"to":1.5,"timeout_ms":1,"branch":"else",
-            "validity":"UntilTransition","delivery":"AwaitsDevice"}],
-        "alarms":[{"device":"a","severity":"major","branch":"then"}],"failed":[{"device":"a","value":"b"}],
+        "alarms":[{"device":"a","severity":"major","branch":"then"}],
         "totals":[{"address":{"device":"a","value":"c"},"last_ms":1,"last":2.5,"sum":3.5,"day_end_ms":4}],
         "plugin_state":"AQ","plugin_wake_ms":5}]"#
         .split_whitespace()
         .collect();
     let (fingerprint, state) = InstanceState::decode(stored.as_bytes()).unwrap();
     assert_eq!(state.encode(fingerprint), stored);
+}
+
+#[test]
+fn the_last_commands_of_the_released_format_switch_nothing_and_their_offs_still_run() {
+    let mut site = Site::from_guide(&["humid", "hall"]);
+    let humid = r#"[7,{"is_active":true,"since_ms":1,"held":[{"target":{"device":"extractor","value":"POWER"},
+        "to":true,"branch":"then","validity":"UntilTransition"}]}]"#;
+    let hall = r#"[7,{"held":[{"target":{"device":"porch","value":"POWER"},"to":false,"branch":"then",
+        "validity":"UntilReplaced","delivery":"AwaitsDevice"}],"failed":[{"device":"porch","value":"POWER"}],
+        "delayed":[{"effect":{"action":"set","target":{"device":"lamp","value":"POWER"},"to":false,"timeoutMs":null},
+        "branch":"then","decided_ms":8,"after_ms":9,"ends_sequence":true}]}]"#;
+    site.stored.insert(("humid".into(), "".into()), humid.into());
+    site.stored.insert(("hall".into(), "".into()), hall.into());
+    site.restart(1);
+    site.read("bath/humidity", &[(2, 80)]);
+    site.read("porch/POWER", &[(3, false)]);
+    site.expect(9, &["1 lamp off", "1 porch off", "3 clear rule-command:hall"]);
+    assert_eq!(site.desired.len(), 3);
 }

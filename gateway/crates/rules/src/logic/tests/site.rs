@@ -11,7 +11,10 @@ use tidegate_plugin::{ChosenAction, DeviceValue, PluginFault, RuleDecision, Rule
 use crate::calendar::{Calendar, SiteSettings};
 use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::{MINUTE_MS, Row, as_number};
-use crate::logic::{CommandResult, Effect, Event, Firing, Freshness, Limits, Report, RuleEngine, TimedEvent};
+use crate::logic::{
+    CommandResult, DeliveryOptions, Doubt, Effect, Event, FinishedCommand, Firing, Freshness, InstanceKey, Limits,
+    Report, RuleEngine, TimedEvent,
+};
 use crate::spec::tests::{fields, guide_rules, parse};
 use crate::spec::{Name, Rule, ValueRef};
 
@@ -73,12 +76,12 @@ impl Evaluator for FakeEvaluator {
 pub(super) fn report(minute: i64, address: &str, value: impl Into<Value>, origin: Freshness) -> Report {
     let (device, name) = address.split_once('/').unwrap();
     let values = vec![(name.into(), serde_json::from_value(value.into()).unwrap())];
-    Report { device: device.into(), other_addresses: Vec::new(), values, time_ms: ms(minute), origin }
+    Report::new(device.into(), values, ms(minute), origin)
 }
 
 fn new_engine() -> RuleEngine {
     let site = SiteSettings { time_zone: Some("Europe/Berlin".into()), latitude: Some(52.52), longitude: Some(13.4) };
-    RuleEngine::new(Calendar::new(&site).unwrap(), LIMITS, true)
+    RuleEngine::new(Calendar::new(&site).unwrap(), LIMITS)
 }
 
 pub(super) struct Site {
@@ -87,6 +90,7 @@ pub(super) struct Site {
     pub(crate) firings: Vec<Firing>,
     pub(crate) faults: Vec<&'static str>,
     pub(crate) stored: BTreeMap<(Name, Name), Bytes>,
+    pub(crate) desired: BTreeMap<String, Bytes>,
     pub(crate) writes: usize,
     rules: BTreeMap<Name, Arc<Rule>>,
     current: BTreeMap<(Name, Name), Report>,
@@ -100,6 +104,7 @@ impl Site {
             firings: Vec::new(),
             faults: Vec::new(),
             stored: BTreeMap::new(),
+            desired: BTreeMap::new(),
             writes: 0,
             rules: BTreeMap::new(),
             current: BTreeMap::new(),
@@ -120,24 +125,35 @@ impl Site {
         let rule = Arc::new(parse(name, fields).unwrap());
         self.rules.insert(rule.name.clone(), rule.clone());
         self.engine.insert_rule(rule, Vec::new(), ms(minute));
-        self.seed(minute);
+        self.seed(minute, None);
+    }
+
+    pub(super) fn delete(&mut self, minute: i64, name: &str) {
+        self.rules.remove(name);
+        self.firings.extend(self.engine.remove_rule(name, ms(minute)));
+        self.process(&[], ms(minute));
     }
 
     /// The gateway has been down since the last call.
     pub(super) fn restart(&mut self, minute: i64) {
+        self.start(minute, Doubt::None);
+    }
+
+    pub(super) fn start(&mut self, minute: i64, doubt: Doubt) {
         self.engine = new_engine();
+        self.engine.restore_desired(self.desired.values(), ms(minute));
         for (name, rule) in &self.rules {
             let own = self.stored.iter().filter(|(key, _)| key.0 == *name);
             let states = own.map(|(key, bytes)| (key.1.clone(), bytes.clone())).collect();
             self.engine.insert_rule(rule.clone(), states, ms(minute));
         }
-        self.seed(minute);
+        self.seed(minute, Some(Event::Started { doubt, is_clock_trusted: true }));
     }
 
-    fn seed(&mut self, minute: i64) {
+    fn seed(&mut self, minute: i64, start: Option<Event>) {
         let stored = self.current.values().map(|report| Report { origin: Freshness::Stored, ..report.clone() });
         let inputs: Vec<_> =
-            stored.map(|report| TimedEvent { at_ms: ms(minute), event: Event::Report(report) }).collect();
+            stored.map(Event::Report).chain(start).map(|event| TimedEvent { at_ms: ms(minute), event }).collect();
         self.process(&inputs, ms(minute));
     }
 
@@ -151,6 +167,8 @@ impl Site {
             self.stored.insert((change.rule, change.instance), change.bytes);
         }
         self.stored.retain(|_, bytes| !bytes.is_empty());
+        self.desired.extend(self.engine.take_desired_changes());
+        self.desired.retain(|_, bytes| !bytes.is_empty());
     }
 
     pub(super) fn send(&mut self, minute: i64, event: Event) {
@@ -173,7 +191,13 @@ impl Site {
     pub(super) fn finish(&mut self, minute: i64, rule: &str, device: &str, is_on: bool, result: CommandResult) {
         let target = ValueRef::new(device, "POWER");
         let to = DeviceValue::OnOff(is_on);
-        self.send(minute, Event::CommandFinished { rule: rule.into(), instance: "".into(), target, to, result });
+        let options = DeliveryOptions { is_safe: !is_on, ..DeliveryOptions::default() };
+        self.finish_command(minute, rule, Effect::Set { target, to, timeout_ms: None, options }, result);
+    }
+
+    pub(super) fn finish_command(&mut self, minute: i64, rule: &str, command: Effect, result: CommandResult) {
+        let owner = InstanceKey { rule: rule.into(), instance: "".into() };
+        self.send(minute, Event::CommandFinished(Box::new(FinishedCommand { owner, command, result, traits: None })));
     }
 
     pub(super) fn status(&self, minute: i64, rule: &str) -> Value {

@@ -1,8 +1,8 @@
 //! Failures, edits and deletions leave no heater on, and a rule does not switch on against a user.
 
-use super::faults::failure;
-use super::site::{DAY, Site, ms, report};
-use crate::logic::{CommandResult, Effect, Event, Freshness};
+use super::faults::{CONFIRMED, failure, unconfirmed};
+use super::site::{DAY, LIMITS, Site, ms, report};
+use crate::logic::{CommandResult, Effect, Event, Freshness, Limits, StoreCondition};
 use crate::spec::tests::fields;
 
 const HEAT: &str = "values.t = 'room/t'; when = 't < 19'
@@ -22,37 +22,53 @@ fn switching_off() -> Site {
     site
 }
 
+/// Checks the commands, and that the first is kept until it is confirmed.
 #[track_caller]
 fn expect_last_command(site: &mut Site, expected: &[&str]) {
-    let Effect::Set { timeout_ms, .. } = site.firings[0].effects[0] else { panic!("not a command") };
-    assert_eq!(timeout_ms, Some(ms(DAY) - ms(0)));
     site.expect(9, expected);
+    site.restart(10);
+    site.finish(10, "rule", "plug", false, CommandResult::Discarded);
+    site.finish(11, "rule", "plug", false, CONFIRMED);
+    site.expect(99, &["10 plug off"]);
     assert!(!site.engine.wants("plug", "POWER"));
 }
 
 #[test]
-fn a_failed_off_is_repeated_with_a_backoff_although_the_device_is_silent() {
+fn an_unconfirmed_off_is_repeated_with_a_backoff_although_the_device_is_silent() {
     let mut site = switching_off();
-    for (hour, seconds) in (0..).zip([5, 10, 20, 40, 80, 160, 320, 640, 1280, 1800, 1800]) {
-        let minute = hour * 60;
-        site.finish(minute, "rule", "plug", false, failure(true));
+    let mut sent_ms = ms(0);
+    for seconds in [5, 10, 20, 40, 80, 160, 320, 640, 1280, 1800, 1800] {
+        site.finish(0, "rule", "plug", false, unconfirmed());
         site.firings.clear();
-        site.process(&[], ms(minute + 60));
-        assert_eq!(site.firings.len(), 1);
-        let delay_ms = site.firings[0].time_ms - ms(minute);
-        assert!((seconds * 1000..seconds * 2000).contains(&delay_ms), "{delay_ms} after {hour} failures");
+        site.process(&[], sent_ms + seconds * 1000);
+        assert_eq!(Vec::from_iter(site.firings.iter().map(|firing| firing.time_ms - sent_ms)), [seconds * 1000]);
+        sent_ms += seconds * 1000;
     }
     site.firings.clear();
-    site.finish(700, "rule", "plug", false, failure(true));
+    site.finish(700, "rule", "plug", false, unconfirmed());
+    site.expect(700, &[]);
     site.restart(701);
-    site.finish(702, "rule", "plug", false, CommandResult::Confirmed);
+    site.finish(702, "rule", "plug", false, CONFIRMED);
     site.expect(DAY, &["701 plug off", "702 clear rule-command:rule"]);
+}
+
+#[test]
+fn an_off_that_reaches_nobody_stays_pending_through_its_backoff() {
+    let mut site = switching_off();
+    let mut timeouts = Vec::new();
+    for hour in 1..=5 {
+        site.finish(hour * 60, "rule", "plug", false, failure(true));
+        site.process(&[], ms(hour * 60) + 5_000);
+        let Effect::Set { timeout_ms, .. } = site.firings.pop().unwrap().effects[0] else { panic!("not a command") };
+        timeouts.push(timeout_ms);
+    }
+    assert_eq!(timeouts, [None, None, Some(40_000), Some(80_000), Some(160_000)]);
 }
 
 #[test]
 fn a_heater_is_switched_off_when_its_rule_or_instance_leaves_it() {
     let mut site = heating(HEAT);
-    site.firings = site.engine.remove_rule("rule", ms(1));
+    site.delete(1, "rule");
     expect_last_command(&mut site, &["1 plug off"]);
 
     let mut site = heating(HEAT);
@@ -74,18 +90,83 @@ fn a_deletion_leaves_alone_what_another_rule_has_set_since() {
 }
 
 #[test]
-fn an_off_that_fails_before_or_after_a_deletion_gets_a_last_attempt() {
+fn an_off_that_fails_outlasts_its_rule_and_shows_as_a_problem() {
     let mut site = switching_off();
     site.finish(1, "rule", "plug", false, failure(true));
-    site.firings = site.engine.remove_rule("rule", ms(1));
-    expect_last_command(&mut site, &["1 plug off", "1 clear rule-command:rule"]);
+    site.delete(1, "rule");
+    site.expect(1, &["1 plug failed", "1 plug off"]);
+    assert!(site.engine.orphaned_problems(ms(1))[0].1.starts_with("could not set plug/POWER"));
+    site.finish(2, "rule", "plug", false, CONFIRMED);
+    site.expect(9, &["2 clear rule-command:rule"]);
+    assert!(site.desired.is_empty());
+}
 
-    let mut site = switching_off();
-    site.firings = site.engine.remove_rule("rule", ms(1));
-    site.finish(2, "rule", "plug", true, failure(true));
-    site.finish(3, "rule", "plug", false, failure(false));
-    site.finish(4, "rule", "plug", false, failure(true));
-    expect_last_command(&mut site, &["4 plug off"]);
+#[test]
+fn a_deletion_finishes_a_postponed_safe_state_and_leaves_a_declared_one() {
+    let frost = format!("{HEAT}; safe = 'then'; minOff = '10m'");
+    let mut site = heating(&frost);
+    site.finish(0, "rule", "plug", true, CONFIRMED);
+    site.delete(1, "rule");
+    site.expect(9, &[]);
+
+    for (last, expected) in [(18, &["1 plug off", "3 plug on"][..]), (22, &["1 plug off"][..])] {
+        let mut site = heating(&frost);
+        site.read("room/t", &[(1, 22), (2, last)]);
+        site.delete(3, "rule");
+        site.expect(9, expected);
+    }
+}
+
+#[test]
+fn a_safe_state_passes_the_rate_limit_and_a_failing_store_whatever_its_action_is() {
+    for (on, off, safe, expected) in [
+        ("set = 'plug/POWER', to = true", "set = 'plug/POWER', to = false", "", "plug off"),
+        ("publish = 'plug', payload = 'ON'", "publish = 'plug', payload = 'OFF'", "", "plug OFF"),
+        ("set = 'plug/limit', to = 100", "set = 'plug/limit', to = 10", "safe = 'then'", "plug 10"),
+        ("publish = 'plug', payload = 'open'", "publish = 'plug', payload = 'shut', safe = true", "", "plug shut"),
+    ] {
+        let rule = format!("values.t = 'room/t'; when = 't > 30'; then = [{{ {off} }}]; else = [{{ {on} }}]; {safe}");
+        let mut site = Site::with(&rule);
+        site.engine.set_limits(Limits { firings_per_minute: 1, ..LIMITS });
+        site.read("room/t", &[(0, 35), (0, 20), (0, 35)]);
+        site.expect(5, &[&format!("0 {expected}")]);
+
+        site.read("room/t", &[(6, 20)]);
+        site.firings.clear();
+        site.engine.set_store_condition(StoreCondition::LongFailing);
+        site.engine.secure_blind_instances(ms(30));
+        site.expect(30, &[&format!("30 {expected}")]);
+    }
+}
+
+#[test]
+fn a_failing_store_lets_only_rules_with_a_state_switch_on() {
+    let mut site = Site::from_guide(&["heat", "hall"]);
+    site.read("hall/occupancy", &[(0, true)]);
+    site.engine.set_store_condition(StoreCondition::Failing);
+    site.read("hall/occupancy", &[(2, true), (6, true)]);
+    site.read("inside/temperature", &[(7, 18), (20, 22)]);
+    site.expect(20, &["0 lamp on", "5 lamp off", "7 heater on", "20 heater off"]);
+    assert_eq!(site.faults, ["store_full"; 2]);
+}
+
+#[test]
+fn a_safe_publication_is_repeated_until_another_one_follows() {
+    let mut site = Site::with(
+        &HEAT
+            .replace("set = 'plug/POWER', to = true", "publish = 'plug', payload = 'ON'")
+            .replace("set = 'plug/POWER', to = false", "publish = 'plug', payload = 'OFF'"),
+    );
+    site.read("room/t", &[(0, 18), (1, 22)]);
+    let [on, off] = [0, 1].map(|index| site.firings[index].effects[0].clone());
+    site.restart(2);
+    site.finish_command(2, "rule", off.clone(), CommandResult::Discarded);
+    site.finish_command(3, "rule", off, failure(true));
+    assert!(site.status(3, "rule")["problem"].as_str().unwrap().starts_with("could not publish on plug"));
+    site.read("room/t", &[(4, 18)]);
+    site.finish_command(5, "rule", on, failure(true));
+    site.delete(9, "rule");
+    site.expect(9, &["0 plug ON", "1 plug OFF", "2 plug OFF", "3 plug OFF", "4 plug ON", "9 plug OFF"]);
 }
 
 #[test]

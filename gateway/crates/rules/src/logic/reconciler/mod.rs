@@ -1,0 +1,349 @@
+//! Compares the values that rules desire with those that devices report, and decides when a command is sent again.
+//!
+//! A rule asks for a value once. From then on the reconciler follows the command's result, the device's reports and the
+//! commands of persons. `desired_value.rs` has the decisions for one value.
+//!
+//! # Invariants
+//!
+//! - A target has at most one desired value. The request that was due last wins.
+//! - A safe value outlasts its rule, restarts and deadlines, until it is settled or replaced.
+//! - A person's change stands, unless the rule has `enforce` or, for a change at the device, `refresh`.
+//! - The alarm `rule-command:RULE` is open on a device exactly while one of that rule's values on it is failing.
+
+mod desired_value;
+mod released_format;
+mod status;
+mod table;
+
+use tidegate_plugin::DeviceValue;
+
+pub(crate) use self::desired_value::Doubt;
+pub(super) use self::desired_value::{DesiredValue, Lifetime};
+use self::desired_value::{Phase, Repetition};
+pub(super) use self::released_format::ReleasedCommand;
+pub use self::status::DesiredStatus;
+use self::table::DesiredTable;
+use super::firing::{COMMAND_TYPE, Cause, Effect, Target, alarm_type};
+use super::index::InstanceKey;
+use super::input::{CommandResult, FinishedCommand, Report};
+use super::values::MINUTE_MS;
+use crate::spec::{Branch, Severity, ValueRef, is_off};
+
+/// No user can cancel a publication, so that of a deleted rule does not wait for a subscriber forever.
+const MAX_ORPHANED_PUBLICATION_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
+
+/// Something that the reconciler does on behalf of a rule.
+pub(super) struct Intervention {
+    pub(super) owner: InstanceKey,
+    pub(super) cause: Cause,
+    pub(super) branch: Branch,
+    pub(super) effect: Effect,
+}
+
+/// What has become of a rule's request.
+#[derive(Debug, PartialEq)]
+pub(super) enum Admission {
+    Accepted,
+    /// It is late, and the target has been set since it was due.
+    Superseded,
+    /// The command may be sent, but there is no space to remember it.
+    Untracked,
+}
+
+/// The desired values of one engine.
+#[derive(Default)]
+pub(super) struct Reconciler {
+    pub(super) table: DesiredTable,
+    pub(super) interventions: Vec<Intervention>,
+    /// The instances that have stopped enforcing a value, each with an explanation.
+    pub(super) displaced: Vec<(InstanceKey, String)>,
+}
+
+impl Reconciler {
+    /// Makes `desired` the value of its target. `is_stored` says whether its command will be in the store.
+    pub(super) fn request(&mut self, mut desired: DesiredValue, is_stored: bool, now_ms: i64) -> Admission {
+        let target = desired.command.target().expect("invariant: only commands are requested");
+        let is_topic = matches!(target, Target::Topic(_));
+        if let Some(previous) = self.table.get(&target) {
+            if desired.requested_ms < previous.requested_ms.min(now_ms) {
+                return Admission::Superseded;
+            }
+            desired.succeed(previous);
+            self.note_displacement(&target, &desired);
+        }
+        desired.mark_sent(is_stored, now_ms);
+        if is_topic && !desired.options().is_safe {
+            // It is never repeated. Only a rule with a state needs to know of it, to switch off when it is deleted.
+            desired.end();
+            desired.is_failing = false;
+            if desired.lifetime != Lifetime::State {
+                self.replace(&target, None, Cause::Replaced);
+                return Admission::Accepted;
+            }
+        }
+        if is_topic && !self.table.make_space(&target, &desired) {
+            self.replace(&target, None, Cause::Replaced);
+            return if desired.options().is_safe { Admission::Untracked } else { Admission::Accepted };
+        }
+        self.replace(&target, Some(desired), Cause::Replaced);
+        Admission::Accepted
+    }
+
+    fn note_displacement(&mut self, target: &Target, successor: &DesiredValue) {
+        let Some(previous) = self.table.get(target) else { return };
+        let is_contrary = successor.command.value().is_some_and(|value| !previous.matches(&value));
+        if previous.is_held() && previous.options().upkeep.enforces && previous.owner != successor.owner && is_contrary
+        {
+            let text = format!("stopped enforcing {target}, because the rule {} has set it", successor.owner.rule);
+            self.displaced.push((previous.owner.clone(), text));
+        }
+    }
+
+    /// Changes a desired value, if there is one. `cause` is recorded if that clears its alarm.
+    fn update(&mut self, target: &Target, cause: Cause, change: impl FnOnce(&mut DesiredValue)) {
+        let Some(mut desired) = self.table.get(target).cloned() else { return };
+        change(&mut desired);
+        let is_finished = desired.lifetime == Lifetime::Orphan && !desired.is_unsettled();
+        self.replace(target, (!is_finished).then_some(desired), cause);
+    }
+
+    /// Every change passes through here, so that the alarms follow the values.
+    fn replace(&mut self, target: &Target, desired: Option<DesiredValue>, cause: Cause) {
+        let previous = self.table.replace(target, desired).filter(|previous| previous.is_failing);
+        let Target::Value(value) = target else { return };
+        let current = self.table.get(target).filter(|current| current.is_failing);
+        if let Some(current) = current.filter(|_| previous.is_none()) {
+            let alarm = failure_alarm(current, value);
+            let owner = current.owner.clone();
+            self.interventions.push(Intervention {
+                owner,
+                cause: Cause::CommandFailed,
+                branch: current.branch,
+                effect: alarm,
+            });
+        }
+        if let Some(DesiredValue { owner, branch, .. }) = previous {
+            self.clear_alarm_if_unused(owner, branch, value, cause);
+        }
+    }
+
+    fn clear_alarm_if_unused(&mut self, owner: InstanceKey, branch: Branch, value: &ValueRef, cause: Cause) {
+        let mut of_device = self.table.of_device(&value.device);
+        if !of_device.any(|(_, other)| other.is_failing && other.owner == owner) {
+            let kind = alarm_type(COMMAND_TYPE, &owner.rule, &owner.instance);
+            let effect = Effect::ClearAlarm { device: value.device.clone(), kind };
+            self.interventions.push(Intervention { owner, cause, branch, effect });
+        }
+    }
+
+    pub(super) fn on_result(&mut self, finished: &FinishedCommand, now_ms: i64) {
+        let FinishedCommand { command, result, traits, .. } = finished;
+        let Some(target) = command.target() else { return };
+        if self.table.get(&target).is_none() {
+            self.adopt(&target, finished, now_ms);
+        }
+        let is_its_command = |desired: &&DesiredValue| desired.command.has_same_value(command);
+        let Some(desired) = self.table.get(&target).filter(is_its_command) else { return };
+        if desired.phase == Phase::Ended {
+            return;
+        }
+        let cause =
+            if matches!(result, CommandResult::Confirmed { .. }) { Cause::CommandConfirmed } else { Cause::Removed };
+        self.update(&target, cause, |desired| {
+            if let Some(traits) = traits {
+                desired.traits = traits.clone();
+            }
+            match result {
+                CommandResult::Confirmed { is_repeatable } => desired.on_confirmed(*is_repeatable),
+                // The device is gone, or has no such value. Nobody could mend that in a rule that has ended.
+                CommandResult::Refused(_) if desired.lifetime == Lifetime::Orphan => desired.end(),
+                CommandResult::Failed(failure) | CommandResult::Refused(failure) => desired.on_failed(failure, now_ms),
+                CommandResult::Overridden => desired.on_overridden(now_ms),
+                CommandResult::Cancelled => desired.end(),
+                CommandResult::Discarded => desired.distrust(now_ms),
+            }
+        });
+    }
+
+    /// Takes on an "off" that has not arrived, and whose rule ended without knowing that.
+    fn adopt(&mut self, target: &Target, finished: &FinishedCommand, now_ms: i64) {
+        let is_lost = matches!(finished.result, CommandResult::Failed(_) | CommandResult::Discarded);
+        if is_lost && finished.command.options().is_safe {
+            let FinishedCommand { command, owner, .. } = finished.clone();
+            self.replace(
+                target,
+                Some(DesiredValue::new(command, owner, Branch::Else, Lifetime::Orphan, now_ms)),
+                Cause::Removed,
+            );
+        }
+    }
+
+    pub(super) fn on_report(&mut self, report: &Report, now_ms: i64) {
+        for value in self.values_of_device(report) {
+            let target = Target::Value(value.clone());
+            self.update(&target, Cause::CommandConfirmed, |desired| desired.on_report(&value, report, now_ms));
+        }
+    }
+
+    /// A user or an uplink has asked for the values in `command`.
+    pub(super) fn on_manual_set(&mut self, command: &Report, now_ms: i64) {
+        for value in self.values_of_device(command) {
+            self.update(&Target::Value(value.clone()), Cause::Replaced, |desired| {
+                let is_disabled = desired.traits.enabled_by.as_ref().and_then(|name| command.get(name));
+                if let Some(requested) = command.get(&value.value) {
+                    desired.on_manual_set(requested, now_ms);
+                } else if is_disabled.is_some_and(is_off) && !desired.options().upkeep.enforces {
+                    desired.end();
+                }
+            });
+        }
+    }
+
+    /// The targets on the device of a report. If rules know one of them under two addresses, the older request ends,
+    /// so that the two never fight.
+    fn values_of_device(&mut self, report: &Report) -> Vec<ValueRef> {
+        let mut values = Vec::new();
+        for address in report.addresses() {
+            values.extend(self.table.of_device(address).map(|(value, desired)| (value.clone(), desired.requested_ms)));
+        }
+        values.sort_by(|(left, left_ms), (right, right_ms)| (&left.value, right_ms).cmp(&(&right.value, left_ms)));
+        let mut newest: Vec<ValueRef> = Vec::with_capacity(values.len());
+        for (value, _) in values {
+            let Some(winner) = newest.last().filter(|winner| winner.value == value.value) else {
+                newest.push(value);
+                continue;
+            };
+            let target = Target::Value(value);
+            if let Some(successor) = self.table.get(&Target::Value(winner.clone())).cloned() {
+                self.note_displacement(&target, &successor);
+            }
+            self.replace(&target, None, Cause::Replaced);
+        }
+        newest
+    }
+
+    /// A rule sets `value` to `to`. If that disables a limit, the limit is no longer desired.
+    pub(super) fn on_rule_set(&mut self, value: &ValueRef, to: &DeviceValue) {
+        let is_its_switch = |desired: &DesiredValue| desired.traits.enabled_by.as_deref() == Some(&*value.value);
+        let limits = self.table.of_device(&value.device).filter(|(_, desired)| is_its_switch(desired));
+        let limits: Vec<_> = limits.map(|(limit, _)| Target::Value(limit.clone())).collect();
+        for limit in limits.iter().filter(|_| is_off(to)) {
+            self.update(limit, Cause::Replaced, DesiredValue::end);
+        }
+    }
+
+    /// Runs the earliest timer.
+    pub(super) fn run_next_timer(&mut self, is_stored: bool, now_ms: i64) {
+        let Some((_, target)) = self.table.next_timer().cloned() else { return };
+        let mut intervention = None;
+        self.update(&target, Cause::CommandConfirmed, |desired| {
+            let is_abandoned = desired.lifetime == Lifetime::Orphan && matches!(target, Target::Topic(_));
+            if is_abandoned && now_ms - desired.requested_ms > MAX_ORPHANED_PUBLICATION_MS {
+                return desired.end();
+            }
+            let (cause, effect) = match desired.on_timer(is_stored, now_ms) {
+                Some(Repetition::Retry(effect)) => (Cause::Retry, effect),
+                Some(Repetition::Refresh(effect)) => (Cause::Refresh, effect),
+                None => return,
+            };
+            intervention = Some(Intervention { owner: desired.owner.clone(), cause, branch: desired.branch, effect });
+        });
+        self.interventions.extend(intervention);
+    }
+
+    /// Changes those values of an instance that `select` accepts.
+    fn update_owned(
+        &mut self,
+        owner: &InstanceKey,
+        select: impl Fn(&DesiredValue) -> bool,
+        mut change: impl FnMut(&mut DesiredValue),
+    ) {
+        let selected = self.table.of_owner(owner).filter(|(_, desired)| select(desired));
+        for target in selected.map(|(target, _)| target.clone()).collect::<Vec<_>>() {
+            self.update(&target, Cause::Removed, &mut change);
+        }
+    }
+
+    /// The instance has left the state for which it desired the selected values.
+    pub(super) fn release(&mut self, owner: &InstanceKey, select: impl Fn(&DesiredValue) -> bool) {
+        self.update_owned(
+            owner,
+            |desired| desired.lifetime == Lifetime::State && select(desired),
+            DesiredValue::release,
+        );
+    }
+
+    /// The state of the instance is known to be current.
+    pub(super) fn confirm_state(&mut self, owner: &InstanceKey, now_ms: i64) {
+        self.update_owned(owner, |desired| desired.phase == Phase::AwaitsReading, |desired| desired.make_due(now_ms));
+    }
+
+    /// The instance no longer has the selected targets. Only its unsettled safe values remain.
+    pub(super) fn abandon(&mut self, owner: &InstanceKey, select: impl Fn(&DesiredValue) -> bool, now_ms: i64) {
+        self.update_owned(owner, select, |desired| {
+            if desired.options().is_safe && desired.is_unsettled() {
+                desired.make_orphan(now_ms);
+            } else {
+                desired.lifetime = Lifetime::Orphan;
+                desired.end();
+            }
+        });
+    }
+
+    /// Gives the values of an edited instance the options and the lifetime that `adapt` returns for them.
+    pub(super) fn adapt(&mut self, owner: &InstanceKey, adapt: impl Fn(&DesiredValue) -> (Effect, Lifetime)) {
+        self.update_owned(owner, DesiredValue::is_held, |desired| {
+            let (command, lifetime) = adapt(desired);
+            desired.command = command;
+            desired.lifetime = lifetime;
+            if lifetime == Lifetime::Command {
+                desired.release();
+            }
+        });
+    }
+
+    /// Leaves a value to a person.
+    pub(super) fn forget(&mut self, value: &ValueRef) {
+        self.replace(&Target::Value(value.clone()), None, Cause::Replaced);
+    }
+
+    /// The device's alarms are deleted with it.
+    pub(super) fn remove_device(&mut self, device: &str) {
+        for value in self.table.of_device(device).map(|(value, _)| value.clone()).collect::<Vec<_>>() {
+            self.table.replace(&Target::Value(value), None);
+        }
+    }
+
+    /// Adds a stored value.
+    pub(super) fn restore(&mut self, mut desired: DesiredValue, now_ms: i64) {
+        let Some(target) = desired.command.target() else { return };
+        desired.requested_ms = desired.requested_ms.min(now_ms);
+        desired.resume(now_ms);
+        self.table.replace(&target, Some(desired));
+    }
+
+    /// Call this after a start, once the stored reports have been shown.
+    pub(super) fn review(&mut self, doubt: Doubt, now_ms: i64) {
+        for target in self.table.targets() {
+            self.update(&target, Cause::Removed, |desired| desired.review(doubt, now_ms));
+        }
+    }
+
+    pub(super) fn shift(&mut self, jump_ms: i64, now_ms: i64) {
+        for target in self.table.targets() {
+            self.update(&target, Cause::Removed, |desired| desired.shift(jump_ms, now_ms));
+        }
+    }
+}
+
+fn failure_alarm(desired: &DesiredValue, value: &ValueRef) -> Effect {
+    let InstanceKey { rule, instance } = &desired.owner;
+    let to = desired.command.value().expect("invariant: a command has a value");
+    let reason = desired.progress.reason.as_deref().unwrap_or_default();
+    Effect::Alarm {
+        device: value.device.clone(),
+        kind: alarm_type(COMMAND_TYPE, rule, instance),
+        severity: Severity::Major,
+        text: format!("The rule {rule} could not set {value} to {to}: {reason}"),
+    }
+}

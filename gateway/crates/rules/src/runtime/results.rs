@@ -1,0 +1,78 @@
+//! Translates between the commands of the rules' logic and those of the outbox.
+
+use serde_json::json;
+use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, RuleResult};
+
+use crate::logic::{
+    CommandFailure, CommandResult, DeliveryOptions, Effect, Event, FinishedCommand, Firing, InstanceKey, TargetTraits,
+};
+use crate::spec::ValueRef;
+
+/// The request for a `set` or a `publish`, which `action` describes with the id of the device.
+pub(super) fn request_for(firing: &Firing, command: &Effect, action: CommandAction) -> CommandRequest {
+    // The result must name the device as the rule does.
+    let (address, timeout_ms) = match command {
+        Effect::Set { target, timeout_ms, .. } => (&*target.device, *timeout_ms),
+        Effect::Publish { timeout_ms, .. } => ("", *timeout_ms),
+        _ => ("", None),
+    };
+    let tag = json!([&*firing.instance, address]).to_string();
+    let DeliveryOptions { is_safe, must_be_repeatable, is_computed, upkeep } = command.options();
+    CommandRequest {
+        action,
+        timeout_ms,
+        origin: CommandIssuer::Rule { name: firing.rule.to_string(), tag },
+        options: CommandOptions { is_safe, must_be_repeatable, is_computed, lease_ms: upkeep.lease_ms },
+    }
+}
+
+/// The event for a command that has ended, unless a newer one has replaced it.
+pub(super) fn finished_event(finished: &RuleResult) -> Option<Event> {
+    let is_repeatable = !finished.at_most_once;
+    let result = match finished.state {
+        CommandState::Replaced if finished.was_overridden => CommandResult::Overridden,
+        CommandState::Pending | CommandState::Replaced => return None,
+        CommandState::Confirmed | CommandState::Sent => CommandResult::Confirmed { is_repeatable },
+        CommandState::Cancelled => CommandResult::Cancelled,
+        CommandState::Discarded => CommandResult::Discarded,
+        CommandState::Failed | CommandState::Unknown => CommandResult::Failed(CommandFailure {
+            reason: finished.reason.clone().unwrap_or_default(),
+            is_repeatable,
+            was_received: finished.was_received,
+            needs_read_back: finished.needs_read_back,
+        }),
+    };
+    // Version 0.3.0 gave no tag to publications and to the last commands of a deleted rule.
+    let tag = serde_json::from_str::<(String, String)>(&finished.tag).ok();
+    let is_untagged = tag.is_none();
+    let (instance, address) = tag.unwrap_or_default();
+    let options = DeliveryOptions::default();
+    let mut command = match &finished.action {
+        CommandAction::Set { device, name, value } => {
+            let address = if is_untagged { format!("id:{device}") } else { address };
+            Effect::Set { target: ValueRef::new(&address, name), to: value.clone(), timeout_ms: None, options }
+        }
+        CommandAction::Publish { topic, payload } => {
+            Effect::Publish { topic: topic.clone(), payload: payload.clone(), timeout_ms: None, options }
+        }
+    };
+    // A publication that the reconciler has forgotten was followed by another, which it must not overtake.
+    let may_be_orphaned = is_untagged || matches!(command, Effect::Set { .. });
+    let is_safe = may_be_orphaned && (finished.is_safe || command.switches_off());
+    command.update_options(|options| options.is_safe = is_safe);
+    let owner = InstanceKey { rule: finished.rule.as_str().into(), instance: instance.into() };
+    let traits = Some(TargetTraits { step: finished.step, enabled_by: finished.enabled_by.clone() });
+    Some(Event::CommandFinished(Box::new(FinishedCommand { owner, command, result, traits })))
+}
+
+/// The event for a request that has not become a command.
+pub(super) fn refused_event(firing: &Firing, command: &Effect, reason: &str, is_repeatable: bool) -> Event {
+    let failure =
+        CommandFailure { reason: reason.to_owned(), is_repeatable, was_received: false, needs_read_back: false };
+    Event::CommandFinished(Box::new(FinishedCommand {
+        owner: InstanceKey { rule: firing.rule.clone(), instance: firing.instance.clone() },
+        command: command.clone(),
+        result: CommandResult::Refused(failure),
+        traits: None,
+    }))
+}
