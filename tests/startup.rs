@@ -1,6 +1,7 @@
 //! Startup and shutdown, and their errors.
 
 mod all_errors;
+mod compile_priority;
 mod kafka_settings;
 mod list_settings;
 

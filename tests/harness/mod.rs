@@ -40,7 +40,7 @@ pub(crate) use mock_cloud::{AZURE_DEVICE_KEY, CLOUD_DEVICE, CloudService, MockCl
 pub(crate) use mock_endpoint::{MockEndpoint, MockReply, ReceivedPush};
 pub(crate) use mqtt_client::MqttClient;
 pub(crate) use mqtt5_client::{Mqtt5Client, Mqtt5Login, publication};
-pub(crate) use plugin_cache::restore as restore_plugin_cache;
+pub(crate) use plugin_cache::{remove as remove_compiled_plugin, restore as restore_plugin_cache};
 pub(crate) use raw_http::{ADMIN_AUTH_HEADER, open_upgrade, raw_request, raw_request_over, upgrade_status};
 pub(crate) use request::{TestRequest, TestResponse};
 pub(crate) use rng::SeededRng;

@@ -16,9 +16,18 @@ pub(super) fn cache_dir(data: &Path) -> PathBuf {
 
 /// Whether the shared cache has code for the component with this file name.
 pub(super) fn contains(component: &str) -> bool {
+    files_of(Path::new(SHARED_CACHE), component).next().is_some()
+}
+
+/// Deletes a gateway's code for the component with this file name.
+pub(crate) fn remove(data: &Path, component: &str) {
+    files_of(&cache_dir(data), component).for_each(|file| fs::remove_file(file).unwrap());
+}
+
+fn files_of(cache: &Path, component: &str) -> impl Iterator<Item = PathBuf> {
     let digest = COMPONENT_DIGESTS.lines().find_map(|line| line.strip_suffix(component)).unwrap().trim();
-    let mut files = fs::read_dir(SHARED_CACHE).into_iter().flatten().flatten();
-    files.any(|file| file.file_name().to_string_lossy().starts_with(digest))
+    let files = fs::read_dir(cache).into_iter().flatten().flatten();
+    files.filter(move |file| file.file_name().to_string_lossy().starts_with(digest)).map(|file| file.path())
 }
 
 /// Seeds a new data directory with the code that other gateways have compiled.

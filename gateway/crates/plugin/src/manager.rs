@@ -16,7 +16,7 @@ use super::calls::stateful::{ChainedInput, StatefulCall, StatefulInput};
 use super::calls::verdict_cache::VerdictCache;
 use super::configured_plugin::InstanceKey;
 use super::loading::built_ins::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement};
-use super::loading::compiler::Compiler;
+use super::loading::compiler::{CompilePriority, Compiler};
 use super::loading::loader::{PluginLoader, SCRIPT_RUNNER_NAME, script_runner_source};
 use super::loading::wasm_source::WasmSource;
 use super::sandbox::guest::{FilterCall, InstanceProperties, TransformCall};
@@ -115,10 +115,18 @@ impl Plugins {
             let index = COMPONENTS.iter().position(|(built_in_name, ..)| *built_in_name == name)?;
             let load = || async {
                 let wasm = self.0.built_in_wasm(index)?;
-                self.0.loader.load(PluginId::built_in(name), wasm).await
+                self.0.loader.load(PluginId::built_in(name), wasm, CompilePriority::Normal).await
             };
             Some(self.0.built_in[index].get_or_try_init(load).await.cloned())
         })
+    }
+
+    /// Loads the engine for the expressions of rules now, so that it is not left to [`Plugins::compile_ahead`].
+    ///
+    /// # Errors
+    /// If it cannot be compiled. Its next use tries again.
+    pub async fn load_expression_runner(&self) -> Result<(), PluginError> {
+        self.0.loader.expression_runner().await.map(drop)
     }
 
     /// Compiles the embedded components that are not cached yet, so that their first use does not have to wait.
@@ -140,7 +148,7 @@ impl Plugins {
     /// [`PluginError::Component`] with what the author has to change; [`PluginError::Fault`] if the gateway is
     /// stopping.
     pub async fn load(&self, id: PluginId, source: PluginSource<'_>) -> Result<Plugin, PluginError> {
-        let plugin = self.reload(id, source).await?;
+        let plugin = self.load_unchecked(id, source, CompilePriority::Low).await?;
         if plugin.0.is_script() { self.check_script(plugin).await } else { Ok(plugin) }
     }
 
@@ -149,6 +157,15 @@ impl Plugins {
     /// # Errors
     /// See [`Plugins::load`].
     pub fn reload<'a>(&'a self, id: PluginId, source: PluginSource<'a>) -> BoxFuture<'a, Result<Plugin, PluginError>> {
+        self.load_unchecked(id, source, CompilePriority::Normal)
+    }
+
+    fn load_unchecked<'a>(
+        &'a self,
+        id: PluginId,
+        source: PluginSource<'a>,
+        priority: CompilePriority,
+    ) -> BoxFuture<'a, Result<Plugin, PluginError>> {
         Box::pin(async move {
             let unusable = |reason| Err(PluginError::Component { plugin: id.clone(), reason });
             let limit = self.0.component_bytes;
@@ -156,7 +173,9 @@ impl Plugins {
                 PluginSource::Component(wasm) if wasm.len() as u64 > limit => {
                     unusable(format!("it is longer than {limit} bytes (plugins.max_bytes)"))
                 }
-                PluginSource::Component(wasm) => self.0.loader.load(id, WasmSource::External(wasm.to_vec())).await,
+                PluginSource::Component(wasm) => {
+                    self.0.loader.load(id, WasmSource::External(wasm.to_vec()), priority).await
+                }
                 PluginSource::Script { text, .. } if text.len() > MAX_SCRIPT_BYTES => {
                     unusable(format!("the script is longer than {MAX_SCRIPT_BYTES} bytes"))
                 }

@@ -23,7 +23,7 @@ use crate::{PluginError, PluginId, PluginLimits};
 /// The hidden subcommand that the child runs.
 pub const CHILD_COMMAND: &str = "compile-plugin";
 
-/// The niceness of the child.
+/// The niceness of work with a low priority.
 const NICE: i32 = 10;
 /// The child exits with this code after writing an error message.
 const EXIT_CODE_REJECTED: i32 = 1;
@@ -43,6 +43,18 @@ pub struct CompilerArgs {
     /// Limit on memory, in bytes.
     #[arg(long)]
     bytes: u64,
+    /// Leave the CPU to other work.
+    #[arg(long)]
+    low_priority: bool,
+}
+
+/// How a compilation competes for the CPU. On a busy machine, a low priority makes it ten times slower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CompilePriority {
+    /// For built-in and stored plugins that are needed now. Readings and rules wait for them.
+    Normal,
+    /// For uploads, which must not slow down live traffic, and for plugins that nothing uses yet.
+    Low,
 }
 
 /// Where components are compiled.
@@ -62,6 +74,7 @@ impl Compiler {
         limits: &PluginLimits,
         plugin: &PluginId,
         wasm: &[u8],
+        priority: CompilePriority,
     ) -> Result<Vec<u8>, String> {
         if cfg!(not(feature = "compiler")) {
             return Err(no_compiler_message(engine));
@@ -69,7 +82,7 @@ impl Compiler {
         let started = Instant::now();
         let code = match self {
             Self::InProcess => precompile(engine, wasm),
-            Self::Child(executable) => compile_in_child(executable, limits, wasm),
+            Self::Child(executable) => compile_in_child(executable, limits, wasm, priority),
         }?;
         compilation_counter(plugin.metric_label()).increment(1);
         tracing::info!(%plugin, milliseconds = started.elapsed().as_millis(), "plugin compiled");
@@ -101,11 +114,17 @@ fn no_compiler_message(engine: &Engine) -> String {
     )
 }
 
-fn compile_in_child(executable: &PathBuf, limits: &PluginLimits, wasm: &[u8]) -> Result<Vec<u8>, String> {
+fn compile_in_child(
+    executable: &PathBuf,
+    limits: &PluginLimits,
+    wasm: &[u8],
+    priority: CompilePriority,
+) -> Result<Vec<u8>, String> {
     let spawn_error = |error: io::Error| format!("the compiler could not be run: {error}");
     let mut child = Command::new(executable)
         .args([CHILD_COMMAND, "--engine", limits.engine.name(), "--stack-bytes", &limits.stack_bytes.to_string()])
         .args(["--seconds", &limits.compile_seconds.to_string(), "--bytes", &limits.compile_bytes.to_string()])
+        .args((priority == CompilePriority::Low).then_some("--low-priority"))
         .env_clear()
         // The allocator commits address space eagerly, which would count against the memory limit.
         .env("MIMALLOC_ARENA_EAGER_COMMIT", "0")
@@ -148,7 +167,9 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
     };
     set_limit(Resource::RLIMIT_CPU, args.seconds)?;
     set_limit(Resource::RLIMIT_DATA, args.bytes)?;
-    lower_priority().map_err(|error| error.to_string())?;
+    if args.low_priority {
+        lower_priority().map_err(|error| error.to_string())?;
+    }
     // Exit when the gateway does.
     set_pdeathsig(Signal::SIGKILL).map_err(|error| error.to_string())?;
     let to_message = |error: io::Error| error.to_string();

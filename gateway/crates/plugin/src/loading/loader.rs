@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -12,7 +13,7 @@ use wasmtime::Engine;
 use wasmtime::component::Component;
 
 use super::code_cache::CodeCache;
-use super::compiler::Compiler;
+use super::compiler::{CompilePriority, Compiler};
 use super::linked_plugin::{LoadedPlugin, Plugin, PluginId, World};
 use super::wasm_source::WasmSource;
 use crate::workers::fair_lock::TenantFairLock;
@@ -29,6 +30,9 @@ const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 /// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
 const VERSION: &str = "1.3.0";
+
+/// How often a precompilation checks whether the compiler is free.
+const PRECOMPILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The component that runs scripts, in any world.
 pub(crate) const SCRIPT_RUNNER_NAME: &str = "script-runner";
@@ -69,17 +73,22 @@ impl PluginLoader {
 
     /// Loads a plugin on this thread, without a tokio runtime.
     pub(crate) fn load_blocking(&self, id: &PluginId, wasm: &WasmSource) -> Result<Plugin, PluginError> {
-        let component = self.find(id, wasm).map_or_else(|| self.compile(id, wasm), Ok);
+        let component = self.find(id, wasm).map_or_else(|| self.compile(id, wasm, CompilePriority::Normal), Ok);
         component.and_then(|component| self.link(id, wasm, &component)).map_err(|reason| component_error(id, reason))
     }
 
     /// Loads a plugin on the blocking thread pool. If it must be compiled, waits for the compile lock.
-    pub(crate) async fn load(self: &Arc<Self>, id: PluginId, wasm: WasmSource) -> Result<Plugin, PluginError> {
+    pub(crate) async fn load(
+        self: &Arc<Self>,
+        id: PluginId,
+        wasm: WasmSource,
+        priority: CompilePriority,
+    ) -> Result<Plugin, PluginError> {
         if let WasmSource::External(bytes) = &wasm {
             check_preamble(bytes).map_err(|reason| component_error(&id, reason.to_owned()))?;
         }
         let wasm = Arc::new(wasm);
-        let component = self.find_or_compile(&id, &wasm).await?;
+        let component = self.find_or_compile(&id, &wasm, priority).await?;
         self.run_blocking(&id, &wasm, move |loader, id, wasm| loader.link(id, wasm, &component)).await
     }
 
@@ -119,18 +128,23 @@ impl PluginLoader {
     async fn script_runner(self: &Arc<Self>) -> Result<&Component, PluginError> {
         let id = PluginId::built_in(SCRIPT_RUNNER_NAME);
         let wasm = Arc::new(script_runner_source());
-        self.script_runner.get_or_try_init(|| self.find_or_compile(&id, &wasm)).await
+        self.script_runner.get_or_try_init(|| self.find_or_compile(&id, &wasm, CompilePriority::Normal)).await
     }
 
     /// Compiles a component into the cache, unless it is there already.
     pub(crate) async fn precompile(self: &Arc<Self>, name: &str, wasm: WasmSource) -> Result<(), PluginError> {
-        self.find_or_compile(&PluginId::built_in(name), &Arc::new(wasm)).await.map(drop)
+        // Do not queue for the lock: an input that loads several plugins would have to wait between them.
+        while self.compile_lock.is_locked() {
+            tokio::time::sleep(PRECOMPILE_POLL_INTERVAL).await;
+        }
+        self.find_or_compile(&PluginId::built_in(name), &Arc::new(wasm), CompilePriority::Low).await.map(drop)
     }
 
     async fn find_or_compile(
         self: &Arc<Self>,
         id: &PluginId,
         wasm: &Arc<WasmSource>,
+        priority: CompilePriority,
     ) -> Result<Component, PluginError> {
         if let Some(component) = self.run_blocking(id, wasm, |loader, id, wasm| Ok(loader.find(id, wasm))).await? {
             return Ok(component);
@@ -139,7 +153,8 @@ impl PluginLoader {
         let guard = guard.map_err(|fault| PluginError::Fault { plugin: id.clone(), fault })?;
         self.run_blocking(id, wasm, move |loader, id, wasm| {
             let _guard = guard;
-            loader.compile(id, wasm)
+            // The previous holder of the lock may have compiled the same component.
+            loader.find(id, wasm).map_or_else(|| loader.compile(id, wasm, priority), Ok)
         })
         .await
     }
@@ -166,8 +181,8 @@ impl PluginLoader {
             .inspect(|_| tracing::debug!(plugin = %id, "compiled code taken from the cache"))
     }
 
-    fn compile(&self, id: &PluginId, wasm: &WasmSource) -> Result<Component, String> {
-        let code = self.compiler.compile(&self.engine, &self.limits, id, &wasm.bytes())?;
+    fn compile(&self, id: &PluginId, wasm: &WasmSource, priority: CompilePriority) -> Result<Component, String> {
+        let code = self.compiler.compile(&self.engine, &self.limits, id, &wasm.bytes(), priority)?;
         self.compiled_count.fetch_add(1, Relaxed);
         self.cache.insert(&self.engine, &wasm.digest(), &code).map_err(|error| format!("{error:#}"))
     }

@@ -3,6 +3,7 @@
 use tidegate_base::config::PluginEngine;
 
 use super::*;
+use crate::loading::compiler::CompilePriority;
 use crate::loading::wasm_source::WasmSource;
 
 #[derive(Deserialize)]
@@ -243,7 +244,7 @@ async fn cached_built_in_plugin_is_not_decompressed() {
     let id = PluginId::built_in(FILTER.name());
     let unreadable = || WasmSource::Embedded { name: FILTER.name(), gzip: b"not gzip" };
     assert_eq!(loader.load_blocking(&id, &unreadable()).unwrap().world(), World::Filter);
-    assert_eq!(loader.load(id, unreadable()).await.unwrap().world(), World::Filter);
+    assert_eq!(loader.load(id, unreadable(), CompilePriority::Normal).await.unwrap().world(), World::Filter);
     loader.precompile(FILTER.name(), unreadable()).await.unwrap();
     assert_eq!(plugins.compiled_count(), 2, "only the start compiles");
 }

@@ -32,6 +32,11 @@ impl TenantFairLock {
         Ok(TenantFairGuard { _tenant, _permit })
     }
 
+    /// Whether the lock is held at the moment.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.semaphore.available_permits() == 0
+    }
+
     /// Makes waiting and future acquisitions fail.
     pub(crate) fn close(&self) {
         self.semaphore.close();
