@@ -18,6 +18,7 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use super::disk_space::available_bytes;
 use super::installation::MARK_AS_BACKUP;
 use super::integrity::check_schema_version;
+use super::previous_run::DELETE_PREVIOUS_RUN;
 use super::wal::unclean_stop;
 use super::{LongReads, PAGE_BYTES, StoreError, connect_options};
 
@@ -149,6 +150,7 @@ pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), Store
     // Commands with lower ids must not be sent, because they may be cancelled in the original.
     let sql = "INSERT OR REPLACE INTO meta(k, v) SELECT 'first_id_after_copy', v FROM meta WHERE k = 'object_id'";
     sqlx::query(sql).execute(&mut *copy).await?;
+    sqlx::query(DELETE_PREVIOUS_RUN).execute(&mut *copy).await?;
     sqlx::query(unclean_stop::CLEAR_RUNNING).execute(copy).await?;
     Ok(())
 }

@@ -17,6 +17,7 @@ mod installation;
 mod integrity;
 mod measurements;
 pub mod migrations;
+mod previous_run;
 mod reads;
 mod recover;
 mod table_sizes;
@@ -35,6 +36,7 @@ pub use installation::Installation;
 pub use integrity::check;
 use migrations::MIGRATIONS;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+pub use previous_run::PreviousRun;
 pub use recover::{RecoverError, RecoveryReport, recover};
 use sqlx::sqlite::{
     SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
@@ -194,6 +196,8 @@ pub struct Store {
     /// Set if commits of the previous run were lost. The caller must report it, because the next start cannot detect
     /// it.
     pub data_loss: Option<DataLoss>,
+    /// Whether the database has everything that the gateway's previous run did.
+    pub previous_run: PreviousRun,
 }
 
 impl Store {
@@ -242,7 +246,8 @@ impl Store {
             .await?;
         migrate(&mut connection, dir, config).await?;
         backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
-        let data_loss = wal::unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
+        let (previous_run, data_loss) =
+            wal::unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
         let read_options = connect_options(&file)
             .read_only(true)
             .pragma("cache_size", cache_size_pragma(config.cache_bytes / 2))
@@ -253,7 +258,7 @@ impl Store {
         let writer =
             WriteConnection::new(connection, dir.to_owned(), config, readers.clone(), long_reads.clone()).await?;
         reads::read_faults::reset();
-        Ok(Self { writer, readers, long_reads, data_loss })
+        Ok(Self { writer, readers, long_reads, data_loss, previous_run })
     }
 
     /// Checkpoints the WAL and closes all connections.

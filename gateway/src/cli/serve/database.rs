@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use tidegate_base::config;
 use tidegate_base::config::Durability;
+use tidegate_core::App;
 use tidegate_store::{DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
 
 /// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that
@@ -40,6 +41,15 @@ pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyho
         tracing::error!("{loss}");
     }
     Ok(store)
+}
+
+/// Records that the gateway has started, so that the next start does not report the same restore or crash. If that
+/// fails, it is reported again, which is the safe side.
+pub(super) async fn reset_previous_run(app: &App) {
+    let Some(statement) = app.previous_run.reset_statement() else { return };
+    if let Err(error) = app.writer.commit_bookkeeping(vec![statement]).await {
+        tracing::warn!(%error, "cannot record this start; the next one will also check the state of equipment");
+    }
 }
 
 /// Recovers the database. Returns `false` if it turns out to be intact, for example after a transient read error.

@@ -123,6 +123,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     app.rules.start();
     app.ngsi.start();
     app.broker.publish_due_wills();
+    database::reset_previous_run(&app).await;
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
     remove_temporary_consumers(&app.core).await;

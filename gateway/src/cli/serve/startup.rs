@@ -107,7 +107,7 @@ pub(super) async fn start_components(
         tracing::warn!("store.durability is second: a power cut loses what was stored in the last second");
     }
     let open_error = || format!("the database in {} cannot be used", data_dir.display());
-    let Store { writer: mut write_connection, readers, long_reads, data_loss } =
+    let Store { writer: mut write_connection, readers, long_reads, data_loss, previous_run } =
         database::open(data_dir, &config.store).await.with_context(open_error)?;
     let current_values = CurrentValues::new(write_connection.measurement_watch());
     let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
@@ -176,7 +176,6 @@ pub(super) async fn start_components(
         clock.clone().run_checkpoints(data_dir.to_owned(), tidegate_store::wal_path_in(data_dir), stopping.clone()),
     ));
     let retention = Arc::new(RetentionSetting::load(&readers, config.retention.measurements_days).await?);
-    tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));
     tokio::spawn(supervised(
         "plugin quarantine",
         quarantine_storage::persist_changes(plugins.clone(), writer.clone(), stopping.clone()),
@@ -243,6 +242,7 @@ pub(super) async fn start_components(
         auth,
         store: readers,
         long_reads,
+        previous_run,
         ids,
         topics,
         routes,
@@ -297,6 +297,7 @@ pub(super) async fn start_components(
     let bridges = Bridges::load(&core, &core.broker).await?;
     let commands = Commands::load(&core, inputs.clone(), base_url).await?;
     let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
+    tokio::spawn(compile_ahead(core.plugins.clone(), rules.count() > 0, core.stopping.clone()));
     // An uplink can bring commands.
     core.push_manager.resume(&core.store).await?;
     let app = AdminState {
@@ -329,9 +330,13 @@ pub(super) async fn start_components(
     Ok(StartedGateway { app, writer: writer_task, first_admin, pending_subscriptions })
 }
 
-/// Compiles the remaining built-in plugins and the JavaScript engine, after startup and the first requests.
-async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
+/// Compiles the remaining built-in plugins and the JavaScript engine, after startup and the first requests. Stored
+/// rules need that engine for their first reading, so then it comes first, and at normal priority.
+async fn compile_ahead(plugins: Plugins, has_rules: bool, stopping: CancellationToken) {
     let work = async {
+        if has_rules && let Err(error) = plugins.load_expression_runner().await {
+            tracing::warn!(%error, "cannot load the JavaScript engine that rules need");
+        }
         tokio::time::sleep(PRECOMPILE_DELAY).await;
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "could not precompile the built-in plugins");

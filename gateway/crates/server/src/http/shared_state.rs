@@ -15,7 +15,7 @@ use tidegate_engine::plugin_registry::PluginRegistry;
 use tidegate_engine::routing_table::RoutingTable;
 use tidegate_engine::writer::Writer;
 use tidegate_plugin::Plugins;
-use tidegate_store::LongReads;
+use tidegate_store::{LongReads, PreviousRun};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -41,6 +41,8 @@ pub struct SharedState {
     pub store: SqlitePool,
     /// Connections for list queries, which may scan every row of a tenant.
     pub long_reads: LongReads,
+    /// Whether the store has everything that the previous run did. The next start does not report it again.
+    pub previous_run: PreviousRun,
     /// Allocates object ids.
     pub ids: ObjectIds,
     /// The topics that have a consumer.

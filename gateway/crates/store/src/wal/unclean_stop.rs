@@ -11,7 +11,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 use tidegate_base::config::Durability;
 
 use super::inspection::WalInspection;
-use crate::{FILE_NAME, StoreError, connect_options, wal_path};
+use crate::{FILE_NAME, PreviousRun, StoreError, connect_options, wal_path};
 
 /// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.
 const ID_JUMP: i64 = 10_000_000;
@@ -58,25 +58,32 @@ pub(crate) async fn begin_run(
     connection: &mut SqliteConnection,
     wal: Option<&WalInspection>,
     durability: Durability,
-) -> Result<Option<DataLoss>, StoreError> {
+) -> Result<(PreviousRun, Option<DataLoss>), StoreError> {
     let mut transaction = connection.begin().await?;
-    let previous_run: Option<i64> = sqlx::query_scalar(READ_RUNNING).fetch_optional(&mut *transaction).await?;
+    let marker: Option<i64> = sqlx::query_scalar(READ_RUNNING).fetch_optional(&mut *transaction).await?;
     let this_run = match durability {
         Durability::Commit => FLUSHES_EACH_COMMIT,
         Durability::Second => FLUSHES_EACH_SECOND,
     };
-    if previous_run != Some(this_run) {
+    if marker != Some(this_run) {
         let mark = sqlx::query("INSERT OR REPLACE INTO meta(k, v) VALUES ('running', ?)").bind(this_run);
         mark.execute(&mut *transaction).await?;
     }
-    let was_running = previous_run.is_some();
-    let may_be_unflushed = previous_run == Some(FLUSHES_EACH_SECOND) || durability == Durability::Second;
+    let was_running = marker.is_some();
+    let may_be_unflushed = marker == Some(FLUSHES_EACH_SECOND) || durability == Durability::Second;
     let loss = match wal {
         Some(wal) => wal_loss(wal, was_running, may_be_unflushed),
         None => was_running.then_some(DataLoss::MissingWal),
     };
     // Older versions have no marker, so a non-empty WAL is the only sign of their unclean stop.
-    if was_running || loss.is_some() || wal.is_some_and(WalInspection::has_commits) {
+    let is_unclean = was_running || loss.is_some() || wal.is_some_and(WalInspection::has_commits);
+    let detected = match loss {
+        Some(DataLoss::DamagedWal | DataLoss::MissingWal | DataLoss::Recovered) => PreviousRun::Copy,
+        _ if is_unclean => PreviousRun::Unclean,
+        _ => PreviousRun::Clean,
+    };
+    let previous_run = PreviousRun::record(&mut transaction, detected).await?;
+    if is_unclean {
         // Not every loss is detectable, and a consumer would drop a new message with a known id.
         skip_message_ids(&mut transaction, ID_JUMP).await?;
         // People read and type object ids, so keep them short unless a loss is known or expected.
@@ -85,7 +92,7 @@ pub(crate) async fn begin_run(
         }
     }
     transaction.commit().await?;
-    Ok(loss)
+    Ok((previous_run, loss))
 }
 
 /// What SQLite loses by replaying `wal`. `may_be_unflushed` means that the last run did not flush each commit.
