@@ -143,6 +143,7 @@ async fn offline_commands_report_a_damaged_log_and_leave_it_for_recover() {
         for command in [&["check"][..], &["backup", "copy.db"], &["user", "list"], &["check"]] {
             let (succeeded, _, error) = gateway.command(&[command, &["--data", &data]].concat(), &[], command[0]).await;
             assert!(!succeeded && error.contains("the write-ahead log is damaged"), "{command:?}: {error}");
+            assert!(error.contains("An ordinary power cut can do that, and it is then safe to start"), "{error}");
         }
         let (succeeded, report, error) = gateway.command(&["recover", "--data", &data], &[], "recover").await;
         assert!(succeeded && report.contains("write-ahead log"), "{report}{error}");
@@ -150,6 +151,23 @@ async fn offline_commands_report_a_damaged_log_and_leave_it_for_recover() {
         let after = produce(&gateway, &device, 1).await;
         assert!(after.object > before.object && after.offset > before.offset, "{after:?} after {before:?}");
     }
+}
+
+// After a crash or a failed flush, the last commit may be only in the kernel's cache. The next process adds it to the
+// log's index, and a power cut can then keep the index, but tear that commit.
+#[tokio::test]
+async fn a_torn_commit_that_only_a_rebuilt_index_has_is_not_damage() {
+    let (mut gateway, ..) = killed_gateway("").await;
+    let data = gateway.data_dir().into_os_string().into_string().unwrap();
+    assert!(run_check(&gateway, &["--data", &data]).await.0);
+    let (frames, _) = frame_counts(&gateway.data_dir().join("tidegate.db-shm"));
+    // The last frame is padding, and the one before it ends the commit.
+    let offset = (frames - 2) * (PAGE_BYTES + 24) + 1000;
+    OpenOptions::new().write(true).open(wal(&gateway)).unwrap().write_all_at(&[0xa5; 512], offset).unwrap();
+    let (is_valid, findings, error) = run_check(&gateway, &["--data", &data]).await;
+    assert!(is_valid, "{findings}{error}");
+    gateway.start_process().await;
+    assert!(!gateway.stderr().contains("write-ahead log"), "{}", gateway.stderr());
 }
 
 #[tokio::test]

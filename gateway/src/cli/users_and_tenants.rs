@@ -513,8 +513,9 @@ pub(super) async fn lock_database(data_dir: &Path, running_message: &'static str
     // Opening the database would destroy the damaged WAL, and with it the commits that a recovery can still save.
     if has_damaged_wal(data_dir).await {
         bail!(
-            "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start \
-             the gateway to continue without its last commits"
+            "the write-ahead log is damaged or cut short. An ordinary power cut can do that, and it is then safe to \
+             start the gateway, which continues without the last commits. If there was no power cut, first run \
+             `tidegate recover` to save what is left of the log"
         );
     }
     Ok(lock)

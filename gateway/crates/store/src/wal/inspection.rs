@@ -114,13 +114,19 @@ impl WalInspection {
 
 /// The number of frames in the WAL index, provided that the index is intact, belongs to this WAL, and has frames not
 /// yet checkpointed. SQLite never syncs the index, so none of this is guaranteed after a power cut.
+///
+/// Only a commit proves that these frames were flushed. After a crash or a failed flush, the next process rebuilds the
+/// index from the kernel's cache, with a last commit that was never confirmed and that a power cut can still tear.
 fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
     let mut start = [0; 2 * INDEX_HEADER_BYTES + 4];
     File::open(index).ok()?.read_exact(&mut start).ok()?;
     let native_word = |offset: usize| u32::from_ne_bytes(u32_at(&start, offset).to_be_bytes());
     let (frames, checkpointed) = (native_word(16), native_word(2 * INDEX_HEADER_BYTES));
     let is_intact = start[..INDEX_HEADER_BYTES] == start[INDEX_HEADER_BYTES..2 * INDEX_HEADER_BYTES];
-    (is_intact && salt.is_none_or(|salt| salt == salt_at(&start, 32)) && checkpointed < frames).then_some(frames.into())
+    let is_of_this_wal = salt.is_none_or(|salt| salt == salt_at(&start, 32));
+    // SQLite calls this counter `iChange`. Rebuilding the index resets it.
+    let commits_since_rebuild = native_word(8);
+    (is_intact && is_of_this_wal && commits_since_rebuild > 0 && checkpointed < frames).then_some(frames.into())
 }
 
 /// Fills `buffer`. Returns false if the file ends first.
