@@ -47,7 +47,7 @@ async fn entities_respect_max_bytes_and_can_be_deleted_when_full() {
 }
 
 /// Restarts the gateway with a reserve larger than any disk, and with almost no free database pages.
-async fn restart_without_space(gateway: &mut Gateway) {
+pub(crate) async fn restart_without_space(gateway: &mut Gateway) {
     gateway.stop().await;
     let mut database = gateway.database().await;
     sqlx::raw_sql("PRAGMA incremental_vacuum").execute(&mut database).await.unwrap();

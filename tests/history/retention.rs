@@ -7,6 +7,7 @@ use sqlx::Connection as _;
 
 use super::{HOUR_MS, MEASUREMENTS, compact, days_ago, post_all, reading, select_number, time_text};
 use crate::harness::{Gateway, PASSWORD, USER, event, eventually};
+use crate::store_capacity::restart_without_space;
 
 const RETENTION: &str = "/tidegate/v1/retention";
 const SITE: &str = "/tidegate/v1/site";
@@ -196,6 +197,38 @@ async fn delete_oldest_takes_chunks_and_rows_in_order_of_arrival() {
     fill_until_evicted(&gateway, &device, 0.9, 3.0).await;
     let left = ages(&gateway, USER).await;
     assert!((2..=9).contains(&left.len()) && all.ends_with(&left), "{left:?}");
+}
+
+#[tokio::test]
+async fn a_full_disk_costs_no_history_if_deleting_it_would_not_help() {
+    let mut gateway = start("[retention]\nwhen_full = 'delete-oldest'").await;
+    let device = gateway.device("inside").await;
+    // Two of them are beyond the 60 days that the default retention guarantees.
+    let all = [0, 3, 20, 100, 200];
+    post_all(&gateway, &all.map(|days| aged(&device, days))).await;
+    compact(&gateway).await;
+    restart_without_space(&mut gateway).await;
+    let is_decided = async || gateway.stderr().contains("would not free enough space").then_some(());
+    eventually("eviction has looked at the store", is_decided).await;
+    assert_eq!(ages(&gateway, USER).await, all);
+    let (is_healthy, status, _) = gateway.run(&["status"], "");
+    assert!(!is_healthy && status.contains("filling"), "{status}");
+}
+
+#[tokio::test]
+async fn delete_oldest_keeps_accepting_data_if_other_data_is_above_the_watermark() {
+    let gateway = Gateway::with_config("[store]\nmax_bytes = 8388608\n[retention]\nwhen_full = 'delete-oldest'").await;
+    let device = gateway.device("filler").await;
+    let large_object = json!({"note": "x".repeat(80_000)});
+    while gateway.metric("tidegate_store_used_bytes").await < 0.91 * 8_388_608.0 {
+        gateway.post("/inventory/managedObjects", &large_object).await.expect(201);
+    }
+    // Together, these events are larger than the rest of the store.
+    for _ in 0..25 {
+        eventually("the store has free space", async || add_event(&gateway, &device).await.then_some(())).await;
+    }
+    let events = gateway.get("/event/events?pageSize=100").await.expect(200).json();
+    assert!(events["events"].as_array().unwrap().len() > 2, "only as much is deleted as new data needs");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! With `retention.when_full = "delete-oldest"`, measurements, value changes and events follow in the order of arrival,
 //! which is that of the ids. It does not depend on the devices' clocks, and it frees whole pages. For this, the queues
 //! of MQTT sessions, topics and inputs, and dead letters, do not count, so they never push that history out.
+//! `retention/watermark.rs` decides how much is deleted.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,12 +17,11 @@ use tidegate_store::{DatabaseSize, estimate_table_bytes_without_rowid, kept_copy
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::retention::eviction_batch::EvictionBatch;
+use super::retention::eviction_batch::{EvictionBatch, evictable_bytes};
 use super::retention::old_history::OldHistory;
+use super::retention::watermark::{Watermark, max_writable_bytes};
 use crate::AdminState;
 
-/// `delete-oldest` keeps the store below this percentage of its capacity.
-pub(crate) const HIGH_WATERMARK_PERCENT: u64 = 90;
 /// Producers add no more than this. Measuring the store slows down commits, so it is not done before they could have
 /// reached a limit.
 const MAX_BYTES_PER_MS: u64 = 100_000;
@@ -31,6 +31,10 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time between two checks: other programs can fill the disk, too.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the choice of a watermark is reused, because it reads rows of history.
+const WATERMARK_REUSE: Duration = Duration::from_secs(10);
+/// Limits that read. Deleting this much history is never in vain, because it makes space for new data.
+const MAX_COUNTED_BYTES: u64 = 16 << 20;
 /// A store that stays nearly full evicts continuously, so the warning is rate limited.
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -39,8 +43,11 @@ pub struct Eviction {
     app: Arc<AdminState>,
     old_history: OldHistory,
     next_search_at: Instant,
+    /// The last result of [`Self::choose_watermark`], and its time.
+    watermark: Option<(Option<Watermark>, Instant)>,
     old_history_logged_at: Option<Instant>,
     oldest_logged_at: Option<Instant>,
+    in_vain_logged_at: Option<Instant>,
 }
 
 impl Eviction {
@@ -50,8 +57,10 @@ impl Eviction {
             app,
             old_history: OldHistory::default(),
             next_search_at: Instant::now(),
+            watermark: None,
             old_history_logged_at: None,
             oldest_logged_at: None,
+            in_vain_logged_at: None,
         }
     }
 
@@ -81,7 +90,6 @@ impl Eviction {
     /// Deletes one batch if the store is above a limit. Otherwise returns how long the next check can wait.
     async fn check(&mut self) -> Result<Option<Duration>, BackgroundJobError> {
         let size = DatabaseSize::measure(&self.app.store).await?;
-        let capacity = size.capacity(&self.app.config.store);
         let time_to_reach = |limit: u64| Duration::from_millis(limit.saturating_sub(size.used()) / MAX_BYTES_PER_MS);
         let mut delay = MAX_INTERVAL;
         if self.app.retention.get().yields_space() {
@@ -90,14 +98,14 @@ impl Eviction {
             let limit = self.old_history.update_limit(size, kept_bytes, &self.app.config.store, now_ms);
             if size.used() <= limit {
                 delay = time_to_reach(limit);
-            } else if self.evict_old_history(size.used() - limit + limit / 100).await? {
+            } else if self.evict_old_history(size, size.used() - limit + limit / 100).await? {
                 return Ok(None);
             } else {
                 delay = SEARCH_INTERVAL;
             }
         }
         if self.app.config.retention.when_full == FullStorePolicy::DeleteOldest {
-            let limit = capacity / 100 * HIGH_WATERMARK_PERCENT;
+            let limit = Watermark::High.bytes(size, &self.app.config.store);
             if size.used() >= limit && self.evict_oldest().await? {
                 return Ok(None);
             }
@@ -107,11 +115,12 @@ impl Eviction {
     }
 
     /// Returns whether it deleted anything.
-    async fn evict_old_history(&mut self, bytes: u64) -> Result<bool, BackgroundJobError> {
+    async fn evict_old_history(&mut self, size: DatabaseSize, bytes: u64) -> Result<bool, BackgroundJobError> {
         if Instant::now() < self.next_search_at {
             return Ok(false);
         }
-        if !self.old_history.evict(&self.app, bytes).await? {
+        let min_bytes = size.used().saturating_sub(max_writable_bytes(size, &self.app.config.store));
+        if !self.old_history.evict(&self.app, bytes, min_bytes).await? {
             self.next_search_at = Instant::now() + SEARCH_INTERVAL;
             return Ok(false);
         }
@@ -135,8 +144,10 @@ impl Eviction {
         // Deleted attachments are removed in the background; their space must not be freed a second time.
         let query = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
         let pending_bytes: i64 = query.fetch_one(&self.app.store).await?;
-        let watermark_bytes = capacity / 100 * HIGH_WATERMARK_PERCENT + pending_bytes.unsigned_abs() + queued_bytes;
-        let Some(excess) = size.used().checked_sub(watermark_bytes) else { return Ok(false) };
+        let counted_bytes = size.used().saturating_sub(pending_bytes.unsigned_abs() + queued_bytes);
+        let Some(watermark) = self.choose_watermark(size, counted_bytes).await? else { return Ok(false) };
+        let watermark_bytes = watermark.bytes(size, &self.app.config.store);
+        let Some(excess) = counted_bytes.checked_sub(watermark_bytes) else { return Ok(false) };
         // One percent more than necessary, so that the next message does not cause the next deletion.
         let bytes = excess + capacity / 100;
         let batch = self.app.long_reads.read_step(move |snapshot| EvictionBatch::by_arrival(snapshot, bytes)).await?;
@@ -148,6 +159,36 @@ impl Eviction {
             tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
         }
         Ok(true)
+    }
+
+    /// The watermark that deleting history can bring `counted_bytes` down to. `None` if there is nothing to gain.
+    async fn choose_watermark(
+        &mut self,
+        size: DatabaseSize,
+        counted_bytes: u64,
+    ) -> Result<Option<Watermark>, BackgroundJobError> {
+        let config = &self.app.config.store;
+        let Some(excess) = counted_bytes.checked_sub(Watermark::High.bytes(size, config)) else { return Ok(None) };
+        if let Some((watermark, chosen_at)) = self.watermark
+            && chosen_at.elapsed() < WATERMARK_REUSE
+        {
+            return Ok(watermark);
+        }
+        let enough = excess.min(MAX_COUNTED_BYTES);
+        let evictable = self.app.long_reads.read_step(move |snapshot| evictable_bytes(snapshot, enough)).await?;
+        let watermark = if evictable >= enough {
+            Some(Watermark::High)
+        } else {
+            Watermark::reachable(counted_bytes.saturating_sub(evictable), size, config)
+        };
+        if watermark.is_none() && is_log_due(&mut self.in_vain_logged_at) {
+            tracing::warn!(
+                "the store is nearly full, but deleting all history would not free enough space, so it is kept; free \
+                 space on the disk, or raise store.max_bytes"
+            );
+        }
+        self.watermark = Some((watermark, Instant::now()));
+        Ok(watermark)
     }
 
     /// The disk space of all queued messages.

@@ -12,9 +12,9 @@ use tidegate_core::App;
 use tidegate_core::retention_period::days_to_ms;
 use tidegate_store::{DatabaseSize, StoreError, kept_copy_bytes};
 
-use crate::jobs::full_store_eviction::HIGH_WATERMARK_PERCENT;
 use crate::jobs::retention::history_size::HistoryStatistics;
 use crate::jobs::retention::old_history::lasting_limit;
+use crate::jobs::retention::watermark::HIGH_WATERMARK_PERCENT;
 use crate::jobs::store_growth::{HISTORY_HOURS, HourlyGrowth, read_growth};
 
 const HOURS_PER_DAY: usize = 24;

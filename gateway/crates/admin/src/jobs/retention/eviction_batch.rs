@@ -16,6 +16,8 @@ use tidegate_store::{Statement, StoreError, Value};
 const MAX_ITEMS: u32 = 1000;
 /// Limit on the bytes deleted per commit. The last item may exceed it.
 const MAX_BYTES: u64 = 4 << 20;
+/// The small columns of a typical row or chunk, and its index entries.
+const ITEM_OVERHEAD_BYTES: u64 = 150;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EvictedTable {
@@ -69,6 +71,23 @@ const BY_TIME: ItemQueries = &[
          WHERE tenant = ?2 AND time >= ?3 AND time < ?4 ORDER BY time LIMIT ?1",
     ),
 ];
+
+/// Estimates what deleting all measurements, value changes and events would free. Stops counting at `enough_bytes`.
+pub(crate) fn evictable_bytes(database: &Connection, enough_bytes: u64) -> Result<u64, StoreError> {
+    let sql = "SELECT length(summary) + length(data) FROM measurement_chunk
+               UNION ALL SELECT length(body) FROM measurement
+               UNION ALL SELECT length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0) FROM event
+               UNION ALL SELECT length(name) + length(json) FROM value_change";
+    let mut query = database.prepare_cached(sql)?;
+    let mut rows = query.query([])?;
+    let mut total = 0;
+    while total < enough_bytes
+        && let Some(row) = rows.next()?
+    {
+        total += row.get::<_, i64>(0)?.unsigned_abs() + ITEM_OVERHEAD_BYTES;
+    }
+    Ok(total)
+}
 
 /// A row or a chunk.
 struct EvictedItem {

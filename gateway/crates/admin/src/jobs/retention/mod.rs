@@ -6,3 +6,4 @@ pub(crate) mod eviction_batch;
 pub mod expiry;
 pub(crate) mod history_size;
 pub(crate) mod old_history;
+pub(crate) mod watermark;

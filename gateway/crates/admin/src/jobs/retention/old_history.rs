@@ -64,13 +64,18 @@ impl OldHistory {
         if now_ms - since_ms >= DISK_GRACE_MS { lasting } else { immediate_limit(size, config) }
     }
 
-    /// Deletes up to about `bytes` in one commit. Returns whether it deleted anything.
-    pub(crate) async fn evict(&mut self, app: &App, bytes: u64) -> Result<bool, BackgroundJobError> {
+    /// Deletes up to about `bytes` in one commit. Returns whether it deleted anything. A full disk accepts no data
+    /// until `min_bytes` are freed, so nothing is deleted if there is less old history than that.
+    pub(crate) async fn evict(&mut self, app: &App, bytes: u64, min_bytes: u64) -> Result<bool, BackgroundJobError> {
         let ranges = app.clock.expired_ranges(days_to_ms(GUARANTEED_DAYS));
         if self.sizes.is_empty() || app.clock.monotonic_ms() - self.measured_ms >= SIZES_REUSE_MS {
             let ranges = ranges.clone();
-            self.sizes = app.long_reads.read_step(move |snapshot| measure_tenants(snapshot, &ranges)).await?;
+            self.sizes =
+                app.long_reads.read_step(move |snapshot| measure_tenants(snapshot, &ranges, min_bytes > 0)).await?;
             self.measured_ms = app.clock.monotonic_ms();
+        }
+        if self.sizes.iter().map(|(size, _)| size).sum::<u64>() < min_bytes {
+            return Ok(false);
         }
         self.sizes.sort_unstable();
         while let Some((size, tenant)) = self.sizes.pop() {
@@ -91,15 +96,19 @@ impl OldHistory {
     }
 }
 
-fn measure_tenants(database: &Connection, ranges: &[Range<i64>]) -> Result<Vec<(u64, String)>, StoreError> {
+fn measure_tenants(
+    database: &Connection,
+    ranges: &[Range<i64>],
+    needs_total: bool,
+) -> Result<Vec<(u64, String)>, StoreError> {
     let mut sizes = Vec::new();
     for tenant in history_tenants(database)? {
         if !EvictionBatch::by_time(database, &tenant, ranges, 1)?.is_empty() {
             sizes.push((0, tenant));
         }
     }
-    // The sizes only serve to compare tenants.
-    if sizes.len() > 1 {
+    // Otherwise the sizes only serve to compare tenants.
+    if needs_total || sizes.len() > 1 {
         for (bytes, tenant) in &mut sizes {
             *bytes = measure(database, tenant, ranges)?.bytes;
         }
