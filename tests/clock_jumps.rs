@@ -179,7 +179,8 @@ async fn correcting_a_wrong_year_loses_no_data() {
 async fn status_reports_a_system_clock_that_the_gateway_does_not_follow() {
     let mut fixture = ClockFixture::new(-unix_time_ms()).await;
     let status = async |gateway: &Gateway| gateway.get("/tidegate/v1/status").await.json().to_string();
-    assert!(status(&fixture.gateway).await.contains("the system clock says 1970-01-01T"));
+    let unset = status(&fixture.gateway).await;
+    assert!(unset.contains("the system clock says 1970-01-01T") && unset.contains("schedules follow this estimate"));
     fixture.set_clock(4 * YEAR).await;
     assert!(!status(&fixture.gateway).await.contains("the system clock says"));
 
@@ -189,6 +190,53 @@ async fn status_reports_a_system_clock_that_the_gateway_does_not_follow() {
     fixture.set_clock(YEAR).await;
     fixture.gateway.start_process().await;
     assert_eq!(status(&fixture.gateway).await.contains("delete clock.json"), !is_confirmed);
+}
+
+#[tokio::test]
+async fn status_mentions_a_clock_that_may_be_behind_but_stays_well() {
+    // systemd would confirm any time. A real-time clock does not confirm this one.
+    if std::path::Path::new("/run/systemd/timesync/synchronized").exists() {
+        return;
+    }
+    let mut fixture = BrokerFixture::new(DAY).await;
+    fixture.gateway.stop().await;
+    let after_a_boot = json!({"time_ms": unix_time_ms() + DAY, "is_estimate": true, "jumps": [], "wrong_dates": []});
+    std::fs::write(fixture.gateway.data_dir().join("clock.json"), after_a_boot.to_string()).unwrap();
+    fixture.gateway.start_process().await;
+    let status = async || fixture.gateway.get("/tidegate/v1/status").await.expect(200).json();
+    let estimated = status().await;
+    assert!(estimated.to_string().contains("schedules follow this estimate"), "{estimated}");
+    assert_eq!(estimated["parts"][0]["state"], "ok", "{estimated}");
+    fixture.jump_to(2 * DAY).await;
+    assert!(!status().await.to_string().contains("estimate"));
+}
+
+#[tokio::test]
+async fn idle_gateway_keeps_its_saved_time_recent() {
+    const STEP_MS: i64 = 600_000;
+    let directory = tempfile::tempdir().unwrap();
+    let now_file = directory.path().join("now");
+    let set_time = |ms: i64| {
+        let next = directory.path().join("next");
+        std::fs::write(&next, ms.to_string()).unwrap();
+        std::fs::rename(next, &now_file).unwrap();
+    };
+    let mut now_ms = unix_time_ms();
+    set_time(now_ms);
+    // With failing commits, nothing that the gateway does can count as activity.
+    let builder = Gateway::builder().env("TIDEGATE_FAULT_SWITCHES", directory.path().to_str().unwrap());
+    let gateway = builder.env("TIDEGATE_FAULT_STOPPED_CLOCK", now_file.to_str().unwrap()).start().await;
+    std::fs::write(directory.path().join("fail-commits"), "").unwrap();
+    // The start has changed the database, which may still cause one checkpoint.
+    for _ in 0..3 {
+        now_ms += STEP_MS;
+        set_time(now_ms);
+        eventually("the time is saved", async || {
+            let saved = std::fs::read(gateway.data_dir().join("clock.json")).ok()?;
+            (serde_json::from_slice::<Value>(&saved).ok()?["time_ms"] == now_ms).then_some(())
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

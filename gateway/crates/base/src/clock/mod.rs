@@ -34,6 +34,9 @@ const FILE_NAME: &str = "clock.json";
 const RELEASE_MS: i64 = 1_796_083_200_000;
 /// How often to check whether a checkpoint is due.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between checkpoints while nothing is stored. After a power cut, schedules may have to continue from the
+/// checkpoint, so it must not grow old. A shorter time would wear the flash memory of an idle gateway.
+const IDLE_CHECKPOINT_INTERVAL_MS: i64 = 600_000;
 
 /// A source of wall-clock and monotonic time. Clones share their state.
 #[derive(Clone, Debug)]
@@ -68,6 +71,26 @@ impl ClockFile {
         jiff::Timestamp::from_millisecond(checkpoint.time_ms).map_err(io::Error::other)?;
         Ok(checkpoint)
     }
+
+    fn write(&self, file: &Path) -> io::Result<()> {
+        let json = serde_json::to_vec(self)?;
+        let temp_path = file.with_extension("tmp");
+        match File::create(&temp_path).and_then(|temp_file| overwrite(temp_file, &json)) {
+            Ok(()) => fs::rename(&temp_path, file),
+            // A disk can stay full for weeks. Overwriting is not atomic, but it needs no new block.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                overwrite(File::options().write(true).open(file).map_err(|_| error)?, &json)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Replaces the content of a file that has just been opened, and flushes it.
+fn overwrite(mut file: File, content: &[u8]) -> io::Result<()> {
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_data()
 }
 
 impl Clock {
@@ -215,8 +238,8 @@ impl Clock {
         drop(self.read());
     }
 
-    /// Saves a checkpoint in the data directory whenever the clock has jumped or `activity_file` has changed, until
-    /// `stop` is cancelled.
+    /// Saves a checkpoint in the data directory whenever the clock has jumped, every minute while `activity_file`
+    /// changes, and otherwise every ten minutes, until `stop` is cancelled.
     pub async fn run_checkpoints(self, data_dir: PathBuf, activity_file: PathBuf, stop: CancellationToken) {
         let modified_time = || fs::metadata(&activity_file).and_then(|file| file.modified()).ok();
         let (mut last_modified, mut saved_ms) = (None, i64::MIN);
@@ -225,8 +248,9 @@ impl Clock {
         loop {
             let is_stopping = stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_none();
             delay = CHECKPOINT_POLL_INTERVAL;
-            let is_due = self.monotonic_ms().saturating_sub(saved_ms) >= CHECKPOINT_INTERVAL_MS
-                && modified_time() != last_modified;
+            let age_ms = self.monotonic_ms().saturating_sub(saved_ms);
+            let is_due = age_ms >= IDLE_CHECKPOINT_INTERVAL_MS
+                || (age_ms >= CHECKPOINT_INTERVAL_MS && modified_time() != last_modified);
             if is_stopping || is_due || !self.read().1.is_saved {
                 (last_modified, saved_ms) = (modified_time(), self.monotonic_ms());
                 let (clock, data_dir) = (self.clone(), data_dir.clone());
@@ -255,11 +279,7 @@ impl Clock {
             wrong_dates: state.wrong_dates.clone(),
         };
         drop(state);
-        let temp_path = data_dir.join(FILE_NAME).with_extension("tmp");
-        let mut file = File::create(&temp_path)?;
-        file.write_all(&serde_json::to_vec(&checkpoint)?)?;
-        file.sync_data()?;
-        fs::rename(&temp_path, data_dir.join(FILE_NAME))
+        checkpoint.write(&data_dir.join(FILE_NAME))
     }
 }
 
