@@ -1,5 +1,7 @@
 //! Inputs with `discovery`. See `docs/reference/discovery.md`. The plugin's own tests cover the formats in detail.
 
+mod ownership;
+
 use std::fs;
 
 use serde_json::{Value, json};
@@ -274,4 +276,33 @@ async fn site_file_needs_only_the_format() {
     let relay = entities.as_array().unwrap().iter().find(|entity| entity["commandTopic"].is_string()).unwrap();
     switch_on(&gateway, "shelly1-ab", relay["name"].as_str().unwrap()).await.expect(202);
     assert_eq!(fan.receive().await.payload, b"on");
+}
+
+#[tokio::test]
+async fn optimistic_switch_ends_as_sent_and_a_relay_works_without_the_rights_for_its_timer() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
+    let mut node = connect(&gateway, USER).await;
+    node.subscribe("tank/pump/set", 1).await;
+    let restart = json!({"stat_t": "tank/pump", "cmd_t": "tank/pump/set", "opt": true, "dev": device("tank")});
+    node.retain(PUMP, restart.to_string()).await;
+    wait_for_counts(&gateway, json!({"active": 1})).await;
+    let command = switch_on(&gateway, "tank", "pump").await.expect(202).json();
+    assert_eq!(node.receive().await.payload, b"ON");
+    let path = format!("{DEVICES}/tank/commands/{}", command["id"].as_str().unwrap());
+    crate::commands::expect_result(&gateway, &path, "sent").await;
+
+    create_input(&gateway, "plugs", &json!({"discovery": "tasmota"})).await;
+    gateway.add_user("edge", "fan", "").await;
+    let publish = ["tasmota/discovery/A1/#", "stat/fan/#", "tele/fan/#"];
+    let config = json!({
+        "t": "fan", "ft": "%prefix%/%topic%/", "tp": ["cmnd", "stat", "tele"], "rl": [1], "sw": "14.1.0",
+    });
+    allow(&gateway, "fan", &publish, &["cmnd/fan/POWER"]).await;
+    let mut fan = connect(&gateway, "fan").await;
+    fan.subscribe("cmnd/fan/POWER", 1).await;
+    fan.retain("tasmota/discovery/A1/config", config.to_string()).await;
+    wait_for_status(&gateway, "plugs", &json!({"discovery": {"active": 2}})).await;
+    switch_on(&gateway, "fan", "POWER").await.expect(202);
+    assert_eq!(fan.receive().await.payload, b"ON");
 }

@@ -5,6 +5,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
+use crate::commands::expect_result;
+use crate::drivers::{ModbusMock, set_value, wait_for_device};
 use crate::harness::{Frame, Gateway, MockEndpoint, component, tenant_subscription, value_of};
 use crate::inputs::{connect, create_input, input, publish, register_device, upload_script, wait_for_measurements};
 use crate::ngsi;
@@ -68,6 +70,24 @@ async fn plugins_built_for_contract_1_2_0_still_run() {
     publish(&mut connect(&gateway, "bridge").await, "senml/pump1", pack.to_string()).await;
     let stored = wait_for_measurements(&gateway, "pump1", 1).await;
     assert_eq!(stored[0]["temp"]["temp"]["value"].as_f64(), Some(61.5), "{stored:?}");
+}
+
+#[tokio::test]
+async fn plugins_built_for_contract_1_3_0_still_run() {
+    let gateway = Gateway::start().await;
+    upload_old(&gateway, "1.3.0", "modbus").await;
+    let mock = ModbusMock::start().await;
+    mock.set(1, 0, &[20]);
+    let register = json!({"name": "limit", "table": "holding", "address": 0, "type": "u16", "writable": true});
+    let units = json!([{"id": 1, "device": "heater", "registers": [register]}]);
+    let settings = json!({"writeSeconds": 0, "timeoutMs": 60_000, "units": units});
+    let input = json!({"connect": mock.url(), "driver": {"plugin": "old-modbus", "settings": settings}});
+    create_input(&gateway, "cellar", &input).await;
+    let expected = json!({"values": {"limit": {"value": 20}}, "settable": {"limit": {"kind": "number"}}});
+    wait_for_device(&gateway, "heater", &expected).await;
+    let command = set_value(&gateway, "heater/limit", json!(5), "10m").await;
+    expect_result(&gateway, &command, "confirmed").await;
+    assert_eq!(mock.writes(), [(1, 0, vec![5])]);
 }
 
 // Version 1.2 added `source-access`.

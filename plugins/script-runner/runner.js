@@ -2,13 +2,13 @@
 //
 // The text is compiled once, by `configure`. What it throws is a fault of that message alone.
 
-import hostCommands from "tidegate:plugin/commands@1.3.0";
-import log from "tidegate:plugin/log@1.3.0";
-import notices from "tidegate:plugin/notices@1.3.0";
-import sender from "tidegate:plugin/sender@1.3.0";
-import sourceAccess from "tidegate:plugin/source-access@1.3.0";
-import timeZones from "tidegate:plugin/time-zones@1.3.0";
-import hostValues from "tidegate:plugin/values@1.3.0";
+import hostCommands from "tidegate:plugin/commands@1.4.0";
+import log from "tidegate:plugin/log@1.4.0";
+import notices from "tidegate:plugin/notices@1.4.0";
+import sender from "tidegate:plugin/sender@1.4.0";
+import sourceAccess from "tidegate:plugin/source-access@1.4.0";
+import timeZones from "tidegate:plugin/time-zones@1.4.0";
+import hostValues from "tidegate:plugin/values@1.4.0";
 
 /** Sources whose state is kept; the least recently seen one is forgotten first. */
 const SOURCES = 10_000;

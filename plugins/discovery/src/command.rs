@@ -4,11 +4,15 @@ use readings::document::Kind;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::tasmota;
 use crate::template::{Datum, Template};
 use crate::wit::{
-    AnnouncedCommand, AnnouncedEntity, AnnouncedValue, Confirmation, DeviceValue, NumberRange, Settable, SettableKind,
-    TopicBinding,
+    AnnouncedCommand, AnnouncedEntity, AnnouncedValue, Announcement, Confirmation, DeviceValue, NumberRange, Settable,
+    SettableKind, TimerRequest, TopicBinding, ValueTraits,
 };
+
+/// The method of a Shelly that takes the timer `toggle_after`.
+pub(crate) const SHELLY_SWITCH_METHOD: &str = "Switch.Set";
 
 /// The payload of a command.
 #[derive(Serialize, Deserialize)]
@@ -17,10 +21,32 @@ pub(crate) enum CommandWriter {
     Fixed(String),
     /// The payloads for on and for off.
     OnOff(String, String),
+    /// The same for a switch whose device may not report it.
+    Optimistic(String, String),
+    /// A relay of a Tasmota that has the command `TimedPower`. The device's command topics start with `prefix`.
+    TimedRelay { on: String, off: String, prefix: String, number: usize },
     /// A template for a number or a text.
     Template(String),
     /// A JSON-RPC request to a Shelly, which replies on `SOURCE/rpc`.
     Rpc { source: String, method: String, channel: u16, parameter: String },
+}
+
+impl CommandWriter {
+    /// Returns the payloads for on and for off.
+    fn switch_payloads(&self) -> Option<(&str, &str)> {
+        match self {
+            Self::OnOff(on, off) | Self::Optimistic(on, off) | Self::TimedRelay { on, off, .. } => Some((on, off)),
+            Self::Fixed(_) | Self::Template(_) | Self::Rpc { .. } => None,
+        }
+    }
+
+    fn has_timer(&self) -> bool {
+        match self {
+            Self::TimedRelay { .. } => true,
+            Self::Rpc { method, .. } => method == SHELLY_SWITCH_METHOD,
+            _ => false,
+        }
+    }
 }
 
 impl AnnouncedEntity {
@@ -29,12 +55,13 @@ impl AnnouncedEntity {
     }
 
     pub(crate) fn with_command(self, topic: String, kind: SettableKind, writer: &CommandWriter) -> Self {
-        let is_toggle = matches!(writer, CommandWriter::OnOff(on, off) if on == off);
+        let is_toggle = writer.switch_payloads().is_some_and(|(on, off)| on == off);
+        let is_reported = !self.reads.is_empty() && !matches!(writer, CommandWriter::Optimistic(..));
         let settable = Settable {
             name: self.value.name.clone(),
             kind,
             at_most_once: is_toggle,
-            confirmation: if self.reads.is_empty() { Confirmation::Sending } else { Confirmation::Report },
+            confirmation: if is_reported { Confirmation::Report } else { Confirmation::Sending },
             timeout_seconds: None,
             requires: None,
         };
@@ -49,16 +76,58 @@ impl SettableKind {
     }
 }
 
+/// Returns the traits of the announced values that have any.
+#[must_use]
+pub fn traits(announcement: &Announcement) -> Vec<ValueTraits> {
+    announcement.entities.iter().filter_map(traits_of).collect()
+}
+
+fn traits_of(entity: &AnnouncedEntity) -> Option<ValueTraits> {
+    let command = entity.command.as_ref().filter(|command| matches!(command.settable.kind, SettableKind::OnOff))?;
+    let (_, writer) = parse_data(&command.data).ok()?;
+    let optimistic = matches!(writer, CommandWriter::Optimistic(..));
+    let timer = writer.has_timer();
+    let timer_topics = match &writer {
+        CommandWriter::TimedRelay { prefix, number, .. } => tasmota::timer_topics(prefix, *number).into(),
+        _ => Vec::new(),
+    };
+    (optimistic || timer).then(|| ValueTraits {
+        name: entity.value.name.clone(),
+        absolute: false,
+        optimistic,
+        advisory_step: false,
+        enabled_by: None,
+        timer,
+        timer_topics,
+    })
+}
+
+fn parse_data(data: &str) -> Result<(String, CommandWriter), &'static str> {
+    serde_json::from_str(data).map_err(|_| "the device has not announced this command")
+}
+
 /// Returns the topic and the payload of a command. `data` is that of the announced command.
 ///
 /// # Errors
-/// If the value does not fit the announcement.
-pub fn encode(data: &str, id: u64, value: Option<&DeviceValue>) -> Result<(String, String), String> {
-    let (topic, writer) = serde_json::from_str(data).map_err(|_| "the device has not announced this command")?;
+/// If the value or the timer does not fit the announcement.
+pub fn encode(
+    data: &str,
+    id: u64,
+    value: Option<&DeviceValue>,
+    timer: Option<TimerRequest>,
+) -> Result<(String, String), String> {
+    let (topic, writer) = parse_data(data)?;
+    if matches!(timer, Some(TimerRequest::Start(_))) && !writer.has_timer() {
+        return Err("the device has not announced a timer for this value".to_owned());
+    }
+    if let (Some((on, off)), Some(&DeviceValue::OnOff(is_on))) = (writer.switch_payloads(), value) {
+        if let (CommandWriter::TimedRelay { prefix, number, .. }, Some(timer)) = (&writer, timer) {
+            return Ok(tasmota::encode_timer(prefix, *number, is_on, timer));
+        }
+        return Ok((topic, if is_on { on } else { off }.to_owned()));
+    }
     let payload = match (writer, value) {
-        (CommandWriter::Fixed(payload), None)
-        | (CommandWriter::OnOff(payload, _), Some(DeviceValue::OnOff(true)))
-        | (CommandWriter::OnOff(_, payload), Some(DeviceValue::OnOff(false))) => payload,
+        (CommandWriter::Fixed(payload), None) => payload,
         (CommandWriter::Template(source), Some(DeviceValue::Number(number))) => {
             Template::parse(&source)?.write(&Datum::number(*number))?
         }
@@ -66,12 +135,20 @@ pub fn encode(data: &str, id: u64, value: Option<&DeviceValue>) -> Result<(Strin
             Template::parse(&source)?.write(&Datum::new(Kind::String, text))?
         }
         (CommandWriter::Rpc { source, method, channel, parameter }, Some(value)) => {
-            let params = json!({"id": channel, parameter: to_parameter(value)});
+            let mut params = json!({"id": channel, parameter: to_parameter(value)});
+            // Shelly has no method that cancels the timer, so the request without one stands for that.
+            if let Some(TimerRequest::Start(duration_ms)) = timer {
+                params["toggle_after"] = to_seconds(duration_ms);
+            }
             json!({"id": id, "src": source, "method": method, "params": params}).to_string()
         }
         _ => return Err("the device has announced another kind of value".to_owned()),
     };
     Ok((topic, payload))
+}
+
+fn to_seconds(duration_ms: u32) -> serde_json::Value {
+    if duration_ms.is_multiple_of(1000) { json!(duration_ms / 1000) } else { json!(f64::from(duration_ms) / 1000.0) }
 }
 
 fn to_parameter(value: &DeviceValue) -> serde_json::Value {

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use crate::wit::exports::tidegate::plugin::decoding::{self, Decoded, DecodedObject, Interest, RawMessage};
 use crate::wit::exports::tidegate::plugin::encoding::{self, Command, Encoded};
-use crate::wit::tidegate::plugin::{commands, discovery, notices, values};
+use crate::wit::tidegate::plugin::{commands, control, discovery, notices, values};
 use crate::{DeviceValues, Discovery, wit};
 
 thread_local! {
@@ -29,7 +29,10 @@ impl decoding::Guest for Component {
             let plugin = plugin.as_ref().expect("invariant: the host configures before it decodes");
             plugin.decode(&message.topic, &message.payload, &discovery::bindings())
         });
-        outcome.announcements.iter().for_each(discovery::announce);
+        for announcement in &outcome.announcements {
+            control::add_traits(&crate::traits(announcement));
+            discovery::announce(announcement);
+        }
         for (subject, text) in &outcome.notices {
             notices::report(subject, text);
         }
@@ -61,7 +64,7 @@ fn to_decoded(readings::Object { api, device, body }: readings::Object) -> Decod
 impl encoding::Guest for Component {
     fn encode(command: Command) -> Result<Encoded, String> {
         let context = command.context.unwrap_or_default();
-        let (topic, payload) = crate::encode(&context, command.id, command.value.as_ref())?;
+        let (topic, payload) = crate::encode(&context, command.id, command.value.as_ref(), control::requested_timer())?;
         Ok(Encoded { topic, payload: payload.into_bytes() })
     }
 }

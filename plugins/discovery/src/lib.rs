@@ -22,7 +22,7 @@ use readings::document::{Document, Value};
 use readings::settings::Settings;
 use readings::text;
 
-pub use crate::command::encode;
+pub use crate::command::{encode, traits};
 pub use crate::outcome::{DeviceValues, Outcome, Reply};
 use crate::state::StateReader;
 use crate::wit::{Announcement, Binding};

@@ -9,7 +9,7 @@ use readings::json_rpc::read_reply;
 use readings::text::boolean;
 
 use crate::announcement::display_text;
-use crate::command::CommandWriter;
+use crate::command::{CommandWriter, SHELLY_SWITCH_METHOD};
 use crate::names::AVAILABILITY;
 use crate::outcome::{Outcome, Reply};
 use crate::quantities;
@@ -189,7 +189,9 @@ impl<'a> Shelly<'a> {
         }
         let status = layout.root.map_or(Some(root), |field| root.field(field));
         let status = status.filter(|status| status.kind() == Kind::Object).ok_or("the payload is not a JSON status")?;
-        let reads = ["online", "announce", "status"];
+        // The requests are sent only when this announcement changes. Change the order of its topics whenever outputs
+        // get a new trait, so that known devices report them again after an upgrade.
+        let reads = ["online", "status", "announce"];
         outcome.announcements.push(self.announcement("rpc", &reads, &["announce", "status_update"]));
         for (component, event) in status.field("events").into_iter().flat_map(Value::children).filter_map(shelly_event)
         {
@@ -222,7 +224,7 @@ impl<'a> Shelly<'a> {
         let switch = |method| output("output", SettableKind::OnOff, method, "on");
         let light = |method| vec![switch(method), output("brightness", percent(1.0), method, "brightness")];
         match kind {
-            "switch" => vec![switch("Switch.Set")],
+            "switch" => vec![switch(SHELLY_SWITCH_METHOD)],
             "light" => light("Light.Set"),
             "rgb" => light("RGB.Set"),
             "rgbw" => light("RGBW.Set"),

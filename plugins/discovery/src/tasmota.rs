@@ -11,7 +11,9 @@ use crate::outcome::Outcome;
 use crate::quantities;
 use crate::state::{StateReader, ValueKind, walk};
 use crate::template::IDENTITY;
-use crate::wit::{AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, SettableKind, StateRequest};
+use crate::wit::{
+    AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, SettableKind, StateRequest, TimerRequest,
+};
 
 const MAX_RELAYS: usize = 32;
 // The entries of `rl`.
@@ -20,6 +22,8 @@ const RELAY: &str = "1";
 const LIGHT: &str = "2";
 /// Every device has this name until its user changes it, and its relays have it with a number.
 const FACTORY_NAME: &str = "Tasmota";
+/// The first release with the command `TimedPower`.
+const TIMER_VERSION: (u32, u32) = (13, 4);
 
 /// The announcement `config`, and the beginnings of the device's topics.
 struct Config<'a> {
@@ -82,6 +86,13 @@ impl<'a> Config<'a> {
         display_text(self.root.field(field))
     }
 
+    /// Returns the first two numbers of a firmware version such as `14.1.0(tasmota)`.
+    fn version(&self) -> Option<(u32, u32)> {
+        let version = self.text("sw")?;
+        let mut numbers = version.split('.').map(|number| number.parse().ok());
+        Some((numbers.next()??, numbers.next()??))
+    }
+
     fn has_flag(&self, field: &str) -> bool {
         self.text(field).is_some_and(|flag| flag != "0")
     }
@@ -112,17 +123,21 @@ impl<'a> Config<'a> {
             return Err(format!("it has more than {MAX_RELAYS} relays"));
         }
         let is_single = matches!(relays[..], [(0, _)]);
+        let highest_number = relays.last().map_or(0, |(index, _)| index + 1);
+        let has_timers = self.version().is_some_and(|version| version >= TIMER_VERSION);
         for (index, kind) in relays {
+            // The firmware clears timers by the start of their command, so `TimedPower1` also clears that of relay 10.
+            let has_timer = has_timers && (index + 1) * 10 > highest_number;
             match kind {
-                RELAY => announcement.entities.push(self.relay(index, "Switch", is_single)),
-                LIGHT => announcement.entities.push(self.relay(index, "Light", is_single)),
+                RELAY => announcement.entities.push(self.relay(index, "Switch", is_single, has_timer)),
+                LIGHT => announcement.entities.push(self.relay(index, "Light", is_single, has_timer)),
                 _ => announcement.list_unusable(&format!("POWER{}", index + 1), "shutters cannot be moved"),
             }
         }
         Ok(())
     }
 
-    fn relay(&self, index: usize, noun: &str, is_single: bool) -> AnnouncedEntity {
+    fn relay(&self, index: usize, noun: &str, is_single: bool, has_timer: bool) -> AnnouncedEntity {
         let numbered = format!("POWER{}", index + 1);
         // `SetOption26` numbers a single relay too, and is not announced.
         let keys: &[&str] = if is_single { &["POWER", &numbered] } else { &[&numbered] };
@@ -133,7 +148,16 @@ impl<'a> Config<'a> {
         };
         let off = element(self.root, "state", 0).unwrap_or_else(|| "OFF".to_owned());
         let on = element(self.root, "state", 1).unwrap_or_else(|| "ON".to_owned());
-        let writer = CommandWriter::OnOff(on.clone(), off.clone());
+        let writer = if has_timer {
+            CommandWriter::TimedRelay {
+                on: on.clone(),
+                off: off.clone(),
+                prefix: self.command.clone(),
+                number: index + 1,
+            }
+        } else {
+            CommandWriter::OnOff(on.clone(), off.clone())
+        };
         let entity = self.entity(AnnouncedValue::new(keys[0], &label, None), keys, ValueKind::OnOff(on, off));
         entity.with_command(format!("{}{}", self.command, keys[0]), SettableKind::OnOff, &writer)
     }
@@ -165,6 +189,26 @@ impl<'a> Config<'a> {
         let reader =
             StateReader::Template("{{value_json.Wifi.Signal}}".to_owned(), ValueKind::Number(value.unit.clone()));
         AnnouncedEntity::new(value, self.state_topics().map(|topic| reader.bind(topic)).into())
+    }
+}
+
+/// Returns the topics that start and that cancel the timer of a relay.
+pub(crate) fn timer_topics(prefix: &str, number: usize) -> [String; 2] {
+    [format!("{prefix}TimedPower{number}"), format!("{prefix}Backlog0")]
+}
+
+/// Returns the topic and the payload that set a relay and its timer.
+///
+/// A new `TimedPower` replaces a running one with the same state. `Power` leaves it running, so cancelling takes two
+/// commands. `Backlog0` runs them from one message, without a delay. It would run any command in the announced words
+/// for on and off, so these are not used.
+pub(crate) fn encode_timer(prefix: &str, number: usize, is_on: bool, timer: TimerRequest) -> (String, String) {
+    let [start_topic, cancel_topic] = timer_topics(prefix, number);
+    let state = if is_on { "ON" } else { "OFF" };
+    match timer {
+        // The firmware reads a signed number.
+        TimerRequest::Start(duration_ms) => (start_topic, format!("{},{state}", duration_ms.min(i32::MAX as u32))),
+        TimerRequest::Cancel => (cancel_topic, format!("TimedPower{number}; Power{number} {state}")),
     }
 }
 

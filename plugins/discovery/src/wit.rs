@@ -5,6 +5,7 @@
 wit_bindgen::generate!({ path: "../../wit", world: "codec" });
 
 pub use self::tidegate::plugin::commands::{Confirmation, NumberRange, Settable, SettableKind};
+pub use self::tidegate::plugin::control::{TimerRequest, ValueTraits};
 pub use self::tidegate::plugin::device_types::DeviceValue;
 pub use self::tidegate::plugin::discovery::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, StateRequest,

@@ -3,9 +3,10 @@
 
 use exports::tidegate::plugin::encoding::{self, DeviceValue, Encoded};
 use tidegate::plugin::commands::{self as host, NumberRange, Settable, SettableKind};
+use tidegate::plugin::control::{self, ValueTraits};
 
 use crate::Json;
-use crate::commands::{Command, CommandKind, CommandValue, Confirmation, Feedback, Request};
+use crate::commands::{Command, CommandKind, CommandValue, Confirmation, Feedback, Request, TimerRequest};
 
 readings::export_decoder!(Json, "codec", configure, decode);
 
@@ -14,7 +15,9 @@ fn configure(settings: &str) -> Result<Json, String> {
     for filter in decoder.commands().topic_filters() {
         host::declare_topic(&filter);
     }
-    host::declare_defaults(&to_settables(decoder.commands().defaults()));
+    let defaults: Vec<_> = decoder.commands().defaults().collect();
+    add_traits(&defaults);
+    host::declare_defaults(&to_settables(defaults));
     Ok(decoder)
 }
 
@@ -24,13 +27,31 @@ fn decode(decoder: &Json, message: &readings::RawMessage<'_>) -> Result<Vec<read
     for feedback in decoded.feedback {
         match feedback {
             Feedback::Declaration { device, context } => {
-                let settables = decoder.commands().of_device(&device).map(to_settables);
+                let commands = decoder.commands().of_device(&device);
+                add_traits(commands.as_deref().unwrap_or_default());
+                let settables = commands.map(to_settables);
                 host::declare(&device, id_type, settables.as_deref(), &context);
             }
             Feedback::Reply { device, id, failure } => host::acknowledge(&device, id_type, id, failure.as_deref()),
         }
     }
     Ok(decoded.objects)
+}
+
+fn add_traits(commands: &[&Command]) {
+    let to_traits = |command: &&Command| ValueTraits {
+        name: command.name.clone(),
+        absolute: false,
+        optimistic: false,
+        advisory_step: false,
+        enabled_by: None,
+        timer: true,
+        timer_topics: Vec::new(),
+    };
+    let traits: Vec<_> = commands.iter().filter(|command| command.has_timer()).map(to_traits).collect();
+    if !traits.is_empty() {
+        control::add_traits(&traits);
+    }
 }
 
 fn to_settables<'a>(commands: impl IntoIterator<Item = &'a Command>) -> Vec<Settable> {
@@ -63,7 +84,12 @@ impl encoding::Guest for Component {
             DeviceValue::Text(text) => CommandValue::Text(text),
         });
         let context = command.context.as_deref();
-        let request = Request { id: command.id, device: &command.external_id, name: &command.name, value, context };
+        let timer = control::requested_timer().map(|timer| match timer {
+            control::TimerRequest::Start(duration_ms) => TimerRequest::Start(duration_ms),
+            control::TimerRequest::Cancel => TimerRequest::Cancel,
+        });
+        let request =
+            Request { id: command.id, device: &command.external_id, name: &command.name, value, context, timer };
         DECODER.with_borrow(|decoder| {
             let decoder = decoder.as_ref().expect("invariant: the host configures before it encodes");
             let (topic, payload) = decoder.commands().encode(&request)?;

@@ -1,13 +1,13 @@
 //! The setting `commands`. The gateway's tests run the recipes for common devices.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use json::commands::{CommandKind, CommandValue, Confirmation, Feedback, Request};
+use json::commands::{CommandKind, CommandValue, Confirmation, Feedback, Request, TimerRequest};
 use json::{DecodedMessage, Json};
 use readings::RawMessage;
 use serde_json::{Value, json};
 use vectors::RecordingHost;
 
-const PRESS: Request<'_> = Request { id: 7, device: "fan", name: "x", value: None, context: None };
+const PRESS: Request<'_> = Request { id: 7, device: "fan", name: "x", value: None, context: None, timer: None };
 
 /// Configures the command `x`, by default with the topic `{device}/set`.
 fn parse(mut command: Value) -> Result<Json, String> {
@@ -36,6 +36,35 @@ fn payloads_are_rendered() {
         let request = Request { value: Some(value), ..PRESS };
         assert_eq!(parse(command).unwrap().commands().encode(&request).unwrap().1, expected);
     }
+}
+
+/// Returns `TOPIC PAYLOAD`, or the error.
+fn switch(decoder: &Json, is_on: bool, timer: Option<TimerRequest>) -> String {
+    let request = Request { value: Some(CommandValue::OnOff(is_on)), timer, ..PRESS };
+    decoder.commands().encode(&request).map_or_else(|reason| reason, |(topic, payload)| format!("{topic} {payload}"))
+}
+
+#[test]
+fn timer_is_started_and_cancelled() {
+    let timer = json!({
+        "start": {"topic": "cmnd/{device}/TimedPower1", "payload": "{milliseconds},{value}"},
+        "cancel": {"topic": "cmnd/{device}/Backlog0", "payload": "TimedPower1; Power1 {value}"},
+    });
+    let tasmota = parse(json!({"topic": "cmnd/{device}/POWER", "on": "ON", "off": "OFF", "timer": timer})).unwrap();
+    assert!(tasmota.commands().topic_filters().iter().eq(["cmnd/+/Backlog0", "cmnd/+/POWER", "cmnd/+/TimedPower1"]));
+    assert_eq!(switch(&tasmota, true, Some(TimerRequest::Start(600_000))), "cmnd/fan/TimedPower1 600000,ON");
+    assert_eq!(switch(&tasmota, false, Some(TimerRequest::Cancel)), "cmnd/fan/Backlog0 TimedPower1; Power1 OFF");
+    assert_eq!(switch(&tasmota, true, None), "cmnd/fan/POWER ON");
+
+    let timer = json!({"start": {"payload": r#"{"on":{value},"toggle_after":{seconds}}"#}});
+    let shelly = parse(json!({"payload": r#"{"on":{value}}"#, "on": true, "off": false, "timer": timer})).unwrap();
+    assert_eq!(switch(&shelly, false, Some(TimerRequest::Start(1500))), r#"fan/set {"on":false,"toggle_after":1.5}"#);
+    assert_eq!(switch(&shelly, true, Some(TimerRequest::Start(60_000))), r#"fan/set {"on":true,"toggle_after":60}"#);
+    assert_eq!(switch(&shelly, true, Some(TimerRequest::Cancel)), r#"fan/set {"on":true}"#);
+
+    let plain = parse(json!({"on": 1, "off": 0})).unwrap();
+    assert!(switch(&plain, true, Some(TimerRequest::Start(1000))).contains("needs a `timer`"));
+    assert_eq!(switch(&plain, false, Some(TimerRequest::Cancel)), "fan/set 0");
 }
 
 #[test]
@@ -129,7 +158,17 @@ fn replies_end_commands_and_are_not_readings() {
 
 #[test]
 fn mistakes_name_the_command_and_the_field() {
+    let timed = |timer| json!({"on": 1, "off": 0, "timer": timer});
+    let start = json!({"payload": "{value},{seconds}"});
     for (command, expected) in [
+        (json!({"min": 0, "timer": {"start": start}}), "timer: only a value with `on` and `off`"),
+        (json!({"on": 1, "off": 0, "atMostOnce": true, "timer": {"start": start}}), "timer: is renewed by repeating"),
+        (timed(json!({})), "timer: needs `start`"),
+        (timed(json!({"start": {"payload": "{value}"}})), "timer: start: payload: needs the placeholder {seconds}"),
+        (timed(json!({"start": {"payload": "{seconds}"}})), "timer: start: needs a `payload` with {value}"),
+        (timed(json!({"start": start, "cancel": start})), "timer: cancel: payload: only `start` has a duration"),
+        (json!({"payload": "{seconds}"}), "payload: only `timer.start` has a duration"),
+        (json!({"topic": "a/{seconds}"}), "topic: the placeholders of a topic are"),
         (json!({"topic": null, "payload": "1"}), "needs a `topic`"),
         (json!({"topic": "cmnd/+/POWER"}), "topic: cannot have `+`"),
         (json!({"topic": "a/{name}"}), "topic: unknown placeholder {name}"),

@@ -8,7 +8,7 @@ use crate::driver::Driver;
 use crate::profile::Profile;
 use crate::wit::exports::tidegate::plugin::decoding::{self, Decoded, DecodedObject, Interest, RawMessage};
 use crate::wit::exports::tidegate::plugin::driving::{self, Event, Step, WaitingCommand};
-use crate::wit::tidegate::plugin::{commands, discovery, notices, values};
+use crate::wit::tidegate::plugin::{commands, control, discovery, notices, values};
 
 thread_local! {
     /// Holds a `Driver<P>`, because a static cannot be generic.
@@ -39,6 +39,7 @@ impl<P: Profile + 'static> decoding::Guest for Component<P> {
         let (device, output) = Self::with_driver(|driver| driver.decode(&message.payload))?;
         values::report(&device, None, None, &output.discrete);
         if let Some(settables) = &output.settables {
+            control::add_traits(&output.traits);
             commands::declare(&device, None, Some(settables), "");
         }
         if !output.descriptions.is_empty() {
@@ -59,6 +60,12 @@ impl<P: Profile + 'static> decoding::Guest for Component<P> {
 
 impl<P: Profile + 'static> driving::Guest for Component<P> {
     fn handle(event: Event, elapsed_ms: u64, commands: Vec<WaitingCommand>) -> Result<Step, String> {
-        Ok(Self::with_driver(|driver| driver.handle(event, elapsed_ms, &commands)))
+        Self::with_driver(|driver| {
+            let step = driver.handle(event, elapsed_ms, &commands);
+            if let Some(id) = driver.take_unconfirmed() {
+                control::report_unconfirmed(id);
+            }
+            Ok(step)
+        })
     }
 }

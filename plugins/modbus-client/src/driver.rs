@@ -91,6 +91,11 @@ impl<P: Profile> Driver<P> {
         step
     }
 
+    /// Returns the command that the last step has ended without reading all its writes back.
+    pub fn take_unconfirmed(&mut self) -> Option<u64> {
+        self.writes.unconfirmed.take()
+    }
+
     /// Returns the result of the outstanding request, if the event ends it.
     fn apply(&mut self, event: Event, now: u64, step: &mut Step) -> Result<Option<Response>, OutOfSync> {
         match event {

@@ -26,7 +26,7 @@ mod writes;
 pub use self::driver::Driver;
 pub use self::message::Poll;
 pub use self::options::{Options, check_device, read_seconds};
-pub use self::output::{Output, Series, settable};
+pub use self::output::{Output, Series, absolute, settable};
 pub use self::profile::{Profile, QueryStep, Setup, Target, WritePlan};
 pub use self::request::{
     Block, Failure, MAX_BITS, MAX_REGISTERS, MAX_WRITTEN_REGISTERS, ReadResult, Span, Table, Write,

@@ -8,7 +8,7 @@ use std::fmt::{Display, Write};
 use readings::measurement::MAX_SERIES;
 use readings::text::push_string;
 
-use crate::wit::{AnnouncedValue, Confirmation, DiscreteValue, NamedValue, Settable, SettableKind};
+use crate::wit::{AnnouncedValue, Confirmation, DiscreteValue, NamedValue, Settable, SettableKind, ValueTraits};
 
 const EMPTY_MEASUREMENT: &str = r#"{"type":"telemetry"}"#;
 
@@ -44,6 +44,8 @@ pub struct Output {
     pub discrete: Vec<NamedValue>,
     /// Replaces what the device can set.
     pub settables: Option<Vec<Settable>>,
+    /// The traits of some of these values.
+    pub traits: Vec<ValueTraits>,
     /// How to show values.
     pub descriptions: Vec<AnnouncedValue>,
     /// The subject and the text of each notice.
@@ -83,7 +85,7 @@ impl Output {
     }
 }
 
-/// Declares a value that the driver writes at most once, and confirms by reading it back.
+/// Declares a value that the driver confirms by reading it back. It is written at most once, unless it is [`absolute`].
 pub fn settable(name: &str, kind: SettableKind) -> Settable {
     Settable {
         name: name.to_owned(),
@@ -92,5 +94,18 @@ pub fn settable(name: &str, kind: SettableKind) -> Settable {
         confirmation: Confirmation::Acknowledgement,
         timeout_seconds: None,
         requires: None,
+    }
+}
+
+/// Returns the traits of a value that may be written again.
+pub fn absolute(name: &str) -> ValueTraits {
+    ValueTraits {
+        name: name.to_owned(),
+        absolute: true,
+        optimistic: false,
+        advisory_step: false,
+        enabled_by: None,
+        timer: false,
+        timer_topics: Vec::new(),
     }
 }

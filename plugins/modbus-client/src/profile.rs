@@ -71,7 +71,7 @@ pub trait Profile: Sized {
     fn plan_write(&self, command: &WaitingCommand) -> Result<WritePlan, String>;
 
     /// Returns one or more writes, given one block for each of the plan's `reads`. Each write is read back before
-    /// the next is sent.
+    /// the next is sent, unless it is write-only.
     fn encode_write(&self, command: &WaitingCommand, blocks: &[Block]) -> Result<Vec<Write>, String>;
 
     /// Advances a query, given the results of the reads that it has asked for so far.

@@ -131,6 +131,8 @@ pub struct Write {
     pub block: Block,
     /// Uses function 15 or 16 even for one address, because some units refuse 5 and 6.
     pub use_multiple: bool,
+    /// Whether the unit's acknowledgement must suffice, because the address does not show what was written.
+    pub is_write_only: bool,
 }
 
 /// Why a request has no result.

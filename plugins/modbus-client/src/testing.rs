@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use crate::driver::Driver;
 use crate::profile::Profile;
 use crate::request::{self, Table};
-use crate::wit::{DeviceValue, DiscreteValue, Event, Link, Query, Settable, WaitingCommand};
+use crate::wit::{DeviceValue, DiscreteValue, Event, Link, Query, Settable, ValueTraits, WaitingCommand};
 use crate::{rtu, tcp};
 
 const RECONNECT_MS: u64 = 1000;
@@ -28,6 +28,10 @@ pub struct Bench<P> {
     pub requests: Vec<(u64, u8, Vec<u8>)>,
     /// The last declaration.
     pub settables: Vec<Settable>,
+    /// The traits of that declaration.
+    pub traits: Vec<ValueTraits>,
+    /// The commands that have succeeded without being read back.
+    pub unconfirmed: Vec<u64>,
     /// Why the driver has closed connections.
     pub reopens: Vec<String>,
     /// The commands that have not been started.
@@ -61,6 +65,8 @@ impl<P: Profile> Bench<P> {
             problems: Vec::new(),
             requests: Vec::new(),
             settables: Vec::new(),
+            traits: Vec::new(),
+            unconfirmed: Vec::new(),
             reopens: Vec::new(),
             commands: Vec::new(),
             line: Box::new(|_, answer| vec![(1, answer)]),
@@ -139,6 +145,7 @@ impl<P: Profile> Bench<P> {
         let (time, event) = self.events.remove(0);
         self.now = time;
         let step = self.driver.handle(event, time, &self.commands);
+        self.unconfirmed.extend(self.driver.take_unconfirmed());
         for message in &step.messages {
             self.decode(&message.payload);
         }
@@ -179,6 +186,7 @@ impl<P: Profile> Bench<P> {
         }));
         if let Some(settables) = output.settables {
             self.settables = settables;
+            self.traits = output.traits;
         }
         self.polls.push((device, values.into()));
     }

@@ -8,6 +8,7 @@ pub use self::exports::tidegate::plugin::driving::{
     Answer, CommandResult, DriverMessage, Event, Link, Query, Step, WaitingCommand,
 };
 pub use self::tidegate::plugin::commands::{Confirmation, NumberRange, Settable, SettableKind};
+pub use self::tidegate::plugin::control::ValueTraits;
 pub use self::tidegate::plugin::device_types::DeviceValue;
 pub use self::tidegate::plugin::discovery::AnnouncedValue;
 pub use self::tidegate::plugin::values::{DiscreteValue, NamedValue};

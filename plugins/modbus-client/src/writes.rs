@@ -31,6 +31,8 @@ struct ActiveCommand {
     blocks: Vec<Block>,
     /// The writes that are not yet confirmed.
     writes: VecDeque<Write>,
+    /// Whether a write was not read back.
+    is_unconfirmed: bool,
 }
 
 /// A value that was written too recently to be written again.
@@ -46,6 +48,8 @@ pub(crate) struct Writes {
     active: Option<ActiveCommand>,
     /// At most one for each writable value.
     cooldowns: Vec<Cooldown>,
+    /// A command that has just succeeded without being read back.
+    pub(crate) unconfirmed: Option<u64>,
 }
 
 impl Writes {
@@ -126,6 +130,7 @@ impl Writes {
         let failure = active.advance(outcome).err();
         let is_started = !matches!(active.phase, Phase::Preparing);
         if failure.is_some() || (is_started && active.writes.is_empty()) {
+            self.unconfirmed = (active.is_unconfirmed && failure.is_none()).then_some(active.id);
             step.results.push(CommandResult { id: active.id, failure });
             if is_started {
                 polls.poll_soon(active.plan.target, now);
@@ -140,7 +145,15 @@ impl Writes {
 
 impl ActiveCommand {
     fn new(id: u64, unit: u8, plan: WritePlan) -> Self {
-        Self { id, unit, plan, phase: Phase::Preparing, blocks: Vec::new(), writes: VecDeque::new() }
+        Self {
+            id,
+            unit,
+            plan,
+            phase: Phase::Preparing,
+            blocks: Vec::new(),
+            writes: VecDeque::new(),
+            is_unconfirmed: false,
+        }
     }
 
     fn request(&self) -> Request {
@@ -158,6 +171,13 @@ impl ActiveCommand {
                 return Err(format!("nothing was written, because {span} cannot be read: {failure}"));
             }
             (Phase::Writing, Err(failure)) if !failure.is_inconclusive() => return Err(self.refusal(failure)),
+            (Phase::Writing, Err(failure)) if self.writes[0].is_write_only => {
+                return Err(format!("the result is unknown, because {span} cannot be read back: {failure}"));
+            }
+            (Phase::Writing, Ok(_)) if self.writes[0].is_write_only => {
+                self.writes.pop_front();
+                self.is_unconfirmed = true;
+            }
             (Phase::Writing, _) => self.phase = Phase::ReadingBack { attempt: 1 },
             (Phase::ReadingBack { .. }, Ok(block)) if contents(&block) == contents(&self.writes[0].block) => {
                 self.writes.pop_front();
@@ -178,7 +198,7 @@ impl ActiveCommand {
     }
 
     fn refusal(&self, failure: Failure) -> String {
-        let Write { block, use_multiple } = &self.writes[0];
+        let Write { block, use_multiple, .. } = &self.writes[0];
         let refusal = format!("the write to {} was refused: {failure}", block.span);
         if failure.is_bad_function() && block.span.count == 1 {
             return format!("{refusal}; try `writeMultiple = {}`", !use_multiple);

@@ -17,7 +17,7 @@ mod test_read;
 mod value;
 
 use modbus_client::wit::WaitingCommand;
-use modbus_client::{Block, Output, Poll, Profile, QueryStep, ReadResult, Setup, Span, Write, WritePlan};
+use modbus_client::{Block, Output, Poll, Profile, QueryStep, ReadResult, Setup, Span, Write, WritePlan, absolute};
 
 use crate::plan::ReadPlan;
 use crate::register::Register;
@@ -92,7 +92,8 @@ impl Profile for Modbus {
         let (target, register) = self.find_writable(command)?;
         let options = self.units.list[target].options;
         let bytes = register.encode(command.value.as_ref(), blocks, options.order)?;
-        Ok(vec![Write { block: Block { span: register.span, bytes }, use_multiple: options.write_multiple }])
+        let block = Block { span: register.span, bytes };
+        Ok(vec![Write { block, use_multiple: options.write_multiple, is_write_only: false }])
     }
 
     fn query(&self, request: &str, done: &[ReadResult]) -> Result<QueryStep, String> {
@@ -104,6 +105,8 @@ impl Profile for Modbus {
         for (_, unit) in self.units.of(&poll.device).filter(|(_, unit)| unit.id == poll.unit) {
             decode_unit(unit, &poll.blocks, output);
             settables.extend(unit.map.writable.iter().map(|register| register.settable()));
+            let absolutes = unit.map.writable.iter().filter(|register| register.is_absolute);
+            output.traits.extend(absolutes.map(|register| absolute(&register.name)));
         }
         output.settables = Some(settables);
     }

@@ -9,7 +9,7 @@ use crate::row::{LIST_SEPARATOR, Row, parse_flag, parse_hexadecimal};
 use crate::scaling::Scaling;
 
 /// The fields of a register, which are also the columns of a CSV file.
-pub(crate) const FIELDS: [&str; 16] = [
+pub(crate) const FIELDS: [&str; 17] = [
     "name",
     "table",
     "address",
@@ -24,6 +24,7 @@ pub(crate) const FIELDS: [&str; 16] = [
     "byte",
     "length",
     "writable",
+    "absolute",
     "min",
     "max",
 ];
@@ -51,6 +52,8 @@ pub(crate) struct Register {
     /// The bit patterns that mean "not available".
     pub(crate) missing: Vec<u64>,
     pub(crate) is_writable: bool,
+    /// Whether writing the same value again does no harm.
+    pub(crate) is_absolute: bool,
     pub(crate) min: Option<f64>,
     pub(crate) max: Option<f64>,
 }
@@ -75,6 +78,7 @@ impl Register {
             scale_register: read_address(row, "scaleRegister")?.map(|address| Span { table, address, count: 1 }),
             missing: row.read("missing", |text| parse_markers(row, text, data_type))?.unwrap_or_default(),
             is_writable: row.read("writable", parse_flag)?.unwrap_or(false),
+            is_absolute: row.read("absolute", parse_flag)?.unwrap_or(false),
             min: row.number("min")?,
             max: row.number("max")?,
         };
@@ -89,6 +93,9 @@ impl Register {
         }
         if self.min.zip(self.max).is_some_and(|(min, max)| min > max) {
             return Err("min: is above max; swap them".to_owned());
+        }
+        if self.is_absolute && !self.is_writable {
+            return Err("absolute: concerns only writes; add `writable`, or leave it out".to_owned());
         }
         if !self.is_writable {
             return Ok(());

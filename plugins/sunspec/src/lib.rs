@@ -67,8 +67,7 @@ impl Profile for SunSpec {
 
     fn encode_write(&self, command: &WaitingCommand, blocks: &[Block]) -> Result<Vec<Write>, String> {
         let target = self.writable_target(&command.external_id)?;
-        let written = power_limit::encode(&self.devices[target].models, command, blocks)?;
-        Ok(written.into_iter().map(|block| Write { block, use_multiple: self.config.write_multiple }).collect())
+        power_limit::encode(&self.devices[target].models, command, blocks, self.config.write_multiple)
     }
 
     fn query(&self, request: &str, _done: &[ReadResult]) -> Result<QueryStep, String> {
@@ -88,7 +87,7 @@ impl Profile for SunSpec {
     fn decode(&self, poll: &Poll, output: &mut Output) {
         let models = Model::all(&Location::decode_all(&poll.context));
         let mut reported = Vec::new();
-        for model in &models {
+        for model in models.iter().filter(|model| !power_limit::is_superseded(model, &models, &poll.blocks)) {
             for point in &model.points {
                 let Some((reading, _)) = model.read(point, &poll.blocks) else { continue };
                 // Several models can have the same value.
@@ -98,8 +97,10 @@ impl Profile for SunSpec {
                 }
             }
         }
-        let is_writable = self.writable_target(&poll.device).is_ok();
-        output.settables = Some(if is_writable { power_limit::settables(&models) } else { Vec::new() });
+        output.settables = Some(Vec::new());
+        if self.writable_target(&poll.device).is_ok() {
+            power_limit::declare(&models, &poll.blocks, output);
+        }
     }
 }
 

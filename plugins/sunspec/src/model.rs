@@ -9,7 +9,7 @@ use std::ops::Range;
 use modbus_client::{Block, Span, Table};
 
 use crate::catalog::{self, Role};
-use crate::point::{Point, Reading};
+use crate::point::{Point, Reading, SCALE_FACTORS};
 
 /// The id and the length.
 pub(crate) const HEADER_REGISTERS: u16 = 2;
@@ -112,6 +112,12 @@ impl Model {
 
     /// Returns a point's value and scale factor, if the device implements both and they were read consistently.
     pub(crate) fn read(&self, point: &Point, blocks: &[Block]) -> Option<(Reading, i16)> {
+        let (bytes, scale_factor) = self.read_raw(point, blocks)?;
+        Some((point.decode(bytes, scale_factor)?, scale_factor))
+    }
+
+    /// Returns a point's bytes and scale factor, if they were read consistently and the scale factor is valid.
+    pub(crate) fn read_raw<'a>(&self, point: &Point, blocks: &'a [Block]) -> Option<(&'a [u8], i16)> {
         let (_, header) = self.find(0..HEADER_REGISTERS, blocks).pop()?;
         if !self.location.is_header(header) {
             return None;
@@ -121,7 +127,7 @@ impl Model {
             Some(register) => self.scale_factor_around(register, blocks, index)?,
             None => 0,
         };
-        Some((point.decode(bytes, scale_factor)?, scale_factor))
+        SCALE_FACTORS.contains(&scale_factor).then_some((bytes, scale_factor))
     }
 
     fn scale_factor_around(&self, register: Range<u16>, blocks: &[Block], index: usize) -> Option<i16> {

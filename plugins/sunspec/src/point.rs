@@ -3,7 +3,7 @@
 use std::ops::{Range, RangeInclusive};
 
 /// The powers of ten that the standard allows. The marker is outside.
-const SCALE_FACTORS: RangeInclusive<i16> = -10..=10;
+pub(crate) const SCALE_FACTORS: RangeInclusive<i16> = -10..=10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PointType {
@@ -73,10 +73,10 @@ impl Point {
         self.scale_offset.map(|offset| offset..offset + 1)
     }
 
-    /// Returns `None` if the point is not implemented.
+    /// Returns `None` if the point is not implemented. The scale factor must be valid.
     pub(crate) fn decode(&self, bytes: &[u8], scale_factor: i16) -> Option<Reading> {
         let raw = bytes.iter().fold(0, |raw, byte| raw << 8 | u64::from(*byte));
-        if self.kind.is_marker(raw) || !SCALE_FACTORS.contains(&scale_factor) {
+        if self.kind.is_marker(raw) {
             return None;
         }
         let digits = match self.kind {

@@ -2,6 +2,7 @@
 
 use modbus_client::testing::{Bench, Random};
 use modbus_client::wit::DeviceValue::{Number, OnOff};
+use modbus_client::wit::SettableKind;
 use modbus_client::{Driver, Table};
 use serde_json::{Value, json};
 use sunspec::SunSpec;
@@ -164,12 +165,51 @@ fn power_limit_is_scaled_afresh_and_then_enabled() {
         assert_eq!(bench.settables.len(), 2);
         bench.set(1, Table::Holding, FIRST_MODEL + scale, &[-3_i16 as u16]);
         assert_eq!(bench.command("roof", "power_limit", Number(42.5)), Ok(()));
-        assert_eq!(poll(&mut bench)["power_limit"], 42.5);
+        let values = poll(&mut bench);
+        assert_eq!([&values["power_limit"], &values["power_limit_enabled"]], [&json!(42.5), &json!(true)]);
+        assert!(matches!(&bench.settables[0].kind, SettableKind::Number(range) if range.step == Some(0.001)));
         assert_eq!(bench.command("roof", "power_limit_enabled", OnOff(false)), Ok(()));
         for (value, reason) in [(Number(70.0), "not fit"), (Number(-1.0), "0 to 100"), (OnOff(true), "a number")] {
             assert!(bench.command("roof", "power_limit", value).expect_err(reason).contains(reason));
         }
         assert_eq!(writes(&bench), [(percent, 42_500), (enabled, 1), (enabled, 0)]);
+    }
+}
+
+#[test]
+fn unchanged_limit_is_written_again() {
+    let mut bench = device(WRITABLE, &[model(123, 24, &[(5, 10), (9, 1)])]);
+    for _ in 0..2 {
+        assert_eq!(bench.command("roof", "power_limit", Number(10.0)), Ok(()));
+    }
+    assert_eq!(writes(&bench), [(5, 10), (9, 1), (5, 10), (9, 1)]);
+    assert_eq!(bench.unconfirmed, [0; 0]);
+    let [percent, enabled] = &bench.traits[..] else { panic!("{:?}", bench.traits) };
+    assert!(percent.absolute && percent.advisory_step && enabled.absolute);
+    assert_eq!(percent.enabled_by.as_ref(), Some(&enabled.name));
+}
+
+#[test]
+fn unreadable_percentage_is_written_and_enabled_without_confirmation() {
+    let is_percentage = |pdu: &[u8]| pdu[0] == 16 && pdu[1..3] == (FIRST_MODEL + 5).to_be_bytes();
+    let mut bench = device(WRITABLE, &[model(123, 24, &[(5, 0xffff), (23, -2)])]);
+    bench.intercept = Box::new(move |pdu| is_percentage(pdu).then(|| pdu[..5].to_vec()));
+    assert_eq!(bench.command("roof", "power_limit", Number(40.0)), Ok(()));
+    assert_eq!(writes(&bench), [(5, 4000), (9, 1)]);
+    assert_eq!(bench.unconfirmed.len(), 1);
+
+    // A write that is refused or lost enables nothing.
+    bench.requests.clear();
+    bench.intercept = Box::new(move |pdu| is_percentage(pdu).then(|| vec![0x90, 2]));
+    assert!(bench.command("roof", "power_limit", Number(30.0)).expect_err("refused").contains("was refused"));
+    bench.line = Box::new(|request, answer| if request[7] == 16 { vec![] } else { vec![(1, answer)] });
+    assert!(bench.command("roof", "power_limit", Number(20.0)).expect_err("lost").contains("result is unknown"));
+    assert_eq!(writes(&bench), [(5, 3000), (5, 2000)]);
+    assert_eq!(bench.unconfirmed.len(), 1);
+
+    for unimplemented in [(9, 0xffff), (23, 0x8000)] {
+        let mut bench = device(WRITABLE, &[model(123, 24, &[(5, 0xffff), unimplemented])]);
+        assert!(bench.command("roof", "power_limit", Number(40.0)).expect_err("absent").contains("does not implement"));
     }
 }
 

@@ -51,6 +51,7 @@ const MAIN_FIELDS = {
 const MORE_FIELDS = {
   min: { label: "Lowest value to set", type: "number" },
   max: { label: "Highest value to set", type: "number" },
+  absolute: { label: "Safe to write again", type: "boolean", example: "Default: no" },
   offset: { label: "Add after multiplying", type: "number", example: "0" },
   scaleRegister: { label: "Scale factor register", type: "literal" },
   missing: { label: "Raw value for no reading", type: "literal", example: "0xffff" },

@@ -35,7 +35,7 @@ mod tests;
 mod workers;
 
 pub use self::calls::driver::{CommandResult, DriverEvent, DriverMessage, DriverStep, QueryAnswer, WaitingCommand};
-pub use self::calls::encoder::{EncodeRequest, EncodedCommand};
+pub use self::calls::encoder::{EncodeRequest, EncodedCommand, TimerRequest};
 pub use self::calls::live_driver::LiveDriver;
 use self::calls::outcome::Interest;
 pub use self::calls::outcome::{

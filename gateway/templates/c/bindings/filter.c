@@ -3,27 +3,27 @@
 #include <stdlib.h>
 #include <string.h>
 
-// Imported Functions from `tidegate:plugin/body-access@1.3.0`
+// Imported Functions from `tidegate:plugin/body-access@1.4.0`
 
-__attribute__((__import_module__("tidegate:plugin/body-access@1.3.0"), __import_name__("get")))
+__attribute__((__import_module__("tidegate:plugin/body-access@1.4.0"), __import_name__("get")))
 extern void __wasm_import_tidegate_plugin_body_access_get(int32_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/source-access@1.3.0`
+// Imported Functions from `tidegate:plugin/source-access@1.4.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.3.0"), __import_name__("external-id")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.4.0"), __import_name__("external-id")))
 extern void __wasm_import_tidegate_plugin_source_access_external_id(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.3.0"), __import_name__("name")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.4.0"), __import_name__("name")))
 extern void __wasm_import_tidegate_plugin_source_access_name(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/log@1.3.0`
+// Imported Functions from `tidegate:plugin/log@1.4.0`
 
-__attribute__((__import_module__("tidegate:plugin/log@1.3.0"), __import_name__("write")))
+__attribute__((__import_module__("tidegate:plugin/log@1.4.0"), __import_name__("write")))
 extern void __wasm_import_tidegate_plugin_log_write(int32_t, uint8_t *, size_t);
 
-// Exported Functions from `tidegate:plugin/filtering@1.3.0`
+// Exported Functions from `tidegate:plugin/filtering@1.4.0`
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.3.0#configure")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.4.0#configure")))
 void __wasm_export_exports_tidegate_plugin_filtering_configure_post_return(uint8_t * arg0) {
   switch ((int32_t) (int32_t) *((uint8_t*) (arg0 + 0))) {
     case 0: {
@@ -50,7 +50,7 @@ void __wasm_export_exports_tidegate_plugin_filtering_configure_post_return(uint8
   }
 }
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.3.0#evaluate")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/filtering@1.4.0#evaluate")))
 void __wasm_export_exports_tidegate_plugin_filtering_evaluate_post_return(uint8_t * arg0) {
   size_t len = *((size_t*) (arg0 + sizeof(void*)));
   if (len > 0) {
@@ -345,7 +345,7 @@ void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_
   __wasm_import_tidegate_plugin_log_write((int32_t) level, (uint8_t *) (*text).ptr, (*text).len);
 }
 
-__attribute__((__export_name__("tidegate:plugin/filtering@1.3.0#configure")))
+__attribute__((__export_name__("tidegate:plugin/filtering@1.4.0#configure")))
 uint8_t * __wasm_export_exports_tidegate_plugin_filtering_configure(uint8_t * arg, size_t arg0) {
   filter_string_t arg1 = (filter_string_t) { (uint8_t*)(arg), (arg0) };
   exports_tidegate_plugin_filtering_result_interest_string_t ret;
@@ -374,7 +374,7 @@ uint8_t * __wasm_export_exports_tidegate_plugin_filtering_configure(uint8_t * ar
   return ptr;
 }
 
-__attribute__((__export_name__("tidegate:plugin/filtering@1.3.0#evaluate")))
+__attribute__((__export_name__("tidegate:plugin/filtering@1.4.0#evaluate")))
 uint8_t * __wasm_export_exports_tidegate_plugin_filtering_evaluate(uint8_t * arg, size_t arg0) {
   exports_tidegate_plugin_filtering_list_message_t arg8 = (exports_tidegate_plugin_filtering_list_message_t) { (exports_tidegate_plugin_filtering_message_t*)(arg), (arg0) };
   exports_tidegate_plugin_filtering_list_result_bool_string_t ret;

@@ -193,22 +193,22 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_filtering_list_result_bool_string_t;
 
-// Imported Functions from `tidegate:plugin/body-access@1.3.0`
+// Imported Functions from `tidegate:plugin/body-access@1.4.0`
 // Returns the value at a JSON pointer (RFC 6901) in message `index` of the current batch. Returns `missing` if no
 // batch is being evaluated.
 extern void tidegate_plugin_body_access_get(uint32_t index, filter_string_t *pointer, tidegate_plugin_body_access_value_t *ret);
 
-// Imported Functions from `tidegate:plugin/source-access@1.3.0`
+// Imported Functions from `tidegate:plugin/source-access@1.4.0`
 // Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
 extern bool tidegate_plugin_source_access_external_id(filter_string_t *source, filter_string_t *ret);
 // Returns the device's name.
 extern bool tidegate_plugin_source_access_name(filter_string_t *source, filter_string_t *ret);
 
-// Imported Functions from `tidegate:plugin/log@1.3.0`
+// Imported Functions from `tidegate:plugin/log@1.4.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_t *text);
 
-// Exported Functions from `tidegate:plugin/filtering@1.3.0`
+// Exported Functions from `tidegate:plugin/filtering@1.4.0`
 bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, exports_tidegate_plugin_filtering_interest_t *ret, filter_string_t *err);
 void exports_tidegate_plugin_filtering_evaluate(exports_tidegate_plugin_filtering_list_message_t *batch, exports_tidegate_plugin_filtering_list_result_bool_string_t *ret);
 

@@ -3,22 +3,22 @@
 #include <stdlib.h>
 #include <string.h>
 
-// Imported Functions from `tidegate:plugin/source-access@1.3.0`
+// Imported Functions from `tidegate:plugin/source-access@1.4.0`
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.3.0"), __import_name__("external-id")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.4.0"), __import_name__("external-id")))
 extern void __wasm_import_tidegate_plugin_source_access_external_id(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("tidegate:plugin/source-access@1.3.0"), __import_name__("name")))
+__attribute__((__import_module__("tidegate:plugin/source-access@1.4.0"), __import_name__("name")))
 extern void __wasm_import_tidegate_plugin_source_access_name(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `tidegate:plugin/log@1.3.0`
+// Imported Functions from `tidegate:plugin/log@1.4.0`
 
-__attribute__((__import_module__("tidegate:plugin/log@1.3.0"), __import_name__("write")))
+__attribute__((__import_module__("tidegate:plugin/log@1.4.0"), __import_name__("write")))
 extern void __wasm_import_tidegate_plugin_log_write(int32_t, uint8_t *, size_t);
 
-// Exported Functions from `tidegate:plugin/transforming@1.3.0`
+// Exported Functions from `tidegate:plugin/transforming@1.4.0`
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.3.0#configure")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.4.0#configure")))
 void __wasm_export_exports_tidegate_plugin_transforming_configure_post_return(uint8_t * arg0) {
   switch ((int32_t) (int32_t) *((uint8_t*) (arg0 + 0))) {
     case 0: {
@@ -33,7 +33,7 @@ void __wasm_export_exports_tidegate_plugin_transforming_configure_post_return(ui
   }
 }
 
-__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.3.0#apply")))
+__attribute__((__weak__, __export_name__("cabi_post_tidegate:plugin/transforming@1.4.0#apply")))
 void __wasm_export_exports_tidegate_plugin_transforming_apply_post_return(uint8_t * arg0) {
   size_t len0 = *((size_t*) (arg0 + sizeof(void*)));
   if (len0 > 0) {
@@ -289,7 +289,7 @@ void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, transform_stri
   __wasm_import_tidegate_plugin_log_write((int32_t) level, (uint8_t *) (*text).ptr, (*text).len);
 }
 
-__attribute__((__export_name__("tidegate:plugin/transforming@1.3.0#configure")))
+__attribute__((__export_name__("tidegate:plugin/transforming@1.4.0#configure")))
 uint8_t * __wasm_export_exports_tidegate_plugin_transforming_configure(uint8_t * arg, size_t arg0) {
   transform_string_t arg1 = (transform_string_t) { (uint8_t*)(arg), (arg0) };
   exports_tidegate_plugin_transforming_result_interest_string_t ret;
@@ -316,7 +316,7 @@ uint8_t * __wasm_export_exports_tidegate_plugin_transforming_configure(uint8_t *
   return ptr;
 }
 
-__attribute__((__export_name__("tidegate:plugin/transforming@1.3.0#apply")))
+__attribute__((__export_name__("tidegate:plugin/transforming@1.4.0#apply")))
 uint8_t * __wasm_export_exports_tidegate_plugin_transforming_apply(uint8_t * arg, size_t arg0) {
   exports_tidegate_plugin_transforming_list_message_t arg6 = (exports_tidegate_plugin_transforming_list_message_t) { (exports_tidegate_plugin_transforming_message_t*)(arg), (arg0) };
   exports_tidegate_plugin_transforming_list_result_new_body_string_t ret;

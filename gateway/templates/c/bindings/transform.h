@@ -185,17 +185,17 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_transforming_list_result_new_body_string_t;
 
-// Imported Functions from `tidegate:plugin/source-access@1.3.0`
+// Imported Functions from `tidegate:plugin/source-access@1.4.0`
 // Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
 extern bool tidegate_plugin_source_access_external_id(transform_string_t *source, transform_string_t *ret);
 // Returns the device's name.
 extern bool tidegate_plugin_source_access_name(transform_string_t *source, transform_string_t *ret);
 
-// Imported Functions from `tidegate:plugin/log@1.3.0`
+// Imported Functions from `tidegate:plugin/log@1.4.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, transform_string_t *text);
 
-// Exported Functions from `tidegate:plugin/transforming@1.3.0`
+// Exported Functions from `tidegate:plugin/transforming@1.4.0`
 bool exports_tidegate_plugin_transforming_configure(transform_string_t *settings, exports_tidegate_plugin_transforming_interest_t *ret, transform_string_t *err);
 void exports_tidegate_plugin_transforming_apply(exports_tidegate_plugin_transforming_list_message_t *batch, exports_tidegate_plugin_transforming_list_result_new_body_string_t *ret);
 

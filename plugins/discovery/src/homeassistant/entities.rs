@@ -109,9 +109,14 @@ fn switch(value: AnnouncedValue, options: &Options<'_>, template: String) -> Res
     let on = options.text_or("payload_on", "ON")?;
     let off = options.text_or("payload_off", "OFF")?;
     let kind = ValueKind::OnOff(options.text_or("state_on", &on)?, options.text_or("state_off", &off)?);
-    let writer = CommandWriter::OnOff(fixed_payload(options, &on)?, fixed_payload(options, &off)?);
+    let writer = switch_writer(options, fixed_payload(options, &on)?, fixed_payload(options, &off)?);
     let entity = entity(value, options.topic("state_topic")?, template, kind);
     Ok(entity.with_command(options.required_topic("command_topic")?, SettableKind::OnOff, &writer))
+}
+
+/// ESPHome announces a state topic even for a switch that only runs an action, and never reports it as on.
+fn switch_writer(options: &Options<'_>, on: String, off: String) -> CommandWriter {
+    if options.is("optimistic", "true") { CommandWriter::Optimistic(on, off) } else { CommandWriter::OnOff(on, off) }
 }
 
 fn fixed_payload(options: &Options<'_>, value: &str) -> Result<String, String> {
@@ -153,7 +158,7 @@ fn json_light(value: AnnouncedValue, options: &Options<'_>) -> Result<Vec<Announ
     let (brightness, range) = describe_brightness(&value, options)?;
 
     let kind = ValueKind::OnOff("ON".to_owned(), "OFF".to_owned());
-    let writer = CommandWriter::OnOff(r#"{"state":"ON"}"#.to_owned(), r#"{"state":"OFF"}"#.to_owned());
+    let writer = switch_writer(options, r#"{"state":"ON"}"#.to_owned(), r#"{"state":"OFF"}"#.to_owned());
     let light = entity(value, state_topic.clone(), "{{value_json.state}}".to_owned(), kind);
     let light = light.with_command(command_topic.clone(), SettableKind::OnOff, &writer);
     let has_dimmable_mode = options.list("supported_color_modes").iter().any(|mode| mode.text() != "onoff");

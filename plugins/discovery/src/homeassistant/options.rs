@@ -117,6 +117,7 @@ fn expand(abbreviation: &str) -> Option<&'static str> {
         "off_dly" => "off_delay",
         "on_cmd_type" => "on_command_type",
         "ops" => "options",
+        "opt" => "optimistic",
         "p" => "platform",
         "pl_avail" => "payload_available",
         "pl_not_avail" => "payload_not_available",

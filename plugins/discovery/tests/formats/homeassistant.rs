@@ -152,3 +152,21 @@ fn unusable_announcement_gives_its_reason() {
     }
     assert_mentions(&site.publish("homeassistant/sensor/x/config", "{")["unusable x"], "not valid JSON");
 }
+
+#[test]
+fn optimistic_switch_expects_no_report() {
+    for (kind, options, is_optimistic) in [
+        ("switch", json!({"opt": true}), true),
+        ("switch", json!({"optimistic": false}), false),
+        ("light", json!({"optimistic": true}), true),
+        ("light", json!({"opt": true, "schema": "json"}), true),
+    ] {
+        let mut site = Site::new("homeassistant");
+        announce_zigbee(&mut site, kind, "gate", options);
+        assert_eq!(site.traits("gate").is_some_and(|traits| traits.optimistic), is_optimistic);
+        let settable = &site.entity("gate").unwrap().command.as_ref().unwrap().settable;
+        assert_eq!(settable.confirmation == discovery::wit::Confirmation::Sending, is_optimistic);
+        assert!(!settable.at_most_once, "off stays repeatable");
+        assert!(site.set("gate", &OFF).contains("OFF"));
+    }
+}

@@ -9,7 +9,9 @@ mod templates;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use discovery::wit::{AnnouncedEntity, AnnouncedValue, Announcement, Binding, DeviceValue, DiscreteValue};
+use discovery::wit::{
+    AnnouncedEntity, AnnouncedValue, Announcement, Binding, DeviceValue, DiscreteValue, TimerRequest, ValueTraits,
+};
 use discovery::{DeviceValues, Discovery};
 use readings::measurement::selector;
 use serde_json::{Value, json};
@@ -17,6 +19,8 @@ use serde_json::{Value, json};
 const ON: Option<DeviceValue> = Some(DeviceValue::OnOff(true));
 const OFF: Option<DeviceValue> = Some(DeviceValue::OnOff(false));
 const FIFTY: Option<DeviceValue> = Some(DeviceValue::Number(50.0));
+const TEN_MINUTES: Option<TimerRequest> = Some(TimerRequest::Start(600_000));
+const CANCEL: Option<TimerRequest> = Some(TimerRequest::Cancel);
 
 struct Site {
     plugin: Discovery,
@@ -75,12 +79,21 @@ impl Site {
         (value.label.as_deref().unwrap(), value.is_diagnostic)
     }
 
-    /// Returns `TOPIC PAYLOAD`, or the error.
+    fn traits(&self, name: &str) -> Option<ValueTraits> {
+        self.announcements.values().flat_map(discovery::traits).find(|traits| traits.name == name)
+    }
+
     fn set(&self, name: &str, value: &Option<DeviceValue>) -> String {
+        self.set_with_timer(name, value, None)
+    }
+
+    /// Returns `TOPIC PAYLOAD`, or the error.
+    fn set_with_timer(&self, name: &str, value: &Option<DeviceValue>, timer: Option<TimerRequest>) -> String {
         let command = self.entity(name).unwrap().command.as_ref().unwrap();
-        match discovery::encode(&command.data, 7, value.as_ref()) {
+        match discovery::encode(&command.data, 7, value.as_ref(), timer) {
             Ok((topic, payload)) => {
-                assert_eq!(topic, command.topic);
+                let is_for_timer = self.traits(name).is_some_and(|traits| traits.timer_topics.contains(&topic));
+                assert!(topic == command.topic || is_for_timer, "{topic} is not announced");
                 format!("{topic} {payload}")
             }
             Err(reason) => reason,

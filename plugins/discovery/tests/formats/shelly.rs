@@ -54,3 +54,15 @@ fn own_prefix_counts_once_a_notification_shows_a_shelly() {
     assert!(site.entity("switch:0.output").is_some());
     assert_eq!(site.publish("pump/online", true), json!({"pump/online": true}));
 }
+
+#[test]
+fn gen2_switch_has_a_timer() {
+    let mut site = Site::new("shelly");
+    site.publish("shelly1-a8/status", json!({"switch:0": {"output": false}, "light:0": {"output": false}}));
+    assert!(site.traits("switch:0.output").unwrap().timer);
+    assert!(site.traits("light:0.output").is_none());
+    let set = |timer| site.set_with_timer("switch:0.output", &ON, timer);
+    assert!(set(TEN_MINUTES).contains(r#""params":{"id":0,"on":true,"toggle_after":600}"#));
+    assert!(set(Some(TimerRequest::Start(1500))).contains(r#""toggle_after":1.5}"#));
+    assert_eq!(set(CANCEL), set(None));
+}

@@ -73,3 +73,23 @@ fn several_relays_are_numbered_and_shutters_are_listed() {
     assert_mentions(&announce(&json!({"tp": ["cmnd"]})).1, "three prefixes");
     assert_mentions(&announce(&json!({"rl": vec![1; 33]})).1, "more than 32 relays");
 }
+
+#[test]
+fn relay_has_a_timer_if_the_firmware_does() {
+    for (version, has_timer) in
+        [("9.5.0", false), ("13.3.0", false), ("", false), ("13.4.0", true), ("14.1.0(a)", true)]
+    {
+        let (site, _) = announce(&json!({"sw": version}));
+        assert_eq!(site.traits("POWER").is_some_and(|traits| traits.timer), has_timer, "{version}");
+        assert_eq!(site.set("POWER", &ON), "cmnd/fan/POWER ON");
+    }
+    let (old, _) = announce(&json!({"sw": "13.3.0"}));
+    assert!(old.set_with_timer("POWER", &ON, TEN_MINUTES).contains("has not announced a timer"));
+    assert_eq!(old.set_with_timer("POWER", &OFF, CANCEL), "cmnd/fan/POWER OFF");
+
+    let (site, _) = announce(&json!({"sw": "14.1.0", "rl": vec![1; 10], "state": ["AUS; Restart 1", "AN"]}));
+    assert_eq!(site.set_with_timer("POWER2", &ON, TEN_MINUTES), "cmnd/fan/TimedPower2 600000,ON");
+    assert_eq!(site.set_with_timer("POWER10", &OFF, TEN_MINUTES), "cmnd/fan/TimedPower10 600000,OFF");
+    assert_eq!(site.set_with_timer("POWER2", &OFF, CANCEL), "cmnd/fan/Backlog0 TimedPower2; Power2 OFF");
+    assert!(site.traits("POWER1").is_none(), "cancelling its timer would cancel that of relay 10");
+}

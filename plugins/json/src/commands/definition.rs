@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::payload::{Payload, PayloadTemplate};
 use super::template::Placeholder;
+use super::timer::{Timer, TimerRequest};
 use super::topic::Topic;
 
 const FIELDS: &[&str] = &[
@@ -24,8 +25,9 @@ const FIELDS: &[&str] = &[
     "confirmation",
     "atMostOnce",
     "timeoutSeconds",
+    "timer",
 ];
-const VALUE: &str = "{value}";
+pub(super) const VALUE: &str = "{value}";
 /// The device of each message is compared with all entries of `devices`.
 const MAX_DEVICES: usize = 256;
 
@@ -67,8 +69,9 @@ pub struct Command {
     /// Only devices that have this value offer the command.
     pub requires: Option<String>,
     pub(super) devices: Option<Vec<String>>,
-    pub(super) topic: Topic,
-    pub(super) payload: Payload,
+    topic: Topic,
+    payload: Payload,
+    timer: Option<Timer>,
 }
 
 impl Command {
@@ -80,24 +83,60 @@ impl Command {
         let topic = fields.text("topic", Topic::parse)?.ok_or("needs a `topic`, such as `cmnd/{device}/POWER`")?;
         let (kind, payload) = parse_kind_and_payload(&fields)?;
         let is_button = kind == CommandKind::Button;
-        let confirmation = parse_confirmation(&fields, is_button, payload.placeholders().contains(&Placeholder::Id))?;
+        if payload.has_duration() {
+            return Err("payload: only `timer.start` has a duration".to_owned());
+        }
+        let at_most_once = fields.flag("atMostOnce")?.unwrap_or(false) || is_button;
+        let timer = fields.read("timer", |timer: Value| Timer::parse(&timer, &kind))?;
+        if timer.is_some() && at_most_once {
+            return Err("timer: is renewed by repeating the command; remove it or `atMostOnce`".to_owned());
+        }
+        let has_id =
+            payload.placeholders().contains(&Placeholder::Id) && timer.iter().all(Timer::has_id_in_every_message);
+        let confirmation = parse_confirmation(&fields, is_button, has_id)?;
         let devices = fields.read("devices", check_devices)?;
         let requires_itself = confirmation == Confirmation::Report && devices.is_none();
         Ok(Self {
             name: name.to_owned(),
             kind,
             confirmation,
-            at_most_once: fields.flag("atMostOnce")?.unwrap_or(false) || is_button,
+            at_most_once,
             timeout_seconds: fields.read("timeoutSeconds", Ok)?,
             requires: fields.read("requires", Ok)?.or_else(|| requires_itself.then(|| name.to_owned())),
             devices,
             topic,
             payload,
+            timer,
         })
     }
 
+    /// Whether the device can switch the value back by itself.
+    #[must_use]
+    pub fn has_timer(&self) -> bool {
+        self.timer.is_some()
+    }
+
+    pub(super) fn topics(&self) -> impl Iterator<Item = &Topic> {
+        let of_timer = self.timer.iter().flat_map(Timer::messages).flat_map(|message| &message.topic);
+        of_timer.chain([&self.topic])
+    }
+
     pub(super) fn placeholders(&self) -> impl Iterator<Item = Placeholder> {
-        self.topic.0.placeholders().chain(self.payload.placeholders())
+        let of_timer = self.timer.iter().flat_map(Timer::messages).map(|message| &message.payload);
+        let in_payloads = of_timer.chain([&self.payload]).flat_map(Payload::placeholders);
+        self.topics().flat_map(|topic| topic.0.placeholders()).chain(in_payloads)
+    }
+
+    /// Returns the templates of the message that carries out a request.
+    pub(super) fn templates(&self, request: Option<TimerRequest>) -> Result<(&Topic, &Payload), String> {
+        let message = match (request, &self.timer) {
+            (Some(TimerRequest::Start(_)), None) => return Err("its entry in `commands` needs a `timer`".to_owned()),
+            (Some(TimerRequest::Start(_)), Some(timer)) => Some(&timer.start),
+            (Some(TimerRequest::Cancel), Some(timer)) => timer.cancel.as_ref(),
+            _ => None,
+        };
+        let Some(message) = message else { return Ok((&self.topic, &self.payload)) };
+        Ok((message.topic.as_ref().unwrap_or(&self.topic), &message.payload))
     }
 
     pub(super) fn is_for(&self, device: &str) -> bool {
@@ -146,8 +185,12 @@ fn parse_kind_and_payload(fields: &Settings) -> Result<(CommandKind, Payload), S
         None => CommandKind::Button,
     };
     let CommandKind::OnOff { on, off } = &kind else { return Ok((kind, Payload::Single(template))) };
-    let payload = Payload::OnOff { on: insert_word(text, "on", on)?, off: insert_word(text, "off", off)? };
+    let payload = switch_payload(text, on, off)?;
     Ok((kind, payload))
+}
+
+pub(super) fn switch_payload(text: &str, on: &str, off: &str) -> Result<Payload, String> {
+    Ok(Payload::OnOff { on: insert_word(text, "on", on)?, off: insert_word(text, "off", off)? })
 }
 
 /// Returns the payload for the field `on` or `off`.

@@ -6,6 +6,7 @@
 mod definition;
 mod payload;
 mod template;
+mod timer;
 mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +18,11 @@ use readings::target::Placeholders;
 use readings::text::excerpt;
 
 pub use self::definition::{Command, CommandKind, Confirmation};
+use self::payload::Arguments;
 pub use self::payload::CommandValue;
 use self::template::Placeholder;
+pub use self::timer::TimerRequest;
+use self::topic::Topic;
 
 /// The gateway's limit.
 const MAX_COMMANDS: usize = 64;
@@ -36,6 +40,8 @@ pub struct Request<'a> {
     pub value: Option<CommandValue<'a>>,
     /// The context of the device's last [`Feedback::Declaration`].
     pub context: Option<&'a str>,
+    /// What to do with the device's timer.
+    pub timer: Option<TimerRequest>,
 }
 
 /// What a decoded message says about commands.
@@ -73,8 +79,8 @@ impl Commands {
     pub(crate) fn parse(settings: &Settings, renames_device: bool) -> Result<Self, String> {
         let list = settings.read("commands", parse_list)?.unwrap_or_default();
         let mut used: BTreeSet<_> = list.iter().flat_map(Command::placeholders).collect();
-        let expects_replies = used.remove(&Placeholder::Id);
-        used.remove(&Placeholder::Value);
+        let expects_replies = used.contains(&Placeholder::Id);
+        used.retain(|placeholder| placeholder.is_name());
         if !renames_device {
             used.remove(&Placeholder::Device);
         }
@@ -88,7 +94,7 @@ impl Commands {
     /// Returns topic filters that match every topic that [`Self::encode`] can return.
     #[must_use]
     pub fn topic_filters(&self) -> BTreeSet<String> {
-        self.list.iter().map(|command| command.topic.filter()).collect()
+        self.list.iter().flat_map(Command::topics).map(Topic::filter).collect()
     }
 
     /// Returns the commands that are not limited to certain devices.
@@ -123,9 +129,10 @@ impl Commands {
                 )
             })
         };
-        let topic = command.topic.render(&name_of)?;
-        let payload = command.payload.render(request.id, request.value, &name_of)?;
-        Ok((topic, payload))
+        let (topic, payload) = command.templates(request.timer)?;
+        let duration_ms = if let Some(TimerRequest::Start(duration_ms)) = request.timer { duration_ms } else { 0 };
+        let arguments = Arguments { id: request.id, value: request.value, duration_ms };
+        Ok((topic.render(&name_of)?, payload.render(arguments, &name_of)?))
     }
 
     /// Returns the context for the device of a message. It has only what is needed, because each change is stored.

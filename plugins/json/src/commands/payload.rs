@@ -17,6 +17,15 @@ pub enum CommandValue<'a> {
     Text(&'a str),
 }
 
+/// What a command fills in, apart from the names of its device.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Arguments<'a> {
+    pub(super) id: u64,
+    pub(super) value: Option<CommandValue<'a>>,
+    /// Only the payload that starts a timer uses it.
+    pub(super) duration_ms: u32,
+}
+
 /// Where a placeholder stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Position {
@@ -43,7 +52,8 @@ impl PayloadTemplate {
             return Ok(Self { positions: vec![Position::PlainText; template.parts.len()], template });
         }
         let payload = Self { positions: json_positions(&template), template };
-        let sample = payload.render(1, Some(CommandValue::Text("x")), &|_| Ok("x"))?;
+        let arguments = Arguments { id: 1, value: Some(CommandValue::Text("x")), duration_ms: 1000 };
+        let sample = payload.render(arguments, &|_| Ok("x"))?;
         match serde_json::from_str::<serde_json::Value>(&sample) {
             Ok(_) => Ok(payload),
             Err(_) => Err("starts like JSON, but is not valid JSON; check its quotes and braces".to_owned()),
@@ -59,12 +69,15 @@ impl PayloadTemplate {
         placeholders.any(|found| found == (Placeholder::Value, &Position::JsonString))
     }
 
-    fn render(&self, id: u64, value: Option<CommandValue<'_>>, name_of: NameLookup<'_, '_>) -> Result<String, String> {
+    fn render(&self, arguments: Arguments<'_>, name_of: NameLookup<'_, '_>) -> Result<String, String> {
+        let Arguments { id, value, duration_ms } = arguments;
         let mut payload = String::new();
         for ((literal, placeholder), position) in self.template.parts.iter().zip(&self.positions) {
             payload.push_str(literal);
             match (placeholder, value) {
                 (Placeholder::Id, _) => payload.push_str(&id.to_string()),
+                (Placeholder::Seconds, _) => push_number(f64::from(duration_ms) / 1000.0, &mut payload),
+                (Placeholder::Milliseconds, _) => payload.push_str(&duration_ms.to_string()),
                 (Placeholder::Value, Some(CommandValue::Number(number))) => push_number(number, &mut payload),
                 (Placeholder::Value, Some(CommandValue::Text(text))) => push_text(text, *position, &mut payload),
                 (Placeholder::Value, _) => return Err("the value must be a number or text".to_owned()),
@@ -117,18 +130,17 @@ impl Payload {
         }
     }
 
-    pub(super) fn render(
-        &self,
-        id: u64,
-        value: Option<CommandValue<'_>>,
-        name_of: NameLookup<'_, '_>,
-    ) -> Result<String, String> {
-        let template = match (self, value) {
+    pub(super) fn has_duration(&self) -> bool {
+        self.placeholders().iter().any(|used| matches!(used, Placeholder::Seconds | Placeholder::Milliseconds))
+    }
+
+    pub(super) fn render(&self, arguments: Arguments<'_>, name_of: NameLookup<'_, '_>) -> Result<String, String> {
+        let template = match (self, arguments.value) {
             (Self::OnOff { on, .. }, Some(CommandValue::OnOff(true))) => on,
             (Self::OnOff { off, .. }, Some(CommandValue::OnOff(false))) => off,
             (Self::OnOff { .. }, _) => return Err("the value must be on or off".to_owned()),
             (Self::Single(template), _) => template,
         };
-        template.render(id, value, name_of)
+        template.render(arguments, name_of)
     }
 }

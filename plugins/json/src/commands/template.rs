@@ -7,6 +7,9 @@ pub(super) enum Placeholder {
     Value,
     Id,
     Device,
+    /// The duration of a timer.
+    Seconds,
+    Milliseconds,
     /// Counted from 1.
     Wildcard(usize),
 }
@@ -15,11 +18,18 @@ pub(super) enum Placeholder {
 pub(super) type NameLookup<'a, 'b> = &'a dyn Fn(Placeholder) -> Result<&'b str, String>;
 
 impl Placeholder {
+    /// Whether it names the device, and so is the same for all its commands.
+    pub(super) fn is_name(self) -> bool {
+        matches!(self, Self::Device | Self::Wildcard(_))
+    }
+
     fn parse(name: &str) -> Result<Self, String> {
         match (name, name.parse()) {
             ("value", _) => Ok(Self::Value),
             ("id", _) => Ok(Self::Id),
             ("device", _) => Ok(Self::Device),
+            ("seconds", _) => Ok(Self::Seconds),
+            ("milliseconds", _) => Ok(Self::Milliseconds),
             (_, Ok(number @ 1..)) => Ok(Self::Wildcard(number)),
             _ => Err(format!(
                 "unknown placeholder {{{name}}}; use {{device}} or {{1}}, and in a payload also {{value}} or {{id}}"
@@ -34,6 +44,8 @@ impl fmt::Display for Placeholder {
             Self::Value => formatter.write_str("{value}"),
             Self::Id => formatter.write_str("{id}"),
             Self::Device => formatter.write_str("{device}"),
+            Self::Seconds => formatter.write_str("{seconds}"),
+            Self::Milliseconds => formatter.write_str("{milliseconds}"),
             Self::Wildcard(number) => write!(formatter, "{{{number}}}"),
         }
     }

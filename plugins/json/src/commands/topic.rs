@@ -19,7 +19,7 @@ impl Topic {
         }
         let template = Template::parse(text)?;
         let has_stray_brace = template.literals().any(|literal| literal.contains(['{', '}']));
-        if has_stray_brace || template.placeholders().any(|used| matches!(used, Placeholder::Value | Placeholder::Id)) {
+        if has_stray_brace || !template.placeholders().all(Placeholder::is_name) {
             return Err("the placeholders of a topic are {device}, and {1} for the input's first wildcard".to_owned());
         }
         Ok(Self(template))

@@ -86,3 +86,14 @@ fn settings_choose_the_function_and_the_rate() {
         assert_eq!((second.0 - first.0) / 1000, seconds);
     }
 }
+
+#[test]
+fn register_is_absolute_only_if_marked() {
+    for is_absolute in [false, true] {
+        let mut bench = writable(json!({"type": "u16", "absolute": is_absolute}), json!({}));
+        poll(&mut bench);
+        assert_eq!(bench.traits.iter().any(|traits| traits.name == "x" && traits.absolute), is_absolute);
+    }
+    let read_only = settings([register(json!({"type": "u16", "absolute": true}))], json!({}));
+    assert_contains(&modbus_client::Driver::<Modbus>::configure(&read_only).unwrap_err(), "add `writable`");
+}

@@ -27,6 +27,8 @@ pub(crate) enum DriverResult {
 
 struct CommandEntry {
     command: WaitingCommand,
+    /// Older commands have lower positions. Ids do not tell that, because unstored commands have their own.
+    position: u64,
     confirmation: Confirmation,
     ticket: Arc<Ticket>,
     is_started: bool,
@@ -48,7 +50,7 @@ impl CommandEntry {
 
 #[derive(Default)]
 pub(crate) struct DriverCommands {
-    /// By id, which is oldest first.
+    /// By id.
     entries: Mutex<BTreeMap<u64, CommandEntry>>,
     /// Notified when the driver may be able to start a further command.
     pub(crate) wakeup: Notify,
@@ -58,6 +60,7 @@ impl DriverCommands {
     pub(crate) fn push(
         self: &Arc<Self>,
         command: WaitingCommand,
+        position: u64,
         confirmation: Confirmation,
         ticket: Arc<Ticket>,
     ) -> (Transmission, oneshot::Receiver<DriverResult>) {
@@ -68,7 +71,7 @@ impl DriverCommands {
             commands.wakeup.notify_one();
         });
         let (reply, result) = oneshot::channel();
-        let entry = CommandEntry { command, confirmation, ticket, is_started: false, reply: Some(reply) };
+        let entry = CommandEntry { command, position, confirmation, ticket, is_started: false, reply: Some(reply) };
         self.entries.lock().insert(id, entry);
         self.wakeup.notify_one();
         (transmission, result)
@@ -78,11 +81,12 @@ impl DriverCommands {
         self.entries.lock().values().any(CommandEntry::is_waiting)
     }
 
-    /// The commands to offer to the driver.
+    /// The commands to offer to the driver, oldest first.
     pub(crate) fn waiting(&self) -> Vec<WaitingCommand> {
         let entries = self.entries.lock();
-        let waiting = entries.values().filter(|entry| entry.is_waiting());
-        waiting.take(MAX_OFFERED_COMMANDS).map(|entry| entry.command.clone()).collect()
+        let mut waiting: Vec<_> = entries.values().filter(|entry| entry.is_waiting()).collect();
+        waiting.sort_by_key(|entry| entry.position);
+        waiting.iter().take(MAX_OFFERED_COMMANDS).map(|entry| entry.command.clone()).collect()
     }
 
     /// Marks a command as sent, unless it is no longer waiting. The caller must write it at once.
@@ -107,6 +111,14 @@ impl DriverCommands {
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get_mut(&id).filter(|entry| entry.is_started || failure.is_some()) {
             entry.finish(failure.map_or(DriverResult::Confirmed, DriverResult::Failed));
+        }
+    }
+
+    /// Ends a started command whose value the driver could not read back.
+    pub(crate) fn finish_unconfirmed(&self, id: u64) {
+        let mut entries = self.entries.lock();
+        if let Some(entry) = entries.get_mut(&id).filter(|entry| entry.is_started) {
+            entry.finish(DriverResult::Sent);
         }
     }
 
@@ -137,7 +149,7 @@ mod tests {
     fn push(commands: &Arc<DriverCommands>, id: u64, seconds: u64) -> (Transmission, oneshot::Receiver<DriverResult>) {
         let command = WaitingCommand { id, external_id: "meter".into(), name: "reset".into(), value: None };
         let ticket = Ticket::with_deadline(Instant::now() + Duration::from_secs(seconds), true, &Clock::system());
-        commands.push(command, Confirmation::Acknowledgement, ticket)
+        commands.push(command, id, Confirmation::Acknowledgement, ticket)
     }
 
     #[test]

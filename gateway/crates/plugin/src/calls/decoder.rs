@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tidegate_base::raw_message::RawMessage;
 use wasmtime::Store;
 
+use crate::host::control::ControlCall;
 use crate::host::functions::HostState;
 use crate::sandbox::bindings::decoder::Decoder;
 use crate::sandbox::bindings::decoder::exports::tidegate::plugin::decoding;
@@ -63,6 +64,7 @@ impl DecoderExports {
         state: &Bytes,
     ) -> GuestResult<StatefulOutcome> {
         store.data_mut().raw_message = Some(message.clone());
+        store.data_mut().control = ControlCall::default();
         let wildcards = message.wildcards(filter);
         let decoded = match self {
             Self::Component(decoder, _) | Self::Driver(decoder, _) => {

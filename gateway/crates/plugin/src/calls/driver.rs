@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
+use crate::host::control::ControlCall;
 use crate::host::functions::truncate;
 use crate::sandbox::bindings::script::exports::tidegate::plugin::driving;
 pub use crate::sandbox::bindings::script::exports::tidegate::plugin::driving::{
@@ -82,6 +83,7 @@ pub(crate) fn handle(
     let driver = if let Guest::Decoder(decoder, _) = &live.guest { decoder.driver() } else { None };
     let driver = driver.ok_or_else(|| refusal_fault("it is not a driver"))?;
     let waiting: Vec<_> = commands.iter().map(WaitingCommand::to_guest).collect();
+    live.store.data_mut().control = ControlCall::default();
     let step = driver.call_handle(&mut live.store, event.to_guest(), elapsed_ms, &waiting);
     let step = step.map_err(|error| fault_from_error(&live.store, &error))?;
     let mut step = step.map_err(|text| refusal_fault(&text))?;

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::SourceId;
 
+use crate::host::control::ControlCall;
 use crate::host::functions::{CallBatch, SourcedInput};
 use crate::sandbox::bindings::script::exports::tidegate::plugin::encoding;
 use crate::sandbox::guest::{CallResult, Guest, LiveInstance, PluginCall, call_each, fault_from_error, refusal_fault};
@@ -34,6 +35,20 @@ pub struct EncodeRequest {
     pub deadline_ms: i64,
     /// The context of the device's declaration, if it has one.
     pub context: Option<String>,
+    /// What to do with the device's timer. Only for a value that has one.
+    pub timer: Option<TimerRequest>,
+}
+
+/// What a command does with the timer that switches an on/off value back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimerRequest {
+    /// Sets the value, and starts the timer in place of one that is running.
+    Start {
+        /// The time after which the device switches back.
+        duration_ms: u32,
+    },
+    /// Sets the value for good, and stops a timer that is running.
+    Cancel,
 }
 
 /// The MQTT message for a command.
@@ -103,8 +118,14 @@ fn encode(live: &mut LiveInstance, request: &EncodeRequest) -> CallResult<Encode
         deadline: request.deadline_ms,
         context: request.context.as_deref(),
     };
+    live.store.data_mut().control = ControlCall { timer: request.timer, ..ControlCall::default() };
     let encoded = encoder.call_encode(&mut live.store, command);
     let encoded = encoded.map_err(|error| fault_from_error(&live.store, &error))?;
+    // A stored declaration can outlast its plugin. The device must not stay on without the timer that was asked for.
+    let starts_timer = matches!(request.timer, Some(TimerRequest::Start { .. }));
+    if starts_timer && encoded.is_ok() && !live.store.data().control.is_timer_read {
+        return Ok(Err(refusal_fault("it cannot start the device's timer; remove the `lease`, or change the decoder")));
+    }
     Ok(encoded.map_err(|text| refusal_fault(&text)).and_then(from_guest))
 }
 

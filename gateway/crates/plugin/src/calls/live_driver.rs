@@ -85,6 +85,12 @@ impl LiveDriver {
         &self.log
     }
 
+    /// Whether the driver said during its last call that it could not verify this command.
+    #[must_use]
+    pub fn is_unconfirmed(&self, id: u64) -> bool {
+        self.live.as_ref().is_some_and(|live| live.store.data().control.unconfirmed.contains(&id))
+    }
+
     fn record_usage(&mut self, cpu_time: Duration, memory_bytes: usize) {
         self.cpu_share.charge(cpu_time, Instant::now());
         let key = &self.instance.0;

@@ -6,6 +6,7 @@
 use tidegate_base::json::is_too_long;
 use wasmtime::Result;
 
+use super::control::TraitsByName;
 use super::functions::{HostState, truncate};
 use crate::model::settable::{
     CommandAcknowledgement, CommandSupport, Confirmation, Settable, SettableDeclaration, SettableKind,
@@ -29,11 +30,13 @@ impl HostState {
         }
     }
 
-    fn to_settables(&self, values: Vec<commands::Settable>) -> Vec<Settable> {
+    fn convert_settables(&mut self, values: Vec<commands::Settable>) -> Vec<Settable> {
+        let mut traits = std::mem::take(&mut self.control.traits);
         let mut settables: Vec<_> = values.into_iter().map(from_guest).collect();
         for settable in &mut settables {
-            // Nobody knows what a repeated write does to equipment.
+            // Nobody knows what a repeated write does to equipment, unless the driver says so.
             settable.at_most_once |= self.is_driver;
+            traits.apply(settable, self.is_driver);
         }
         settables
     }
@@ -52,7 +55,7 @@ impl commands::Host for HostState {
     }
 
     fn declare_defaults(&mut self, values: Vec<commands::Settable>) -> Result<()> {
-        let defaults = self.to_settables(values);
+        let defaults = self.convert_settables(values);
         self.change_command_support(|support| {
             support.defaults = defaults;
             Settable::check_list(&support.defaults)
@@ -70,7 +73,8 @@ impl commands::Host for HostState {
         if self.raw_message.is_none() {
             return Ok(());
         }
-        let values = values.map(|values| self.to_settables(values));
+        let values = values.map(|values| self.convert_settables(values));
+        self.control.traits = TraitsByName::default();
         let declaration = SettableDeclaration { external_id, external_id_type, values, context };
         if let Err(reason) = check_declaration(&declaration, self.declarations.len()) {
             return self.report_left_out("settable values", &reason);
@@ -144,5 +148,5 @@ pub(crate) fn from_guest(settable: commands::Settable) -> Settable {
         commands::Confirmation::Sending => Confirmation::Sending,
     };
     let at_most_once = at_most_once || kind == SettableKind::Button;
-    Settable { name, kind, at_most_once, confirmation, timeout_seconds, requires }
+    Settable { at_most_once, confirmation, timeout_seconds, requires, ..Settable::new(name, kind) }
 }

@@ -5,6 +5,7 @@
 use wasmtime::Result;
 
 use super::command_declarations::{self, add_filter};
+use super::control::TraitsByName;
 use super::functions::HostState;
 use crate::model::announcement::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, MAX_TOPIC_BYTES,
@@ -28,7 +29,8 @@ impl guest::Host for HostState {
         if self.raw_message.is_none() || self.is_driver {
             return Ok(());
         }
-        let announcement = to_announcement(announcement).validated();
+        let traits = std::mem::take(&mut self.control.traits);
+        let announcement = to_announcement(announcement, traits).validated();
         if let Err(reason) = check_capacity(&self.discovery.announcements, &announcement) {
             return self.report_left_out("announcements", &reason);
         }
@@ -71,13 +73,13 @@ fn check_capacity(earlier: &[Announcement], announcement: &Announcement) -> Resu
     Ok(())
 }
 
-fn to_announcement(announcement: guest::Announcement) -> Announcement {
+fn to_announcement(announcement: guest::Announcement, mut traits: TraitsByName) -> Announcement {
     let guest::Announcement { key, device, entities, reads, requests, unusable } = announcement;
     let to_request = |guest::StateRequest { topic, payload }| StateRequest { topic, payload };
     Announcement {
         key,
         device: device.map(to_device),
-        entities: entities.into_iter().map(to_entity).collect(),
+        entities: entities.into_iter().map(|entity| to_entity(entity, &mut traits)).collect(),
         reads: to_reads(reads),
         requests: requests.into_iter().map(to_request).collect(),
         unusable: unusable.iter().map(|entity| UnusableEntity::new(&entity.name, &entity.reason)).collect(),
@@ -89,10 +91,12 @@ fn to_device(device: guest::AnnouncedDevice) -> AnnouncedDevice {
     AnnouncedDevice { id, external_id, name, manufacturer, model, firmware }
 }
 
-fn to_entity(guest::AnnouncedEntity { value, reads, command }: guest::AnnouncedEntity) -> AnnouncedEntity {
+fn to_entity(entity: guest::AnnouncedEntity, traits: &mut TraitsByName) -> AnnouncedEntity {
+    let guest::AnnouncedEntity { value, reads, command } = entity;
     let command = command.map(|guest::AnnouncedCommand { settable, topic, data }| {
-        let settable = Settable { name: value.name.clone(), ..command_declarations::from_guest(settable) };
-        AnnouncedCommand { settable, topic, data }
+        let mut settable = Settable { name: value.name.clone(), ..command_declarations::from_guest(settable) };
+        let timer_topics = traits.apply(&mut settable, false);
+        AnnouncedCommand { settable: settable.with_advisory_step(), topic, timer_topics, data }
     });
     AnnouncedEntity { value: to_value(value), reads: to_reads(reads), command }
 }

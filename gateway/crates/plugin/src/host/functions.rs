@@ -13,6 +13,7 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::telemetry::LogThrottle;
 use wasmtime::Result;
 
+use super::control::ControlCall;
 use super::json_pointer as pointer;
 use super::json_pointer::PointerValue;
 use crate::model::announcement::DiscoveryCall;
@@ -152,6 +153,7 @@ pub(crate) struct HostState {
     pub(crate) declarations: Vec<SettableDeclaration>,
     pub(crate) acknowledgements: Vec<CommandAcknowledgement>,
     pub(crate) discovery: DiscoveryCall,
+    pub(crate) control: ControlCall,
     /// The lines logged since the last call began, or during configuration.
     pub(crate) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
@@ -181,6 +183,7 @@ impl HostState {
             declarations: Vec::new(),
             acknowledgements: Vec::new(),
             discovery: DiscoveryCall::default(),
+            control: ControlCall::default(),
             log_lines: Vec::new(),
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),

@@ -1,6 +1,7 @@
 //! The host side of the interfaces that plugins import.
 
 pub(crate) mod command_declarations;
+pub(crate) mod control;
 pub(crate) mod discovery;
 pub(crate) mod functions;
 pub(crate) mod json_pointer;

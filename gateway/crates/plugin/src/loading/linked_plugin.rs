@@ -20,7 +20,7 @@ use crate::calls::decoder::DecoderExports;
 use crate::faults::usage_and_failures::{PluginUsage, TenantUsage};
 use crate::host::functions::HostState;
 use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
-use crate::sandbox::bindings::discovery::tidegate::plugin::discovery;
+use crate::sandbox::bindings::discovery::tidegate::plugin::{control, discovery};
 use crate::sandbox::bindings::filter::{Filter, FilterPre};
 use crate::sandbox::bindings::metadata::{Metadata, MetadataPre};
 use crate::sandbox::bindings::processor::{Processor, ProcessorPre};
@@ -168,9 +168,18 @@ impl World {
             Self::Filter => &["types", "body-access", "source-access", "log"],
             Self::Transform => &["types", "source-access", "log"],
             Self::Metadata => &["types", "log"],
-            Self::Decoder | Self::Driver => {
-                &["types", "log", "notices", "sender", "values", "time-zones", "device-types", "commands", "discovery"]
-            }
+            Self::Decoder | Self::Driver => &[
+                "types",
+                "log",
+                "notices",
+                "sender",
+                "values",
+                "time-zones",
+                "device-types",
+                "commands",
+                "discovery",
+                "control",
+            ],
             Self::Processor => &["types", "source-access", "log", "time-zones"],
             Self::Rule => &["device-types", "log", "time-zones"],
         }
@@ -460,12 +469,13 @@ fn configure_rule(
     Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Rule(rule)))
 }
 
-/// Offers all imports of the script runner, and `discovery`. The loader has refused a component that imports more than
-/// its world allows.
+/// Offers all imports of the script runner, `discovery` and `control`. The loader has refused a component that imports
+/// more than its world allows.
 fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
     let mut linker = Linker::new(engine);
     ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     discovery::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    control::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
     linker.instantiate_pre(component)
 }
 

@@ -29,7 +29,7 @@ const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 
 /// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
-const VERSION: &str = "1.3.0";
+const VERSION: &str = "1.4.0";
 
 /// How often a precompilation checks whether the compiler is free.
 const PRECOMPILE_POLL_INTERVAL: Duration = Duration::from_millis(500);

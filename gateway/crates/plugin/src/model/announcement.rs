@@ -4,11 +4,11 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::settable::{MAX_TEXT_BYTES, Settable, text_bytes};
 
-const MAX_ENTITIES: usize = 512;
+pub(crate) const MAX_ENTITIES: usize = 512;
 const MAX_CHOICES: usize = 256;
 /// The limit on each list of bindings or requests.
 const MAX_TOPICS: usize = 16;
@@ -90,9 +90,13 @@ pub struct TopicBinding {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AnnouncedCommand {
     /// What it can be set to.
+    #[serde(deserialize_with = "deserialize_announced")]
     pub settable: Settable,
-    /// The only topic that its commands may go to.
+    /// The topic that its commands go to.
     pub topic: String,
+    /// The topics that commands for its timer may also go to.
+    #[serde(rename = "timerTopics", default, skip_serializing_if = "Vec::is_empty")]
+    pub timer_topics: Vec<String>,
     /// The context for the encoder.
     pub data: String,
 }
@@ -201,15 +205,28 @@ impl AnnouncedEntity {
         check_topics(self.reads.iter().map(TopicBinding::texts))?;
         let Some(command) = &self.command else { return Ok(()) };
         check_topic([&command.topic, &command.data])?;
+        check_topics(command.timer_topics.iter().map(|topic| [topic, &command.data]))?;
         command.settable.check(MAX_CHOICES).map_err(|reason| format!("it {reason}"))
     }
 
     fn bytes(&self) -> usize {
         let command_bytes =
-            |command: &AnnouncedCommand| command.settable.bytes() + command.topic.len() + command.data.len();
+            |command: &AnnouncedCommand| command.settable.bytes() + text_bytes(command.topics()) + command.data.len();
         let read_bytes = text_bytes(self.reads.iter().flat_map(TopicBinding::texts));
         self.value.bytes() + read_bytes + self.command.as_ref().map_or(0, command_bytes)
     }
+}
+
+impl AnnouncedCommand {
+    /// All topics that its commands may go to.
+    pub fn topics(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.topic).chain(&self.timer_topics)
+    }
+}
+
+/// Earlier versions stored announced steps as binding, and a device may never repeat its announcement.
+fn deserialize_announced<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Settable, D::Error> {
+    Settable::deserialize(deserializer).map(Settable::with_advisory_step)
 }
 
 impl AnnouncedValue {
@@ -260,4 +277,19 @@ fn check_topic([topic, data]: [&String; 2]) -> Result<(), String> {
         return Err(format!("the templates and payloads of a topic have more than {MAX_DATA_BYTES} bytes"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn step_that_was_stored_without_traits_is_advisory() {
+        let stored = r#"{"topic":"a/set","data":"","settable":
+            {"name":"a","type":"number","step":10.0,"atMostOnce":false,"confirmation":"report"}}"#;
+        let command: AnnouncedCommand = serde_json::from_str(stored).unwrap();
+        assert!(command.settable.is_step_advisory);
+        assert!(command.topics().eq(["a/set"]));
+    }
 }

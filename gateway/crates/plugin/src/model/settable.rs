@@ -4,6 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::text::shorten;
 
+use super::device_value::DeviceValue;
+
 const MAX_VALUES: usize = 64;
 const MAX_CHOICES: usize = 64;
 pub(crate) const MAX_TEXT_BYTES: usize = 255;
@@ -30,6 +32,18 @@ pub struct Settable {
     /// Only devices that have a value of this name offer it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requires: Option<String>,
+    /// Whether the device can switch this on/off value back by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_timer: bool,
+    /// Whether the device does not report this on/off value, so that "on" may start an action.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_optimistic: bool,
+    /// Whether numbers between the steps are accepted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_step_advisory: bool,
+    /// The on/off value that must be on for this value to have an effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enabled_by: Option<String>,
 }
 
 /// What a value can be set to.
@@ -123,6 +137,37 @@ pub struct CommandAcknowledgement {
 }
 
 impl Settable {
+    /// A value that is confirmed by a report, and has no other traits.
+    #[must_use]
+    pub fn new(name: String, kind: SettableKind) -> Self {
+        Self {
+            name,
+            at_most_once: kind == SettableKind::Button,
+            kind,
+            confirmation: Confirmation::Report,
+            timeout_seconds: None,
+            requires: None,
+            has_timer: false,
+            is_optimistic: false,
+            is_step_advisory: false,
+            enabled_by: None,
+        }
+    }
+
+    /// Whether a command for `value` must not be sent again. A button's command has no value.
+    #[must_use]
+    pub fn is_at_most_once_for(&self, value: Option<&DeviceValue>) -> bool {
+        self.at_most_once || (self.is_optimistic && matches!(value, Some(DeviceValue::OnOff(true))))
+    }
+
+    pub(crate) fn has_step(&self) -> bool {
+        matches!(self.kind, SettableKind::Number { step: Some(_), .. })
+    }
+
+    pub(crate) fn with_advisory_step(self) -> Self {
+        Self { is_step_advisory: self.has_step(), ..self }
+    }
+
     /// Validates the values of one device. The error says what the decoder has to change.
     pub(crate) fn check_list(values: &[Self]) -> Result<(), String> {
         if values.len() > MAX_VALUES {
@@ -166,7 +211,7 @@ impl Settable {
             SettableKind::Choice { choices } => choices.as_slice(),
             SettableKind::OnOff | SettableKind::Text | SettableKind::Button => &[],
         };
-        of_kind.iter().chain([&self.name]).chain(&self.requires)
+        of_kind.iter().chain([&self.name]).chain(&self.requires).chain(&self.enabled_by)
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -212,8 +257,7 @@ mod tests {
     use super::*;
 
     fn settable(name: &str, kind: SettableKind) -> Settable {
-        let confirmation = Confirmation::Report;
-        Settable { name: name.into(), kind, at_most_once: false, confirmation, timeout_seconds: None, requires: None }
+        Settable::new(name.into(), kind)
     }
 
     fn number(min: f64, max: f64, step: f64) -> Settable {

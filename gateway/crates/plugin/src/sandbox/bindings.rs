@@ -1,8 +1,8 @@
 //! Generated bindings for the worlds in `wit/plugin.wit` and for the script runner. Arguments are borrowed, so a batch
 //! is lowered directly from the messages.
 //!
-//! The script runner has all interfaces of the worlds `codec`, `driver` and `rule` except `discovery`, so its bindings
-//! serve those worlds too.
+//! The script runner has all interfaces of the worlds `codec`, `driver` and `rule` except `discovery` and `control`, so
+//! its bindings serve those worlds too.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -94,7 +94,7 @@ pub(crate) mod script {
 pub(crate) mod discovery {
     wasmtime::component::bindgen!({
         path: "wit",
-        interfaces: "import tidegate:plugin/discovery@1.3.0;",
+        interfaces: "import tidegate:plugin/discovery@1.4.0; import tidegate:plugin/control@1.4.0;",
         imports: { default: trappable },
         with: {
             "tidegate:plugin/commands": super::script::tidegate::plugin::commands,

@@ -33,6 +33,7 @@ fn request(code: &str) -> EncodeRequest {
         value: Some(DeviceValue::Text(code.into())),
         deadline_ms: 5000,
         context: Some("hall".into()),
+        timer: None,
     }
 }
 
@@ -95,4 +96,23 @@ async fn an_encoder_that_hangs_gives_up_on_its_batch_and_still_decodes() {
     assert_eq!(results, vec![Err(PluginFault::Deadline); 100]);
     assert!(plugins.usage(instance.tenant(), instance.plugin().id()).calls < 10);
     decode(&plugins, &instance, "").await.unwrap();
+}
+
+#[tokio::test]
+async fn timer_is_started_only_by_an_encoder_that_reads_the_request() {
+    let (plugins, script) = start_codec(&PluginLimits::default()).await;
+    let timers = [Some(TimerRequest::Start { duration_ms: 60_000 }), Some(TimerRequest::Cancel), None];
+    let results = plugins.encode(&script, timers.map(|timer| EncodeRequest { timer, ..request("'on'") }).into()).await;
+    assert!(results[0].as_ref().is_err_and(|fault| fault.to_string().contains("cannot start the device's timer")));
+    assert!(results[1..].iter().all(Result::is_ok), "{results:?}");
+
+    let timer = json!({"start": {"payload": "{value} for {seconds}"}, "cancel": {"payload": "{value} for good"}});
+    let settings = json!({"commands": {"power": {"topic": "{device}/set", "on": "on", "off": "off", "timer": timer}}});
+    let json = plugins.load_built_in("json").await.unwrap().unwrap();
+    let json = configure(&plugins, &json, &settings.to_string()).await;
+    assert!(json.default_settables()[0].has_timer);
+    let switch_on = |timer| EncodeRequest { timer, value: Some(DeviceValue::OnOff(true)), ..request("") };
+    let results = plugins.encode(&json, timers.map(switch_on).into()).await;
+    let payloads: Vec<_> = results.into_iter().map(|result| result.unwrap().payload).collect();
+    assert_eq!(payloads, ["on for 60", "on for good", "on"]);
 }

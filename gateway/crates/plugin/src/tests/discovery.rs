@@ -84,3 +84,26 @@ async fn one_message_takes_all_devices_of_a_hub_offline() {
     let bind = |index: u32| Binding { device: index.to_string(), name: String::new(), data: data.clone() };
     assert_eq!(decoder.decode("hub", "offline", (0..1500).map(bind).collect()).await.values.len(), 1500);
 }
+
+#[tokio::test]
+async fn announced_values_get_their_traits() {
+    let decoder = Decoder::start("homeassistant").await;
+    let components = json!({
+        "gate": {"p": "switch", "opt": true},
+        "pump": {"p": "switch", "opt": false},
+        "level": {"p": "number", "step": 10},
+    });
+    let outcome = decoder.announce(&json!({"cmd_t": "set", "cmps": components})).await;
+    let settable = |name: &str| {
+        let entity = outcome.announcements[0].entities.iter().find(|entity| entity.value.name.ends_with(name));
+        &entity.unwrap().command.as_ref().unwrap().settable
+    };
+    assert!(settable("gate").is_at_most_once_for(Some(&DeviceValue::OnOff(true))));
+    assert!(!settable("gate").is_at_most_once_for(Some(&DeviceValue::OnOff(false))));
+    assert!(!settable("pump").is_optimistic);
+    assert!(settable("level").is_step_advisory);
+
+    let decoder = Decoder::start("shelly").await;
+    let outcome = decoder.decode("shelly1/status/switch:0", r#"{"output":true}"#, Vec::new()).await;
+    assert!(outcome.announcements[1].entities[0].command.as_ref().unwrap().settable.has_timer);
+}

@@ -194,7 +194,12 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         let sent = self.send(step.send, step.started).await;
         for result in step.results {
             // The results of earlier commands hold even if this one could not be written.
-            if sent.is_ok() || Some(result.id) != step.started {
+            if sent.is_err() && Some(result.id) == step.started {
+                continue;
+            }
+            if result.failure.is_none() && self.driver.instance.is_unconfirmed(result.id) {
+                link.commands.finish_unconfirmed(result.id);
+            } else {
                 link.commands.finish(result.id, result.failure);
             }
         }
