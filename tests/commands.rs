@@ -3,8 +3,10 @@
 mod encoders;
 mod lifecycle;
 mod operations;
+mod repetition;
 mod restarts;
 mod transport;
+mod unrecorded;
 
 use serde_json::{Value, json};
 

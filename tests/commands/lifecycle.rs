@@ -8,12 +8,16 @@ use crate::inputs::INPUTS;
 use crate::uplink::text;
 
 #[tokio::test]
-async fn value_is_repeated_until_it_is_reported_and_a_toggle_is_not() {
+async fn lost_value_is_repeated_and_a_toggle_is_not() {
     let gateway = Gateway::start().await;
     let mut fan = Fan::install(&gateway).await;
     let toggle = set(&gateway, "Toggle", json!(true)).await;
     let power = set(&gateway, "POWER", json!(true)).await;
-    assert_eq!(fan.receive_until("POWER ON").await, ["Toggle 2"]);
+    // The fan restarts before it has acknowledged them, and forgets its session.
+    assert_eq!(fan.0.message().await.payload, b"2");
+    assert_eq!(fan.0.message().await.payload, b"ON");
+    fan.0 = Mqtt5Login::new("plug").connect(gateway.listener_addr("mqtt")).await;
+    fan.0.subscribe("cmnd/fan/+", 1).await;
 
     fan.report(json!({"POWER": "OFF", "White": 1})).await;
     wait_for_white(&gateway, 1).await;
@@ -25,7 +29,7 @@ async fn value_is_repeated_until_it_is_reported_and_a_toggle_is_not() {
     assert_eq!(expect_result(&gateway, &power, "confirmed").await["by"], json!({"user": "admin"}));
     gateway.delete(&power).await.expect_error(409, "already finished");
     assert_eq!(gateway.delete(&toggle).await.expect(200).json()["reason"], "cancelled by admin");
-    assert!(fan.drain(&gateway).await.iter().all(|command| command == "POWER ON"));
+    assert!(fan.drain(&gateway).await.is_empty());
 
     let page = gateway.get(&format!("{FAN}/commands")).await.expect(200).json();
     let states: Vec<_> = page["commands"].as_array().unwrap().iter().map(|command| text(&command["state"])).collect();
@@ -45,15 +49,17 @@ async fn offline_device_gets_only_what_is_still_pending() {
     expect_result(&gateway, &replaced, "replaced").await;
     assert!(text(&expect_result(&gateway, &expired, "failed").await["reason"]).starts_with("timed out: "));
 
-    // A report from before the command has left says nothing about it.
+    // A report from before the command has left does not end it.
     let mut other = Fan(Mqtt5Login::new("other").connect(gateway.listener_addr("mqtt")).await);
     other.report(json!({"White": 7})).await;
     wait_for_white(&gateway, 7).await;
     let mut fan = Fan::connect(&gateway).await;
     assert_eq!(fan.drain(&gateway).await, ["White 7"]);
+    expect_result(&gateway, &newest, "confirmed").await;
 
+    let orphan = set(&gateway, "White", json!(8)).await;
     gateway.delete(&format!("{INPUTS}/plugs")).await.expect(204);
-    assert_eq!(expect_result(&gateway, &newest, "failed").await["reason"], "its input was deleted");
+    assert_eq!(expect_result(&gateway, &orphan, "failed").await["reason"], "its input was deleted");
     assert_eq!(gateway.get(FAN).await.json().get("settable"), None);
 }
 

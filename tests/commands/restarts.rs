@@ -53,12 +53,10 @@ async fn crash_resumes_only_repeatable_commands_that_are_in_time() {
     expect_result(&gateway, &resumed, "discarded").await;
     assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, NOTHING);
 
-    // A schedule also waits for the clock.
+    // A schedule follows the estimated time.
     let path = "/tidegate/v1/rules/morning";
     gateway.put(path, &json!({"at": "07:00", "then": [{"set": "fan/POWER", "to": true}]})).await.expect(201);
     let is_planned = async || gateway.get(path).await.json()["status"]["instances"][0]["nextTimer"].is_object();
-    assert!(!is_planned().await);
-    std::fs::write(gateway.path("clock-offset"), (4 * HOUR_MS).to_string()).unwrap();
     eventually("the schedule has a next time", async || is_planned().await.then_some(())).await;
 }
 
@@ -85,7 +83,7 @@ async fn restored_backup_sends_none_of_its_commands() {
 }
 
 #[tokio::test]
-async fn failed_commit_sends_nothing_and_loses_no_result() {
+async fn failed_commit_presses_no_button_and_loses_no_result() {
     let switches = FaultSwitches::new();
     let gateway = switches.gateway().start().await;
     Fan::install(&gateway).await.0.disconnect().await;
@@ -94,7 +92,7 @@ async fn failed_commit_sends_nothing_and_loses_no_result() {
     set(&gateway, "White", json!(2)).await;
     switches.reached("command-finished").await;
     switches.fail_commits();
-    assert!(put_value(&gateway, "White", &json!({"value": 3})).await.status >= 500);
+    assert!(put_value(&gateway, "Toggle", &json!({"value": true})).await.status >= 500);
     switches.release("command-finished");
     assert_eq!(gateway.get(&format!("{replaced}?wait=1")).await.json()["state"], "pending");
 

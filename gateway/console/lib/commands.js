@@ -1,8 +1,9 @@
 // Shows the state of a command, and asks for its value.
 
+import { request } from "./api.js";
 import { input, select } from "./form.js";
 import { capitalize } from "./format.js";
-import { badge } from "./ui.js";
+import { badge, toast } from "./ui.js";
 
 /** @typedef {{kind: string, min?: number, max?: number, step?: number, unit?: string, choices?: string[]}} Settable */
 
@@ -12,6 +13,19 @@ const TONES = { pending: "warning", confirmed: "good", sent: "good", failed: "ba
 /** @param {string} state */
 export function commandBadge(state) {
   return badge(capitalize(state), TONES[state]);
+}
+
+/**
+ * Sets a value, and returns the command.
+ * @param {string} url
+ * @param {unknown} value
+ */
+export async function setValue(url, value) {
+  const command = await request("PUT", url, { json: { value } });
+  if (command.recorded === false) {
+    toast("The command is sent, but not recorded, because the store is failing or full.", "warning");
+  }
+  return command;
 }
 
 /**

@@ -3,7 +3,7 @@
 // A switch shows what the device has reported, never what was requested.
 
 import { get, path, request } from "../../lib/api.js";
-import { commandBadge, valueControl } from "../../lib/commands.js";
+import { commandBadge, setValue, valueControl } from "../../lib/commands.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { capitalize, shorten } from "../../lib/format.js";
 import { isSameJson } from "../../lib/json.js";
@@ -56,11 +56,13 @@ function entryControl(name, settable, set) {
   /** @param {Event} event */
   function onsubmit(event) {
     event.preventDefault();
+    // The gateway knows whether the step is binding.
+    if (!control.validity.stepMismatch && !control.reportValidity()) return;
     isEdited = false;
     whileBusy(submit, () => set(settable.kind === "number" ? Number(control.value) : control.value)).catch(showError);
   }
   return {
-    element: h("form", { class: "row", onsubmit }, control, settable.unit, submit),
+    element: h("form", { class: "row", novalidate: true, onsubmit }, control, settable.unit, submit),
     /** @param {unknown} value */
     show(value) {
       if (!isEdited && document.activeElement !== control) control.value = String(value ?? "");
@@ -117,7 +119,7 @@ export function controlCard(id, signal) {
   function createRow([name, settable]) {
     const { label, isDiagnostic } = describedValue(device, name);
     const control = createControl(label, settable, (value) =>
-      request("PUT", target + path`/values/${name}`, { json: { value } }).then(refresh));
+      setValue(target + path`/values/${name}`, value).then(refresh));
     const status = h("div");
     return {
       isDiagnostic,

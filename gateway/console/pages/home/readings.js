@@ -1,6 +1,7 @@
 // Shows a value on Home: with a plain label, rounded, and as a switch if it can be switched.
 
-import { get, path, request } from "../../lib/api.js";
+import { get, path } from "../../lib/api.js";
+import { setValue } from "../../lib/commands.js";
 import { deviceName } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { capitalize, shorten } from "../../lib/format.js";
@@ -79,7 +80,7 @@ export function readingView(signal, redraw) {
     const key = target + path`/values/${name}`;
     const title = `${deviceName(device)}: ${label}`;
     const control = isSwitch && hasRole("TIDEGATE_VALUE_SET") ? switchControl(title, async (value) => {
-      const { id } = await request("PUT", key, { json: { value } });
+      const { id } = await setValue(key, value);
       pending.set(key, { url: `${target}/commands/${id}`, title });
       redraw();
     }) : null;

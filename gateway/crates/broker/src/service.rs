@@ -129,12 +129,14 @@ impl Broker {
         let topic = &message.topic;
         check_ordinary_topic(topic)?;
         let now_ms = self.now_ms();
-        let (ticket, receivers) = self.state.lock().publish_own(tenant, message, now_ms);
+        let (ticket, receivers, has_direct_receiver) = self.state.lock().publish_own(tenant, message, now_ms);
         if receivers.is_empty() {
             return Err(format!("no client subscribes to '{topic}'"));
         }
         let state = self.state.clone();
-        Ok(Transmission::new(&ticket, move |ticket| state.lock().withdraw_own(ticket, &receivers)))
+        let mut transmission = Transmission::new(&ticket, move |ticket| state.lock().withdraw_own(ticket, &receivers));
+        transmission.has_direct_receiver = has_direct_receiver;
+        Ok(transmission)
     }
 
     /// Checks that a user may have the gateway publish to a topic, or to all topics of a filter.

@@ -10,7 +10,7 @@ use tidegate_engine::writer::WriteError;
 use tidegate_server::access::{ClientConnection, SessionLogin};
 use tidegate_server::mqtt::codec::{ProtocolVersion, Reason, SubscriptionOptions};
 use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions};
-use tidegate_server::mqtt::topics::TopicFilter;
+use tidegate_server::mqtt::topics::{TopicFilter, filters_overlap};
 
 use super::commit::ack_waits::AckPace;
 use super::commit::resendable_rows::ResendableRows;
@@ -257,6 +257,20 @@ impl SessionState {
         })
     }
 
+    /// Whether the client subscribes to a topic as a device does. Bridges and loggers take whatever is published.
+    pub(super) fn is_direct_receiver(&self, topic: &str) -> bool {
+        if self.is_bridge || self.connection.as_ref().is_some_and(|connection| connection.replays.is_bridge) {
+            return false;
+        }
+        let is_direct = |name: &str| match FilterKind::parse(name) {
+            Ok(FilterKind::Ordinary { filter, .. }) => {
+                !filter.starts_with(['#', '+']) && filters_overlap(filter, topic)
+            }
+            _ => false,
+        };
+        self.subscriptions.contains_key(topic) || self.subscriptions.keys().any(|name| is_direct(name))
+    }
+
     pub(super) fn window(&self, quota: usize, max_in_flight: usize) -> SendWindow {
         SendWindow { quota, max_in_flight, awaits_retained: !self.retained_scans.is_empty() }
     }
@@ -290,7 +304,7 @@ impl SessionState {
                     qos: scan.options.qos.min(message.qos as u8),
                     retain: true,
                     subscription_ids: scan.options.identifier.as_slice().into(),
-                    ticket: None,
+                    ..DeliveryOptions::default()
                 };
                 self.queue.push_retained(message.clone(), options);
             }

@@ -50,10 +50,13 @@ pub(super) async fn set(client: &GatewayClient, args: &SetArgs) -> anyhow::Resul
     // The gateway converts the text, because it knows the kind of the value.
     let request = NewCommand { value: DeviceValue::Text(args.value.as_str().into()), timeout: args.timeout.clone() };
     let mut response = client.put(&path, &request).await?;
-    let CommandView { id, .. } = decode(&response)?;
+    let CommandView { id, recorded, .. } = decode(&response)?;
+    if recorded == Some(false) {
+        eprint("the command is sent, but not recorded, because the store is failing or full; see `tidegate status`");
+    }
     if !args.no_wait {
         let finished = wait_for_result(client, device, &id).await;
-        response = finished.with_context(|| format!("command {id} is stored, and may still be sent"))?;
+        response = finished.with_context(|| format!("command {id} was accepted, and may still be sent"))?;
     }
     let CommandView { state, reason, .. } = decode(&response)?;
     let summary = format!("{device}/{} = {}: {state}", args.name, args.value);

@@ -11,7 +11,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_server::mqtt::codec::{AckType, PacketAck, Reason};
 use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
 use tidegate_server::mqtt::session::SessionEvent;
-use tidegate_server::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::transmission::{Receipt, Ticket};
 
 pub(super) use self::tail::{PENDING_ENTRY_BYTES, RowOutcome};
 use self::tail::{QueueTail, position_if_consecutive};
@@ -38,6 +38,8 @@ struct InFlightMessage {
     step: HandshakeStep,
     /// Whether the PUBLISH was sent on this connection, and so counts towards the client's receive maximum.
     uses_quota: bool,
+    /// For a message of the gateway that was sent on this connection.
+    receipt: Option<Receipt>,
 }
 
 impl InFlightMessage {
@@ -117,6 +119,7 @@ impl SessionQueue {
             pending_id: None,
             step: HandshakeStep::ResendPublish,
             uses_quota: false,
+            receipt: None,
         };
         let in_flight: VecDeque<_> = in_flight.iter().map(entry).collect();
         let last_packet_id = in_flight.back().map_or(0, |last| last.packet_id);
@@ -352,6 +355,7 @@ impl SessionQueue {
         self.tail.drop_volatile(0, |message| message.options.qos == 0);
         for entry in &mut self.in_flight {
             (entry.step, entry.uses_quota) = (HandshakeStep::ResendPublish, false);
+            entry.receipt = None;
             if let Some(message) = &mut entry.message {
                 message.uncache();
             }
@@ -498,6 +502,7 @@ impl SessionQueue {
                     is_blocked |= window.quota == 0 || bytes >= MAX_SEND_BYTES || queued.cached.is_none();
                     let Some(message) = queued.cached.clone().filter(|_| !is_blocked) else { continue };
                     (entry.step, entry.uses_quota) = (HandshakeStep::AwaitPublishAck, true);
+                    entry.receipt = queued.receipt();
                     (window.quota, bytes) = (window.quota - 1, bytes + queued.size());
                     events.push(delivery(message, &queued.options, entry.packet_id, true));
                     queued.uncache();
@@ -528,6 +533,7 @@ impl SessionQueue {
             }
             let (qos, packet_id) = (queued.options.qos, self.next_packet_id());
             events.push(delivery(message, &queued.options, packet_id, false));
+            let receipt = queued.receipt();
             if qos > 0 {
                 queued.uncache();
                 let (message, step) = (may_resend.then_some(queued), HandshakeStep::AwaitPublishAck);
@@ -538,10 +544,13 @@ impl SessionQueue {
                     pending_id,
                     step,
                     uses_quota: true,
+                    receipt,
                 });
                 window.quota -= 1;
                 self.last_packet_id = packet_id;
                 self.has_progressed |= qos == 2;
+            } else if let Some(receipt) = receipt {
+                receipt.confirm();
             }
         }
         self.settle_tail(true);
@@ -568,6 +577,9 @@ impl SessionQueue {
         match (kind, entry.qos) {
             (AckType::PubRec, 2) if !is_error => (entry.message, entry.step) = (None, HandshakeStep::SendRelease),
             (AckType::PubAck, 1) | (AckType::PubRec, 2) => {
+                if let Some(receipt) = entry.receipt.take().filter(|_| !is_error) {
+                    receipt.confirm();
+                }
                 if let Some(id) = entry.pending_id
                     && let Some(message) = entry.message.take().and_then(|queued| queued.cached)
                 {

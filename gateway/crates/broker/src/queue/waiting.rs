@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions, QUEUE_ENTRY_BYTES};
-use tidegate_server::mqtt::transmission::Ticket;
+use tidegate_server::mqtt::transmission::{Receipt, Ticket};
 
 use crate::commit::released_rows::{RowSummary, SharedReleasedRows, StoredMessage};
 use crate::topics::subscriptions::SessionId;
@@ -32,6 +32,12 @@ pub(crate) struct QueuedMessage {
 impl QueuedMessage {
     pub(super) fn row_id(&self) -> Option<i64> {
         self.stored.as_ref().map(|stored| stored.row.id)
+    }
+
+    /// Call this when the message is written.
+    pub(super) fn receipt(&self) -> Option<Receipt> {
+        let ticket = self.options.ticket.as_ref()?;
+        self.options.needs_receipt.then(|| ticket.receipt())
     }
 
     pub(super) fn has_ticket(&self, ticket: &Arc<Ticket>) -> bool {

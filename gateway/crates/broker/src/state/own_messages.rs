@@ -21,13 +21,13 @@ pub const OWN_CLIENT_ID: &str = "(gateway)";
 pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 impl BrokerState {
-    /// Queues a message with QoS 1, and returns its ticket and its receivers.
+    /// Queues a message with QoS 1, and returns its ticket, its receivers, and whether one of them is direct.
     pub(crate) fn publish_own(
         &mut self,
         tenant: &Tenant,
         outbound: &Outbound,
         now_ms: i64,
-    ) -> (Arc<Ticket>, Vec<SessionId>) {
+    ) -> (Arc<Ticket>, Vec<SessionId>, bool) {
         let ticket = Ticket::new(outbound, &self.wall_clock);
         let message = Arc::new(ApplicationMessage {
             topic: outbound.topic.clone(),
@@ -38,19 +38,26 @@ impl BrokerState {
             ..ApplicationMessage::default()
         });
         let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
-        let Some(tenant) = self.tenants.get_mut(tenant) else { return (ticket, Vec::new()) };
+        let Some(tenant) = self.tenants.get_mut(tenant) else { return (ticket, Vec::new(), false) };
         if let Some(limits) = recent_limits {
             tenant.recent.record(&message, &OWN_CLIENT_ID.into(), limits);
         }
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
         let (mut receivers, _) = tenant.subscriptions.receivers_of(&message, NO_SESSION, availability);
+        for receiver in &mut receivers {
+            let session = self.sessions.get(&receiver.session);
+            receiver.options.needs_receipt = session.is_some_and(|session| session.is_direct_receiver(&message.topic));
+        }
+        let has_direct_receiver = receivers.iter().any(|receiver| receiver.options.needs_receipt);
         let mut entry_bytes = 0;
         for receiver in &mut receivers {
+            // A logger's acknowledgement must not hide that the device has missed the message.
+            receiver.options.needs_receipt |= !has_direct_receiver;
             receiver.options.ticket = Some(ticket.clone());
             entry_bytes += self.enqueue(&message, receiver, None);
         }
         self.charge_entries(&message, entry_bytes);
-        (ticket, receivers.iter().map(|receiver| receiver.session).collect())
+        (ticket, receivers.iter().map(|receiver| receiver.session).collect(), has_direct_receiver)
     }
 
     pub(crate) fn withdraw_own(&mut self, ticket: &Arc<Ticket>, receivers: &[SessionId]) {

@@ -44,7 +44,12 @@ pub(super) struct ReceiverRecord {
 impl ReceiverRecord {
     pub(super) fn into_options(self) -> DeliveryOptions {
         let qos = 1 + u8::from(self.is_qos_2);
-        DeliveryOptions { qos, retain: self.retain, subscription_ids: self.subscription_ids.into(), ticket: None }
+        DeliveryOptions {
+            qos,
+            retain: self.retain,
+            subscription_ids: self.subscription_ids.into(),
+            ..Default::default()
+        }
     }
 
     /// The bytes with which each encoded record of a session starts.

@@ -216,6 +216,6 @@ fn delivery_options(
         qos: max_qos?.min(message.qos as u8),
         retain,
         subscription_ids: identifiers.into(),
-        ticket: None,
+        ..DeliveryOptions::default()
     })
 }

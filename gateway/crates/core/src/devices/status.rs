@@ -1,6 +1,7 @@
 //! A device as users see it: its address, its name, whether it is online, and its current values.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
@@ -22,6 +23,9 @@ use crate::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
 
 /// Keeps each read short.
 const DEVICES_PER_READ: usize = 2000;
+/// The limits on the search for numbers in [`recent_values`]. The time includes waiting for other searches.
+const MAX_RECENT_ROWS: usize = 1000;
+const MAX_RECENT_TIME: Duration = Duration::from_millis(500);
 
 /// A snapshot of one device, limited to what the caller may read.
 pub struct DeviceStatus {
@@ -138,12 +142,50 @@ pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Res
         for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
             add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
             restore_on_off(*device, &on_off, values);
-            let mut retained = all_retained.remove(device).unwrap_or_default();
-            retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
-            values.append(&mut retained);
+            add_retained(all_retained.remove(device).unwrap_or_default(), values);
         }
         Ok(all_values)
     })
+}
+
+/// Like [`current_values`], for a caller that cannot wait for a long search. Numbers are only read for the devices in
+/// `wanted` whose named value is not an on/off value, and may be missing.
+pub fn recent_values<'a>(
+    app: &'a App,
+    devices: &'a [u64],
+    wanted: &'a [(u64, &'a str)],
+) -> BoxFuture<'a, Result<BTreeMap<u64, Vec<CurrentValue>>, ApiError>> {
+    Box::pin(async move {
+        let mut all_discrete = app.current_values.discrete.read_committed(app, devices).await?;
+        let mut all_retained = retained_values::load(&app.store, devices).await?;
+        let mut searched = BTreeSet::new();
+        for (device, name) in wanted {
+            let discrete = all_discrete.get(device).and_then(|state| state.get(name));
+            if !discrete.is_some_and(|state| matches!(state.value, DiscreteValue::OnOff(_))) {
+                searched.insert(*device);
+            }
+        }
+        let searched = Vec::from_iter(searched);
+        let mut all_values = BTreeMap::new();
+        if !searched.is_empty() {
+            let search = app.current_values.read_within(app, &searched, MAX_RECENT_ROWS);
+            if let Ok(Ok(found)) = tokio::time::timeout(MAX_RECENT_TIME, search).await {
+                all_values.extend(searched.into_iter().zip(found.into_iter().map(|found| found.values)));
+            }
+        }
+        for device in devices {
+            let values = all_values.entry(*device).or_default();
+            add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+            add_retained(all_retained.remove(device).unwrap_or_default(), values);
+        }
+        Ok(all_values)
+    })
+}
+
+/// A retained value is current only while the device has not reported that value.
+fn add_retained(mut retained: Vec<CurrentValue>, values: &mut Vec<CurrentValue>) {
+    retained.retain(|value| !values.iter().any(|reported| reported.name().is_displayed_as(&value.series)));
+    values.append(&mut retained);
 }
 
 /// Of a number and a discrete value with the same name, the newer one is current.

@@ -93,6 +93,11 @@ impl DiscreteCache {
         self.copy_or_load(app, devices, |_| true).await
     }
 
+    /// Like [`DiscreteCache::read`], but includes a commit whose batch has not finished yet.
+    pub(crate) async fn read_committed(&self, app: &SharedState, devices: &[u64]) -> Result<DiscreteStates, ApiError> {
+        self.copy_or_load(app, devices, |cached| !cached.is_being_written).await
+    }
+
     /// Copies the cached states that `accept` returns true for, and loads the others.
     async fn copy_or_load(
         &self,

@@ -12,7 +12,7 @@ use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{MeasurementWatch, ValueFeed};
 use tokio::sync::Mutex;
 
-use super::value_reader::ValueReader;
+use super::value_reader::{MAX_ROWS_PER_REQUEST, ValueReader};
 use super::value_search::{DeviceValues, ValueSearch};
 use crate::discrete::cache::DiscreteCache;
 use crate::error::ApiError;
@@ -53,6 +53,16 @@ impl CurrentValues {
 
     /// Returns the numbers of distinct devices, in the same order. The caller must check access to them.
     pub(crate) async fn read(&self, app: &SharedState, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
+        self.read_within(app, devices, MAX_ROWS_PER_REQUEST).await
+    }
+
+    /// Like [`CurrentValues::read`], but stops searching after about `max_rows` measurements.
+    pub(crate) async fn read_within(
+        &self,
+        app: &SharedState,
+        devices: &[u64],
+        max_rows: usize,
+    ) -> Result<Vec<DeviceValues>, ApiError> {
         let mut cache = self.cache.lock().await;
         // Watch all devices before the first query, so that each measurement is either read or noted. The searches
         // leave the cache meanwhile, so that a failed request cannot leave one there that has missed its notes.
@@ -62,7 +72,7 @@ impl CurrentValues {
             let noted = self.watch.renew(device);
             searches.push(cached.zip(noted).unwrap_or_default());
         }
-        let mut reader = ValueReader::new(devices);
+        let mut reader = ValueReader::new(devices, max_rows);
         let mut results = Vec::with_capacity(devices.len());
         let mut page_bytes = 0;
         for (&device, (mut search, noted)) in devices.iter().zip(searches) {

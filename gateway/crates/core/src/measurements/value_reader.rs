@@ -18,7 +18,7 @@ use crate::history::selection::Selection;
 
 const MAX_VALUES_PER_DEVICE: usize = 1000;
 /// The measurements that one request reads, beyond the first step of each device.
-const MAX_ROWS_PER_REQUEST: usize = 50_000;
+pub(super) const MAX_ROWS_PER_REQUEST: usize = 50_000;
 /// A large measurement counts as one more row for each this many bytes.
 const BYTES_PER_ROW: usize = 1024;
 /// Reading a summary, and decoding a chunk, count as this many rows.
@@ -37,11 +37,12 @@ pub(super) struct ValueReader {
     /// only move on to that index and to chunks, so later steps miss none.
     recent: Option<PositionsBySource>,
     rows_read: usize,
+    max_rows: usize,
 }
 
 impl ValueReader {
-    pub(super) fn new(devices: &[u64]) -> Self {
-        Self { devices: devices.to_vec(), recent: None, rows_read: 0 }
+    pub(super) fn new(devices: &[u64], max_rows: usize) -> Self {
+        Self { devices: devices.to_vec(), recent: None, rows_read: 0, max_rows }
     }
 
     /// Brings a search up to date, and continues it as far as the request's budget allows.
@@ -66,7 +67,7 @@ impl ValueReader {
                 Ok((self, search))
             });
             (self, search) = step.await?;
-            if search.is_complete() || self.rows_read >= MAX_ROWS_PER_REQUEST {
+            if search.is_complete() || self.rows_read >= self.max_rows {
                 return Ok((self, search));
             }
             step_rows = MAX_STEP_ROWS.min(2 * step_rows);

@@ -32,13 +32,24 @@ pub enum Requester {
 /// Executes commands. It checks no roles.
 pub trait CommandExecutor: Send + Sync {
     /// Stores an operation that has [`SET_VALUE_FRAGMENT`] as a command, in one commit with `statements`. Returns the
-    /// operation as it was stored. The future must run to completion.
+    /// operation as it was stored. The future must run to completion. If the store fails, a user's command is handled as
+    /// by [`CommandExecutor::create_unstored`].
     fn create<'a>(
         &'a self,
         tenant: &'a Tenant,
         operation: &'a Operation,
         requester: Requester,
         statements: Vec<Statement>,
+    ) -> BoxFuture<'a, Result<Operation, ApiError>>;
+
+    /// Sends a user's command that `cause` keeps from being stored, and returns its operation, which has a new id.
+    /// Fails with `cause` if the command is sent at most once.
+    fn create_unstored<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        operation: &'a Operation,
+        requester: Requester,
+        cause: WriteError,
     ) -> BoxFuture<'a, Result<Operation, ApiError>>;
 
     /// Cancels those of the commands that are pending, and waits until that is stored. Returns whether there were any.

@@ -37,7 +37,9 @@ pub async fn create_operation(
     mode: ProcessingOptions,
     body: &[u8],
 ) -> Result<(u64, Bytes), ApiError> {
-    let id = app.ids.allocate(1, &app.writer).await?;
+    // A command does not need the store, and so can do without this id.
+    let allocated = app.ids.allocate(1, &app.writer).await;
+    let id = allocated.clone().unwrap_or_default();
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
     ownership::require(app, caller, Operation::KIND.admin_role, [operation.device]).await?;
     let principal = &caller.principal;
@@ -46,14 +48,18 @@ pub async fn create_operation(
         caller.require(Role::TidegateValueSet)?;
     }
     if !sets_value || is_left_to_parent(app, &principal.tenant, operation.device).await? {
-        return Ok((id, store_new(app, caller, mode, &operation, Vec::new()).await?));
+        return Ok((allocated?, store_new(app, caller, mode, &operation, Vec::new()).await?));
     }
     if !mode.stores() {
         return Err(InvalidInput::new(SET_VALUE_FRAGMENT, "needs a processing mode that stores the operation").into());
     }
     let requester = Requester::User(principal.user.to_string());
-    let stored = executor(app)?.create(&principal.tenant, &operation, requester, Vec::new()).await?;
-    Ok((id, stored.to_json(app, caller)))
+    let commands = executor(app)?;
+    let created = match allocated {
+        Ok(_) => commands.create(&principal.tenant, &operation, requester, Vec::new()).await?,
+        Err(cause) => commands.create_unstored(&principal.tenant, &operation, requester, cause).await?,
+    };
+    Ok((created.id, created.to_json(app, caller)))
 }
 
 /// Whether only a parent device can set the values of this one. That may be another gateway with an uplink.

@@ -22,6 +22,11 @@ impl<K: Clone + Eq + Hash, T> BatchQueues<K, T> {
         self.waiting.entry(key).or_default().push(item);
     }
 
+    /// The items of a queue that are not in a batch yet.
+    pub(super) fn waiting_mut(&mut self, key: &K) -> &mut [T] {
+        self.waiting.get_mut(key).map_or(&mut [], Vec::as_mut_slice)
+    }
+
     /// Takes the contents of the idle queues, which are then busy until [`BatchQueues::end_batch`].
     pub(super) fn start_batches(&mut self) -> Vec<(K, Vec<T>)> {
         let batches: Vec<_> = self.waiting.extract_if(|key, _| !self.busy.contains(key)).collect();

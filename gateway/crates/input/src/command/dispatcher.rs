@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::batch_queues::BatchQueues;
-use super::encoding::EncodedBatch;
+use super::encoding::{EncodingJob, EncodingResult};
 use super::lifecycle::NextStep;
 use super::model::{Command, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
@@ -33,9 +33,9 @@ type InputKey = (Tenant, String);
 struct Dispatcher<'a> {
     commands: &'a Commands,
     stop: &'a CancellationToken,
-    to_encode: BatchQueues<InputKey, Arc<Command>>,
-    encodings: FuturesUnordered<BoxFuture<'a, (InputKey, EncodedBatch)>>,
-    /// Each yields the id of a command once its message has left all queues.
+    to_encode: BatchQueues<InputKey, EncodingJob>,
+    encodings: FuturesUnordered<BoxFuture<'a, (InputKey, Vec<EncodingResult>)>>,
+    /// Each yields the id of a command once its message has left all queues, or has been delivered.
     settlements: FuturesUnordered<BoxFuture<'a, u64>>,
     /// Each yields `None` if its command has ended otherwise, or has to be offered again.
     driver_results: FuturesUnordered<BoxFuture<'a, Option<(u64, DriverResult)>>>,
@@ -79,7 +79,8 @@ impl Commands {
             return Some(CommandOutcome::failed("its input was deleted"));
         };
         let Encoding::Done(CommandMessage::Mqtt(message)) = encoding else { return None };
-        let is_announced = input.queue.discovery.as_ref()?.has_command_topic(&message.topic);
+        let discovery = input.queue.discovery.as_ref()?;
+        let is_announced = discovery.grants_topic(&self.app, &command.tenant, device, &message.topic);
         (!is_announced).then(|| CommandOutcome::failed("the device no longer announces its topic"))
     }
 }
@@ -134,14 +135,16 @@ impl Dispatcher<'_> {
         }
     }
 
-    fn send_encoded(&mut self, outbox: &mut Outbox, input: &InputKey, batch: EncodedBatch) {
+    fn send_encoded(&mut self, outbox: &mut Outbox, input: &InputKey, batch: Vec<EncodingResult>) {
         self.to_encode.end_batch(input);
-        for (id, encoded) in batch {
+        let is_store_failing = self.commands.app.writer.is_rejecting();
+        for EncodingResult { id, message, device } in batch {
             let Some(pending) = outbox.get_mut(id) else { continue };
-            match encoded {
+            match message {
                 None => pending.encoding = Encoding::Needed,
                 Some(Ok(message)) => {
                     pending.encoding = Encoding::Done(message);
+                    outbox.record_device(id, device, is_store_failing);
                     self.advance(outbox, id);
                 }
                 Some(Err(error)) => {
@@ -167,18 +170,22 @@ impl Dispatcher<'_> {
             NextStep::Send if is_overtaken => {
                 outbox.finish(id, CommandOutcome::replaced());
             }
-            NextStep::Send if matches!(pending.encoding, Encoding::Needed) => self.queue_for_encoding(pending),
+            NextStep::Send if matches!(pending.encoding, Encoding::Needed) => {
+                pending.encoding = Encoding::InProgress;
+                let command = pending.command.clone();
+                self.queue_for_encoding(outbox, command, now);
+            }
             NextStep::Send => self.send(pending, now),
             NextStep::Wait => {}
         }
         outbox.reschedule(id, now);
     }
 
-    fn queue_for_encoding(&mut self, pending: &mut PendingCommand) {
-        let command = pending.command.clone();
+    fn queue_for_encoding(&mut self, outbox: &Outbox, command: Arc<Command>, now: Instant) {
+        let history = command.target().map(|(device, name)| outbox.memory.history(device, name));
+        let timer = history.and_then(|history| history.timer_request(command.body.policy, now));
         let input = (command.tenant.clone(), command.body.input.clone().unwrap_or_default());
-        self.to_encode.push(input, command);
-        pending.encoding = Encoding::InProgress;
+        self.to_encode.push(input, EncodingJob { command, timer });
     }
 
     /// Starts a transmission, unless the command is still being encoded.
@@ -197,11 +204,14 @@ impl Dispatcher<'_> {
             at_most_once: policy.at_most_once,
         };
         // Withdraw the previous copy first, so that no queue holds two.
-        pending.transmission = None;
+        pending.withdraw();
         match self.commands.inputs.send(&pending.command.tenant, pending.command.body.input.as_deref(), outbound) {
             Ok(transmission) => {
                 if policy.confirmation == Confirmation::Sending {
                     self.settlements.push(transmission.settled().map(move |()| id).boxed());
+                }
+                if !policy.at_most_once {
+                    self.settlements.push(transmission.ended().map(move |()| id).boxed());
                 }
                 pending.transmission = Some(transmission);
                 pending.lifecycle.record_attempt(now, None);
@@ -217,10 +227,10 @@ impl Dispatcher<'_> {
         pending.encoding = Encoding::Needed;
         let Some(input) = body.input.as_ref().and_then(|name| self.commands.inputs.get(tenant, name)) else { return };
         let ticket = Ticket::with_deadline(pending.lifecycle.deadline, true, &self.commands.app.clock);
-        let (transmission, result) = input.queue.driver.commands.push(waiting, body.policy.confirmation, ticket);
+        let commands = &input.queue.driver.commands;
+        let (transmission, result) = commands.push(waiting, pending.position, body.policy.confirmation, ticket);
         self.driver_results.push(result.map(move |result| Some((id, result.ok()?))).boxed());
         pending.transmission = Some(transmission);
-        pending.lifecycle.is_for_driver = true;
         pending.lifecycle.record_attempt(now, None);
     }
 }

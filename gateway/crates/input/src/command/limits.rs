@@ -45,7 +45,7 @@ impl CommandLimits {
     }
 
     /// Takes capacity for a command. One that replaces another needs none to be free, so "off" can always follow "on".
-    pub(super) fn reserve(&self, command: &Command, is_replacement: bool) -> Result<CommandPermit, String> {
+    fn reserve(&self, command: &Command, is_replacement: bool) -> Result<CommandPermit, String> {
         let mut tenants = self.tenants.lock();
         let usage = tenants.entry(command.tenant.clone()).or_default();
         let needs_capacity = !is_replacement || slots(command) > 1;
@@ -55,8 +55,11 @@ impl CommandLimits {
         Ok(self.permit(command, usage))
     }
 
-    /// Like [`CommandLimits::reserve`], but also applies the rate limit.
+    /// Like [`CommandLimits::reserve`], but also applies the rate limit. Neither limit refuses a safe command.
     pub(super) fn admit(&self, command: &Command, is_replacement: bool, now: Instant) -> Result<CommandPermit, String> {
+        if command.body.policy.is_safe {
+            return Ok(self.readmit(command));
+        }
         let permit = self.reserve(command, is_replacement)?;
         let mut tenants = self.tenants.lock();
         let usage = tenants.entry(command.tenant.clone()).or_default();

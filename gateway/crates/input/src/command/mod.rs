@@ -6,24 +6,29 @@
 //! ```
 //!
 //! A command has a row in the table `command`, the only durable copy of what is still to be sent. One that sets a value
-//! also has an operation, which records who asked for it and what became of it.
+//! also has an operation, which records who asked for it and what became of it. An *unstored* command has
+//! neither, and exists only in memory. It is for a failing store, and for what a rule sends again and again.
+//!
+//! This module delivers one command; see [`lifecycle`]. Whether a new one follows is up to the rules.
 //!
 //! # Invariants
 //!
-//! - Nothing is sent before its commit, and nothing is written between that commit and sending. So the row of an
-//!   at-most-once command also marks it as sent: if a start finds one, its result is unknown.
+//! - A stored command is not sent before its commit, and nothing is written between that commit and sending. So the row
+//!   of an at-most-once command also marks it as sent: if a start finds one, its result is unknown. Such a command is
+//!   never unstored.
 //! - A command is sent and finished under the lock of the outbox, and finishing withdraws it from all queues. So it has
 //!   one result, and does not leave afterwards.
-//! - A result is shown to users and rules only after its commit.
+//! - The result of a stored command is shown only after its commit, except to the rules while that commit fails.
 //! - A tenant's results are committed in order. So if a start finds a replaced command without a result, it also finds
-//!   the newer one, which replaces it again.
+//!   the newer one, which replaces it again, unless that one was unstored.
 //! - Deadlines run on the monotonic clock. The wall clock only carries them over a restart, if it can be trusted.
 
 mod batch_queues;
 pub(crate) mod declarations;
+mod device_memory;
 mod dispatcher;
 mod encoding;
-mod lifecycle;
+pub mod lifecycle;
 mod limits;
 mod model;
 mod operations;
@@ -41,7 +46,7 @@ mod tests;
 mod values;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
@@ -52,11 +57,12 @@ use tokio::sync::{Notify, watch};
 use self::limits::CommandLimits;
 use self::model::CommandOutcome;
 pub use self::model::{
-    CommandAction, CommandIssuer, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult, delete_statements,
+    CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult,
+    delete_statements,
 };
 pub use self::operations::parse_set_request;
 use self::outbox::Outbox;
-pub use self::record::CommandView;
+pub use self::record::{CommandView, PendingValue};
 pub use self::staging::{StagedCommands, convert_value};
 use crate::Inputs;
 
@@ -71,10 +77,8 @@ pub struct Commands {
     base_url: String,
     limits: CommandLimits,
     outbox: Arc<SharedOutbox>,
-    /// Changes whenever results have been committed.
-    results_stored: watch::Sender<()>,
-    /// Committed results that the rules have not taken yet.
-    rule_results: Mutex<Vec<RuleResult>>,
+    /// Object ids would need a write from time to time.
+    next_unstored_id: AtomicU64,
 }
 
 #[derive(Default)]
@@ -84,6 +88,8 @@ struct SharedOutbox {
     awaits_reports: AtomicBool,
     /// Wakes the dispatcher.
     has_work: Notify,
+    /// Changes whenever users or rules can see new results.
+    new_results: watch::Sender<()>,
 }
 
 impl SharedOutbox {
@@ -92,6 +98,9 @@ impl SharedOutbox {
         let mut outbox = self.state.lock();
         let result = change(&mut outbox);
         self.awaits_reports.store(outbox.awaits_reports(), Ordering::Release);
+        if std::mem::take(&mut outbox.has_new_results) {
+            self.new_results.send_replace(());
+        }
         result
     }
 
@@ -113,23 +122,31 @@ impl Commands {
         self.awaits_reports() && self.outbox.state.lock().awaits(device)
     }
 
-    /// Confirms the command that waits for this value, if any. The report must not be a retained one. `received_ms` is
-    /// when it arrived at the gateway.
+    /// Passes a report to the device's pending commands. It must not be a retained one. `received_ms` is when it
+    /// arrived at the gateway.
     pub fn observe(&self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
-        let confirmed = self.outbox.state.lock().find_confirmed(device, name, value, received_ms);
-        if let Some(id) = confirmed {
-            self.outbox.update(|outbox| outbox.finish(id, CommandState::Confirmed.into()));
+        let has_finished = self.outbox.update_quietly(|outbox| {
+            let ended = outbox.observe(device, name, value, received_ms);
+            ended.is_some_and(|(id, outcome)| outbox.finish(id, outcome))
+        });
+        if has_finished {
+            self.outbox.has_work.notify_one();
         }
     }
 
-    /// Cancels the pending commands of a rule, except for those that `keep` accepts.
-    pub fn cancel_of_rule(&self, tenant: &Tenant, rule: &str, keep: impl Fn(&CommandAction) -> bool) {
+    /// Call this for a report that is replayed or cannot be stored. The device's values up to then confirm nothing.
+    pub fn note_unreliable_report(&self, device: u64, received_ms: i64) {
+        self.outbox.state.lock().note_unreliable_report(device, received_ms);
+    }
+
+    /// Cancels the pending commands of a rule that switch something on, and are not safe.
+    pub fn cancel_of_rule(&self, tenant: &Tenant, rule: &str) {
         self.outbox.update(|outbox| {
             for id in outbox.pending_ids(tenant) {
                 let Some(pending) = outbox.get_mut(id) else { continue };
-                let body = &pending.command.body;
-                let is_of_rule = matches!(&body.origin, CommandIssuer::Rule { name, .. } if name == rule);
-                if is_of_rule && !keep(&body.action) {
+                let command = &pending.command;
+                let is_of_rule = matches!(&command.body.origin, CommandIssuer::Rule { name, .. } if name == rule);
+                if is_of_rule && !command.body.policy.is_safe && command.switches_on() {
                     outbox.finish(id, CommandOutcome::new(CommandState::Cancelled, RULE_CHANGED));
                 }
             }

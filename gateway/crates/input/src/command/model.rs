@@ -11,6 +11,10 @@ use tidegate_store::{Statement, Value};
 pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
 /// Reasons can quote plugins and devices.
 const MAX_REASON_CHARS: usize = 500;
+/// Commands that are not stored have ids from here on. Object ids never get this far, and JavaScript still represents
+/// these exactly.
+pub(super) const FIRST_UNSTORED_ID: u64 = 1 << 52;
+const CHANGED_AT_DEVICE: &str = "the value was changed at the device";
 
 /// What a caller submits to create a command.
 #[derive(Clone, Debug)]
@@ -21,8 +25,22 @@ pub struct CommandRequest {
     pub timeout_ms: Option<i64>,
     /// Who asks for it.
     pub origin: CommandIssuer,
-    /// For the last off actions of a deleted rule, which nobody could retry.
-    pub skips_rate_limit: bool,
+    /// What a rule asks for in addition.
+    pub options: CommandOptions,
+}
+
+/// How a rule's command differs from a person's.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CommandOptions {
+    /// It leads to a safe state. No limit refuses it, and it is repeated until it is confirmed. Ignored for what is
+    /// sent at most once.
+    pub is_safe: bool,
+    /// Refuses a value that is sent at most once.
+    pub must_be_repeatable: bool,
+    /// Rounds a number to the step.
+    pub is_computed: bool,
+    /// Has the device switch back by itself after this time. Refuses a value without a timer.
+    pub lease_ms: Option<i64>,
 }
 
 /// What a command does.
@@ -71,13 +89,13 @@ pub enum CommandIssuer {
 pub enum CommandState {
     /// It waits to be sent, or for its confirmation.
     Pending,
-    /// The device has reported the value, or has acknowledged the command.
+    /// The device has reported the value, already had it, or has acknowledged the command.
     Confirmed,
     /// It was delivered, and no confirmation is expected.
     Sent,
     /// It could not be delivered, was rejected, or was not confirmed in time.
     Failed,
-    /// A newer command for the same value has superseded it.
+    /// A newer command for the same value has superseded it, or the value was changed at the device.
     Replaced,
     /// It was withdrawn, or its device or tenant was deleted.
     Cancelled,
@@ -104,9 +122,11 @@ impl CommandState {
 
 /// A state with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CommandOutcome {
-    pub(super) state: CommandState,
-    pub(super) reason: Option<String>,
+pub struct CommandOutcome {
+    /// How the command ended.
+    pub state: CommandState,
+    /// The explanation of `state`, if there is one.
+    pub reason: Option<String>,
 }
 
 impl CommandOutcome {
@@ -121,6 +141,20 @@ impl CommandOutcome {
     pub(super) fn replaced() -> Self {
         Self::new(CommandState::Replaced, "a newer command replaced it")
     }
+
+    pub(super) fn overridden() -> Self {
+        Self::new(CommandState::Replaced, CHANGED_AT_DEVICE)
+    }
+
+    /// Whether the command gave way to a change at the device.
+    pub fn is_overridden(&self) -> bool {
+        self.state == CommandState::Replaced && self.reason.as_deref() == Some(CHANGED_AT_DEVICE)
+    }
+
+    /// Whether the command is confirmed, or was sent and needs no confirmation.
+    pub fn is_success(&self) -> bool {
+        matches!(self.state, CommandState::Confirmed | CommandState::Sent)
+    }
 }
 
 impl From<CommandState> for CommandOutcome {
@@ -132,14 +166,48 @@ impl From<CommandState> for CommandOutcome {
 /// How often and until when a command is sent.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct SendPolicy {
+pub struct SendPolicy {
+    /// It must never be sent again, not even as a new command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) at_most_once: bool,
-    pub(super) confirmation: Confirmation,
-    pub(super) created_ms: i64,
-    pub(super) deadline_ms: i64,
+    pub at_most_once: bool,
+    /// It leads to a safe state. Never set together with `at_most_once`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_safe: bool,
+    /// A driver writes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_driver: bool,
+    /// The time after which the device switches back by itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u32>,
+    /// What makes it successful.
+    pub confirmation: Confirmation,
+    /// In wall time.
+    pub created_ms: i64,
+    /// In wall time.
+    pub deadline_ms: i64,
     /// Whether the two times come from a clock that could be trusted.
-    pub(super) has_trusted_times: bool,
+    pub has_trusted_times: bool,
+}
+
+impl SendPolicy {
+    /// For a repeatable command that is not safe, and is created by a trusted clock.
+    pub fn new(confirmation: Confirmation, created_ms: i64, deadline_ms: i64) -> Self {
+        Self {
+            at_most_once: false,
+            is_safe: false,
+            is_for_driver: false,
+            lease_ms: None,
+            confirmation,
+            created_ms,
+            deadline_ms,
+            has_trusted_times: true,
+        }
+    }
+
+    /// Whether this command is never sent again. A driver's value must be read back before it is written again.
+    pub(super) fn is_sent_once(&self) -> bool {
+        self.at_most_once || self.is_for_driver
+    }
 }
 
 /// The column `body` of the outbox.
@@ -156,6 +224,11 @@ pub(super) struct CommandBody {
     pub(super) policy: SendPolicy,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) posted: Option<PostedOperation>,
+    /// Copied from the settable value, for the rule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) step: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) enabled_by: Option<String>,
 }
 
 /// What a client has written into the operation with which it asked for a command.
@@ -174,6 +247,11 @@ pub(super) struct Command {
 }
 
 impl Command {
+    /// Whether it has a row, and an operation if it sets a value.
+    pub(super) fn is_stored(&self) -> bool {
+        self.id < FIRST_UNSTORED_ID
+    }
+
     /// The device and the name of the value, unless this is a publication.
     pub(super) fn target(&self) -> Option<(u64, &str)> {
         match &self.body.action {
@@ -203,25 +281,43 @@ impl Command {
         }
     }
 
-    /// Whether a rule must learn this result. If so, the rule deletes the command from the outbox.
-    pub(super) fn is_reported_to_rule(&self, state: CommandState) -> bool {
-        let is_of_rule = matches!(self.body.origin, CommandIssuer::Rule { .. });
-        is_of_rule && (self.target().is_some() || state == CommandState::Failed)
-    }
-
     /// What the command's rule must learn, if anything.
-    pub(super) fn rule_result(&self, outcome: CommandOutcome) -> Option<RuleResult> {
+    pub(super) fn rule_result(&self, outcome: &CommandOutcome, was_received: bool) -> Option<RuleResult> {
         let CommandIssuer::Rule { name, tag } = &self.body.origin else { return None };
-        self.is_reported_to_rule(outcome.state).then(|| RuleResult {
+        let policy = self.body.policy;
+        let is_lost = matches!(outcome.state, CommandState::Failed | CommandState::Discarded);
+        if self.target().is_none() && !is_lost && !policy.is_safe {
+            return None;
+        }
+        let needs_read_back = policy.is_for_driver && (was_received || outcome.state == CommandState::Unknown);
+        // A rule may set a value again that a driver has not written, for example once the equipment is back.
+        let is_unwritten = policy.is_for_driver && !needs_read_back && self.body.value.is_some();
+        Some(RuleResult {
             tenant: self.tenant.clone(),
             id: self.id,
             rule: name.clone(),
             tag: tag.clone(),
             action: self.body.action.clone(),
-            at_most_once: self.body.policy.at_most_once,
+            at_most_once: policy.at_most_once && !is_unwritten,
+            is_safe: policy.is_safe,
+            is_stored: self.is_stored(),
+            was_received,
+            was_overridden: outcome.is_overridden(),
+            needs_read_back,
+            step: self.body.step,
+            enabled_by: self.body.enabled_by.clone(),
             state: outcome.state,
-            reason: outcome.reason,
+            reason: outcome.reason.clone(),
         })
+    }
+
+    /// Whether the requested value or payload is "on".
+    pub(super) fn switches_on(&self) -> bool {
+        let is_on = match &self.body.action {
+            CommandAction::Set { value, .. } => value.as_on_off(),
+            CommandAction::Publish { payload, .. } => DeviceValue::Text(payload.as_str().into()).as_on_off(),
+        };
+        is_on == Some(true)
     }
 }
 
@@ -235,7 +331,7 @@ pub fn delete_statements(mut ids: Vec<u64>) -> Vec<Statement> {
     ids.chunk_by(|id, next| id + 1 == *next).map(delete).collect()
 }
 
-/// The result of a rule's command. Each start reports it again, until the command is deleted from the outbox.
+/// The result of a rule's command. If it is stored, each start reports it again until the command's row is deleted.
 #[derive(Clone, Debug)]
 pub struct RuleResult {
     /// The owner of the rule.
@@ -250,6 +346,21 @@ pub struct RuleResult {
     pub action: CommandAction,
     /// Whether the command must not be sent again, as for a button.
     pub at_most_once: bool,
+    /// Whether it was handled as a safe command.
+    pub is_safe: bool,
+    /// Whether the rule must delete its row. False for an unstored command, and for a result that is reported before
+    /// its commit because the store fails.
+    pub is_stored: bool,
+    /// Whether it has reached the device, or a driver has written it.
+    pub was_received: bool,
+    /// Whether it gave way to a change at the device.
+    pub was_overridden: bool,
+    /// Whether a driver has written it, or may have.
+    pub needs_read_back: bool,
+    /// The step of a number.
+    pub step: Option<f64>,
+    /// The on/off value that must be on for this value to have an effect.
+    pub enabled_by: Option<String>,
     /// How it ended.
     pub state: CommandState,
     /// The explanation of `state`, if there is one.

@@ -12,14 +12,15 @@ use tidegate_core::error::ApiError;
 use tidegate_core::operations::executor::{COMMAND_FRAGMENT, CommandExecutor, Requester, SET_VALUE_FRAGMENT};
 use tidegate_core::operations::operation::Operation;
 use tidegate_core::operations::storage::check_device;
+use tidegate_engine::writer::WriteError;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::json_limits;
 use tidegate_store::Statement;
 
 use super::Commands;
 use super::model::{
-    Command, CommandAction, CommandIssuer, CommandOutcome, CommandRequest, CommandState, MAX_TIMEOUT_MS,
-    PostedOperation,
+    Command, CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState,
+    MAX_TIMEOUT_MS, PostedOperation,
 };
 
 /// How long a cancellation waits for its commit.
@@ -43,7 +44,7 @@ pub fn parse_set_request(
         action: CommandAction::Set { device, name, value },
         timeout_ms,
         origin,
-        skips_rate_limit: false,
+        options: CommandOptions::default(),
     })
 }
 
@@ -131,6 +132,20 @@ impl CommandExecutor for Commands {
         Box::pin(async move {
             let command = self.prepare_posted(tenant, operation, requester).await?;
             self.commit_one(command, statements).await
+        })
+    }
+
+    fn create_unstored<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        operation: &'a Operation,
+        requester: Requester,
+        cause: WriteError,
+    ) -> BoxFuture<'a, Result<Operation, ApiError>> {
+        Box::pin(async move {
+            let command = self.prepare_posted(tenant, operation, requester).await?;
+            let permit = self.admit(&command)?;
+            self.send_unstored(command, permit, cause)
         })
     }
 

@@ -1,20 +1,28 @@
-//! The pending commands in memory, and the results that wait for their commit.
+//! The pending commands in memory, and the results that wait for their commit or for the rules.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::commands_finished;
 use tidegate_broker::Transmission;
+use tidegate_core::discrete::ONLINE;
 use tidegate_plugin::{DeviceValue, EncodedCommand};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::batch_queues::BatchQueues;
-use super::lifecycle::{Lifecycle, TransmissionState};
+use super::device_memory::DeviceMemory;
+use super::lifecycle::{DeviceState, Lifecycle, TransmissionState};
 use super::limits::CommandPermit;
 use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState, RuleResult};
 use crate::CommandMessage;
+
+/// How many finished commands that were not stored users can still look up.
+const MAX_FINISHED_UNSTORED: usize = 256;
+/// If the rules do not take their results, the oldest ones are dropped at this limit.
+const MAX_RULE_RESULTS: usize = 100_000;
 
 /// The message of a pending command.
 pub(super) enum Encoding {
@@ -29,6 +37,8 @@ pub(super) struct PendingCommand {
     pub(super) encoding: Encoding,
     /// Dropping it withdraws the message from all queues.
     pub(super) transmission: Option<Transmission>,
+    /// Commands that were activated earlier have lower positions.
+    pub(super) position: u64,
     /// Its key in [`Outbox::schedule`].
     next_step: Instant,
     _permit: CommandPermit,
@@ -44,37 +54,51 @@ impl PendingCommand {
                 Encoding::Done(CommandMessage::Mqtt(message))
             }
         };
-        let lifecycle = Lifecycle::new(command.body.policy, now, now_ms);
-        Self { command: Arc::new(command), lifecycle, encoding, transmission: None, next_step: now, _permit: permit }
+        let lifecycle = Lifecycle::new(command.body.policy, now, now_ms).with_value(command.body.value.clone());
+        let command = Arc::new(command);
+        Self { command, lifecycle, encoding, transmission: None, position: 0, next_step: now, _permit: permit }
     }
 
     /// Returns the lifecycle, after updating it with the progress of the transmission.
-    pub(super) fn progress(&mut self) -> &Lifecycle {
+    pub(super) fn progress(&mut self) -> &mut Lifecycle {
         if let Some(transmission) = &self.transmission {
-            // In the other order, a message that leaves between the two calls would seem dropped, and be sent again.
+            // Read in the order of the stages. Otherwise a message that moves on meanwhile would seem lost.
             let is_queued = !transmission.is_settled();
-            let sent_ms = transmission.sent_ms();
-            self.lifecycle.record_transmission(TransmissionState { sent_ms, is_queued });
+            let awaits_acknowledgement = transmission.awaits_acknowledgement();
+            let is_delivered = transmission.is_delivered();
+            self.lifecycle.record_transmission(TransmissionState {
+                sent_ms: transmission.sent_ms(),
+                is_queued,
+                awaits_acknowledgement,
+                is_delivered,
+                has_direct_receiver: transmission.has_direct_receiver,
+            });
         }
-        &self.lifecycle
+        &mut self.lifecycle
+    }
+
+    /// Ends the transmission, and records how far it got.
+    pub(super) fn withdraw(&mut self) {
+        if let Some(transmission) = &mut self.transmission {
+            transmission.withdraw();
+        }
+        self.progress();
+        self.transmission = None;
     }
 }
 
+/// A stored command whose result waits for its commit.
 pub(super) struct FinishedCommand {
     pub(super) command: Arc<Command>,
     pub(super) outcome: CommandOutcome,
-    /// Whether it waited for a driver that never started it.
-    is_unwritten: bool,
+    /// What the rule gets after the commit. The rule then deletes the command's row.
+    pub(super) rule_result: Option<RuleResult>,
 }
 
 impl FinishedCommand {
-    /// A rule may set a value again that a driver has not written, for example once the equipment is back.
-    pub(super) fn into_rule_result(self) -> Option<RuleResult> {
-        let mut result = self.command.rule_result(self.outcome)?;
-        if self.is_unwritten && self.command.replaceable_target().is_some() {
-            result.at_most_once = false;
-        }
-        Some(result)
+    /// Takes the rule's result before the commit, which then also deletes the row.
+    fn take_early_result(&mut self) -> Option<RuleResult> {
+        self.rule_result.take().map(|result| RuleResult { is_stored: false, ..result })
     }
 
     /// Whether a user or an alarm waits for the result. Other results share a later commit.
@@ -94,31 +118,59 @@ pub(super) struct Outbox {
     by_target: FastHashMap<u64, FastHashMap<String, u64>>,
     /// The newest publication on each topic, while it is pending.
     by_topic: HashMap<(Tenant, String), u64>,
+    /// The pending safe publications on each topic.
+    safe_by_topic: HashMap<(Tenant, String), Vec<u64>>,
     pub(super) results: BatchQueues<Tenant, FinishedCommand>,
     /// The finished commands whose results are not committed yet.
     pub(super) uncommitted: HashSet<u64>,
     /// Ends the wait of deferred results, because an urgent one may be queued behind them.
     pub(super) expedite: CancellationToken,
+    /// The tenants whose last commit of results has failed.
+    failing: HashSet<Tenant>,
+    /// The latest commands of users that were not stored, oldest first.
+    finished_unstored: VecDeque<(Arc<Command>, CommandOutcome)>,
+    /// The results that the rules have not taken yet.
+    pub(super) rule_results: VecDeque<RuleResult>,
+    /// Whether results have become visible since the last notification.
+    pub(super) has_new_results: bool,
+    pub(super) memory: DeviceMemory,
+    activated_count: u64,
 }
 
 impl Outbox {
-    /// Adds a committed command. Of two for the same value, the one with the higher id remains.
-    pub(super) fn insert(&mut self, pending: PendingCommand) {
+    /// Activates a command, which replaces the pending one for the same value.
+    pub(super) fn insert(&mut self, mut pending: PendingCommand) {
         let command = &pending.command;
         let id = command.id;
-        let other = self.pending_for_same_value(command);
+        for replaced in self.replaced_by(command) {
+            self.finish(replaced, CommandOutcome::replaced());
+        }
         if let Some((device, name)) = command.replaceable_target() {
-            let newest = other.map_or(id, |other| other.max(id));
-            self.by_target.entry(device).or_default().insert(name.to_owned(), newest);
+            self.by_target.entry(device).or_default().insert(name.to_owned(), id);
         }
         if let Some(key) = topic_key(command) {
+            if command.body.policy.is_safe {
+                self.safe_by_topic.entry(key.clone()).or_default().push(id);
+            }
             self.by_topic.insert(key, id);
         }
+        self.activated_count += 1;
+        pending.position = self.activated_count;
         self.schedule.insert((pending.next_step, id));
         self.pending.insert(id, Box::new(pending));
-        if let Some(other) = other {
-            self.finish(other.min(id), CommandOutcome::replaced());
-        }
+    }
+
+    /// No limit refuses safe publications, so each replaces the earlier ones on its topic. One with another payload
+    /// still gets its first attempt, because a rule may publish several parts of its safe state on one topic.
+    fn replaced_by(&self, command: &Command) -> Vec<u64> {
+        let Some(key) = topic_key(command).filter(|_| command.body.policy.is_safe) else {
+            return self.pending_for_same_value(command).into_iter().collect();
+        };
+        let is_replaced = |id: &u64| {
+            let earlier = &self.pending[id];
+            earlier.lifecycle.was_attempted() || earlier.command.body.action == command.body.action
+        };
+        self.safe_by_topic.get(&key).into_iter().flatten().copied().filter(is_replaced).collect()
     }
 
     /// Ends a command and withdraws its message. Returns false if it is not pending.
@@ -126,14 +178,76 @@ impl Outbox {
         let Some(mut pending) = self.pending.remove(&id) else { return false };
         self.schedule.remove(&(pending.next_step, id));
         self.remove_from_indexes(&pending.command);
-        let is_unwritten = pending.lifecycle.is_for_driver && !pending.progress().was_sent();
-        let finished = FinishedCommand { command: pending.command, outcome, is_unwritten };
+        pending.withdraw();
+        let PendingCommand { command, lifecycle, .. } = *pending;
+        if let Some((device, name)) = command.replaceable_target().filter(|_| lifecycle.was_sent()) {
+            self.memory.update_history(device, name, |history| history.record(&lifecycle, &outcome, Instant::now()));
+        }
+        let rule_result = command.rule_result(&outcome, lifecycle.was_received(&outcome));
+        let finished = FinishedCommand { command, outcome, rule_result };
+        if finished.command.is_stored() {
+            self.queue_for_commit(finished);
+        } else {
+            self.finish_unstored(finished);
+        }
+        true
+    }
+
+    fn queue_for_commit(&mut self, mut finished: FinishedCommand) {
+        if self.failing.contains(&finished.command.tenant) {
+            self.report(finished.take_early_result());
+        }
         if finished.is_urgent() {
             std::mem::take(&mut self.expedite).cancel();
         }
-        self.uncommitted.insert(id);
+        self.uncommitted.insert(finished.command.id);
         self.results.push(finished.command.tenant.clone(), finished);
-        true
+    }
+
+    fn finish_unstored(&mut self, FinishedCommand { command, outcome, rule_result }: FinishedCommand) {
+        commands_finished(outcome.state.as_str()).increment(1);
+        self.report(rule_result);
+        if matches!(command.body.origin, CommandIssuer::User(_)) {
+            if self.finished_unstored.len() == MAX_FINISHED_UNSTORED {
+                self.finished_unstored.pop_front();
+            }
+            self.finished_unstored.push_back((command, outcome));
+        }
+    }
+
+    /// Passes results to the rules, and wakes all that wait for a result.
+    pub(super) fn report(&mut self, results: impl IntoIterator<Item = RuleResult>) {
+        self.rule_results.extend(results);
+        let excess = self.rule_results.len().saturating_sub(MAX_RULE_RESULTS);
+        self.rule_results.drain(..excess);
+        self.has_new_results = true;
+    }
+
+    /// Call this when the commit of `batch` has failed. Until one succeeds, the tenant's rules get results at once.
+    pub(super) fn fail_batch(&mut self, tenant: &Tenant, batch: &mut [FinishedCommand]) {
+        self.failing.insert(tenant.clone());
+        let unreported = batch.iter_mut().chain(self.results.waiting_mut(tenant));
+        let results: Vec<_> = unreported.filter_map(FinishedCommand::take_early_result).collect();
+        self.report(results);
+    }
+
+    /// Call this when `batch` has been committed.
+    pub(super) fn end_batch(&mut self, tenant: &Tenant, batch: Vec<FinishedCommand>) {
+        self.failing.remove(tenant);
+        self.results.end_batch(tenant);
+        for finished in &batch {
+            self.uncommitted.remove(&finished.command.id);
+        }
+        self.report(batch.into_iter().filter_map(|finished| finished.rule_result));
+    }
+
+    /// A command that was not stored, and its state.
+    pub(super) fn find_unstored(&self, id: u64) -> Option<(&Command, CommandOutcome)> {
+        if let Some(pending) = self.pending.get(&id).filter(|pending| !pending.command.is_stored()) {
+            return Some((&pending.command, CommandState::Pending.into()));
+        }
+        let (command, outcome) = self.finished_unstored.iter().find(|(command, _)| command.id == id)?;
+        Some((command, outcome.clone()))
     }
 
     fn remove_from_indexes(&mut self, command: &Command) {
@@ -145,10 +259,15 @@ impl Outbox {
                 self.by_target.remove(&device);
             }
         }
-        if let Some(key) = topic_key(command)
-            && self.by_topic.get(&key) == Some(&command.id)
-        {
+        let Some(key) = topic_key(command) else { return };
+        if self.by_topic.get(&key) == Some(&command.id) {
             self.by_topic.remove(&key);
+        }
+        if let Some(ids) = self.safe_by_topic.get_mut(&key) {
+            ids.retain(|id| *id != command.id);
+            if ids.is_empty() {
+                self.safe_by_topic.remove(&key);
+            }
         }
     }
 
@@ -165,18 +284,49 @@ impl Outbox {
         key.is_some_and(|key| self.by_topic.get(&key) != Some(&id))
     }
 
-    /// The command that this report confirms.
-    pub(super) fn find_confirmed(
+    /// Gives a command what is known about its device. While the store fails, the caches miss the device's reports.
+    pub(super) fn record_device(&mut self, id: u64, mut state: DeviceState, is_store_failing: bool) {
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        let Some((device, name)) = pending.command.target() else { return };
+        let unreliable_ms = self.memory.unreliable_ms(device);
+        state.report.take_if(|report| is_store_failing && report.time_ms <= unreliable_ms);
+        pending.lifecycle.note_unreliable_report(unreliable_ms);
+        pending.lifecycle.record_device(state, self.memory.history(device, name));
+    }
+
+    pub(super) fn note_unreliable_report(&mut self, device: u64, received_ms: i64) {
+        self.memory.note_unreliable_report(device, received_ms);
+        self.update_lifecycles(device, |lifecycle| lifecycle.note_unreliable_report(received_ms));
+    }
+
+    /// Passes a report to the device's commands. Returns the command that it ends, if any.
+    pub(super) fn observe(
         &mut self,
         device: u64,
         name: &str,
         value: &DeviceValue,
         received_ms: i64,
-    ) -> Option<u64> {
+    ) -> Option<(u64, CommandOutcome)> {
+        if let Some(is_online) = value.as_on_off().filter(|_| name == ONLINE) {
+            self.update_lifecycles(device, |lifecycle| lifecycle.observe_availability(is_online, received_ms));
+        }
         let id = *self.by_target.get(&device)?.get(name)?;
-        let pending = self.get_mut(id)?;
-        let is_same = pending.command.body.value.as_ref()?.matches(value);
-        (is_same && pending.progress().accepts_report(received_ms)).then_some(id)
+        let outcome = self.get_mut(id)?.progress().observe(value, received_ms)?;
+        Some((id, outcome))
+    }
+
+    fn update_lifecycles(&mut self, device: u64, change: impl Fn(&mut Lifecycle)) {
+        for id in self.by_target.get(&device).into_iter().flat_map(|names| names.values()) {
+            if let Some(pending) = self.pending.get_mut(id) {
+                change(pending.progress());
+            }
+        }
+    }
+
+    /// The pending commands of a device, other than buttons.
+    pub(super) fn pending_of(&self, device: u64) -> impl Iterator<Item = &Command> {
+        let ids = self.by_target.get(&device).into_iter().flat_map(|names| names.values());
+        ids.map(|id| &*self.pending[id].command)
     }
 
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut PendingCommand> {

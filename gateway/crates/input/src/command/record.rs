@@ -31,6 +31,8 @@ struct CommandFragment {
     state: CommandState,
     deadline: String,
     by: Author,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recorded: Option<bool>,
 }
 
 impl CommandFragment {
@@ -47,6 +49,17 @@ enum Author {
     User(String),
     Uplink(String),
     Rule(String),
+}
+
+impl Author {
+    fn into_map(self) -> BTreeMap<String, String> {
+        let (kind, name) = match self {
+            Self::User(name) => ("user", name),
+            Self::Uplink(name) => ("uplink", name),
+            Self::Rule(name) => ("rule", name),
+        };
+        BTreeMap::from([(kind.to_owned(), name)])
+    }
 }
 
 impl From<&CommandIssuer> for Author {
@@ -75,6 +88,7 @@ pub(super) fn to_operation(command: &Command, outcome: &CommandOutcome) -> Optio
         state: outcome.state,
         deadline: format_ms(body.policy.deadline_ms),
         by: Author::from(&body.origin),
+        recorded: (!command.is_stored()).then_some(false),
     };
     let fragment = serde_json::to_string(&fragment).expect("invariant: the fragment has only text keys");
     json::write_field(COMMAND_FRAGMENT, &fragment, &mut fields);
@@ -130,17 +144,16 @@ pub struct CommandView {
     // A map, so that the command line can show any kind of author.
     #[schemars(with = "Author")]
     pub by: BTreeMap<String, String>,
+    /// False if the store was failing or full. The command is sent, but is in no list, and a restart forgets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recorded: Option<bool>,
 }
 
 impl CommandView {
     /// Returns `None` for an ordinary operation.
     pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
-        let CommandFragment { name, value, state, deadline, by } = CommandFragment::from_operation(operation)?;
-        let (author_kind, author_name) = match by {
-            Author::User(name) => ("user", name),
-            Author::Uplink(name) => ("uplink", name),
-            Author::Rule(name) => ("rule", name),
-        };
+        let CommandFragment { name, value, state, deadline, by, recorded } =
+            CommandFragment::from_operation(operation)?;
         Some(Self {
             id: operation.id.to_string(),
             name,
@@ -149,7 +162,35 @@ impl CommandView {
             reason: failure_reason(operation),
             created: format_ms(operation.created_ms),
             deadline,
-            by: BTreeMap::from([(author_kind.to_owned(), author_name)]),
+            by: by.into_map(),
+            recorded,
+        })
+    }
+}
+
+/// The value that a pending command sets.
+#[derive(Clone, Debug)]
+pub struct PendingValue {
+    /// The name of the value.
+    pub name: String,
+    /// What it is set to.
+    pub value: DeviceValue,
+    /// As [`CommandView::by`].
+    pub by: BTreeMap<String, String>,
+    /// When the command was created, in wall time.
+    pub created_ms: i64,
+}
+
+impl PendingValue {
+    /// Returns `None` for a button or a publication.
+    pub(super) fn from_command(command: &Command) -> Option<Self> {
+        let (_, name) = command.target()?;
+        let body = &command.body;
+        Some(Self {
+            name: name.to_owned(),
+            value: body.value.clone()?,
+            by: Author::from(&body.origin).into_map(),
+            created_ms: body.policy.created_ms,
         })
     }
 }

@@ -72,6 +72,7 @@ impl RemoteOutbox {
             echoes.add(&command.message.topic, &command.message.payload);
         }
         command.ticket.record_sending();
+        command.ticket.receipt().confirm();
         Some((command.message, command.ticket))
     }
 }

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::Commands;
 use super::model::{CommandState, RuleResult, delete_statements};
 use super::outbox::FinishedCommand;
-use super::record::{CommandView, notification, recorded_outcome, to_operation};
+use super::record::{CommandView, PendingValue, notification, recorded_outcome, to_operation};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,7 +32,7 @@ impl Commands {
     pub(super) async fn store_results(
         &self,
         tenant: Tenant,
-        batch: Vec<FinishedCommand>,
+        mut batch: Vec<FinishedCommand>,
         expedite: CancellationToken,
         stop: &CancellationToken,
     ) {
@@ -45,30 +45,25 @@ impl Commands {
             if has_messages && is_caused_by_messages(&error) {
                 // The pipeline has counted the refusal. The results matter more than the notifications about them.
                 notifies = false;
-            } else if stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await.is_none() {
+                continue;
+            }
+            self.outbox.update_quietly(|outbox| outbox.fail_batch(&tenant, &mut batch));
+            if stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await.is_none() {
                 return;
             }
         }
         for same_state in batch.chunk_by(|finished, next| finished.outcome.state == next.outcome.state) {
             commands_finished(same_state[0].outcome.state.as_str()).increment(same_state.len() as u64);
         }
-        self.outbox.update_quietly(|outbox| {
-            outbox.results.end_batch(&tenant);
-            for finished in &batch {
-                outbox.uncommitted.remove(&finished.command.id);
-            }
-        });
-        let rule_results = batch.into_iter().filter_map(FinishedCommand::into_rule_result);
-        self.rule_results.lock().extend(rule_results);
-        self.results_stored.send_replace(());
+        self.outbox.update_quietly(|outbox| outbox.end_batch(&tenant, batch));
     }
 
     fn build_request(&self, tenant: &Tenant, batch: &[FinishedCommand], notifies: bool) -> PipelineRequest {
         let caller = Caller::internal(tenant, &self.base_url);
         let mut request = ProcessingOptions::skipping_full_topics().into_request();
         let mut unreported = Vec::new();
-        for FinishedCommand { command, outcome, .. } in batch {
-            if !command.is_reported_to_rule(outcome.state) {
+        for FinishedCommand { command, outcome, rule_result } in batch {
+            if rule_result.is_none() {
                 unreported.push(command.id);
             }
             let Some(operation) = to_operation(command, outcome) else { continue };
@@ -110,33 +105,34 @@ impl Commands {
         outcomes.into_iter().collect()
     }
 
-    /// Waits until `check` returns a value. It is called again after each commit of results.
-    async fn wait_for_commit<T>(&self, check: impl Fn() -> Option<T>) -> T {
-        let mut stored = self.results_stored.subscribe();
+    /// Waits until `check` returns a value. It is called again whenever there are new results.
+    async fn wait_until<T>(&self, check: impl Fn() -> Option<T>) -> T {
+        let mut new_results = self.outbox.new_results.subscribe();
         loop {
             if let Some(found) = check() {
                 return found;
             }
-            stored.changed().await.expect("invariant: `self` owns the sender");
+            new_results.changed().await.expect("invariant: `self` owns the sender");
         }
     }
 
     /// Waits for results of rules' commands, and takes them. Cancel-safe.
     pub async fn rule_results(&self) -> Vec<RuleResult> {
         let take = || {
-            let results = std::mem::take(&mut *self.rule_results.lock());
-            (!results.is_empty()).then_some(results)
+            let results = std::mem::take(&mut self.outbox.state.lock().rule_results);
+            (!results.is_empty()).then(|| results.into())
         };
-        self.wait_for_commit(take).await
+        self.wait_until(take).await
     }
 
-    /// Waits until the results of these commands are committed. Returns false if that takes longer than `timeout`.
+    /// Waits until these commands have ended, and the results of stored ones are committed. Returns false if that takes
+    /// longer than `timeout`.
     pub async fn wait_for_results(&self, ids: &[u64], timeout: Duration) -> bool {
         let all_stored = || {
             let outbox = self.outbox.state.lock();
             ids.iter().all(|id| !outbox.is_open(*id)).then_some(())
         };
-        tokio::time::timeout(timeout, self.wait_for_commit(all_stored)).await.is_ok()
+        tokio::time::timeout(timeout, self.wait_until(all_stored)).await.is_ok()
     }
 
     /// Returns the command that an operation records. The reason of a pending one says what it waits for.
@@ -144,6 +140,22 @@ impl Commands {
         let mut view = CommandView::from_operation(operation)?;
         view.reason = self.waiting_reason(operation.id).or(view.reason);
         Some(view)
+    }
+
+    /// The operation of a command that was not stored, while it is pending or among the latest of users.
+    pub fn find_unstored(&self, tenant: &Tenant, id: u64) -> Option<Operation> {
+        let outbox = self.outbox.state.lock();
+        let (command, outcome) = outbox.find_unstored(id).filter(|(command, _)| command.tenant == *tenant)?;
+        to_operation(command, &outcome)
+    }
+
+    /// The pending commands of a device other than buttons, sorted by name.
+    pub fn pending_values(&self, tenant: &Tenant, device: u64) -> Vec<PendingValue> {
+        let outbox = self.outbox.state.lock();
+        let commands = outbox.pending_of(device).filter(|command| command.tenant == *tenant);
+        let mut values: Vec<_> = commands.filter_map(PendingValue::from_command).collect();
+        values.sort_by(|left, right| left.name.cmp(&right.name));
+        values
     }
 
     /// What a command waits for, if it is pending.
@@ -160,8 +172,9 @@ impl Commands {
         ids: &[u64],
     ) -> Result<HashMap<u64, (CommandState, Option<String>)>, ApiError> {
         let mut store = self.app.store.acquire().await?;
-        let operations: Vec<Operation> =
+        let mut operations: Vec<Operation> =
             list::load_matching(&mut store, tenant.as_str(), &ObjectFilter::default(), ids, usize::MAX).await?;
+        operations.extend(ids.iter().filter_map(|id| self.find_unstored(tenant, *id)));
         let states = operations.iter().filter_map(|operation| {
             let outcome = recorded_outcome(operation)?;
             let reason = self.waiting_reason(operation.id).or(outcome.reason);

@@ -11,7 +11,7 @@ use tidegate_base::message::Tenant;
 use tidegate_broker::{Outbound, Transmission, check_ordinary_topic};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::devices::value_names;
-use tidegate_plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, WaitingCommand};
+use tidegate_plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, TimerRequest, WaitingCommand};
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
 
@@ -34,6 +34,10 @@ impl CommandRoute {
     pub fn input_name(&self) -> &Arc<str> {
         &self.input.queue.name
     }
+
+    pub(super) fn has_driver(&self) -> bool {
+        self.input.active().spec.source.has_driver()
+    }
 }
 
 pub(crate) struct CommandToEncode {
@@ -43,10 +47,11 @@ pub(crate) struct CommandToEncode {
     pub(crate) value: Option<DeviceValue>,
     /// In wall time.
     pub(crate) deadline_ms: i64,
+    pub(crate) timer: Option<TimerRequest>,
 }
 
 impl From<CommandToEncode> for EncodeRequest {
-    fn from(CommandToEncode { route, id, value, deadline_ms }: CommandToEncode) -> Self {
+    fn from(CommandToEncode { route, id, value, deadline_ms, timer }: CommandToEncode) -> Self {
         Self {
             id,
             external_id: route.device.external_id.clone(),
@@ -55,6 +60,7 @@ impl From<CommandToEncode> for EncodeRequest {
             value,
             deadline_ms,
             context: route.device.context.clone(),
+            timer,
         }
     }
 }
@@ -192,7 +198,8 @@ fn announced_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<Co
                 context: Some(command.data.clone()),
                 ..ServedDevice::default()
             };
-            let settable = Settable { name: name.to_owned(), ..command.settable.clone() };
+            let mut settable = Settable { name: name.to_owned(), ..command.settable.clone() };
+            settable.has_timer &= command.timer_topics.iter().all(|topic| check_topic(input, topic).is_ok());
             routes.push(CommandRoute { settable, input: input.clone(), device: Arc::new(device) });
         }
     }

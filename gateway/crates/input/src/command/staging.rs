@@ -1,6 +1,9 @@
 //! Checks new commands and adds them to the caller's commit. They are activated once it has succeeded.
+//!
+//! A command that may be repeated can also be sent without a commit, so that control does not depend on the disk.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tidegate_base::message::{Action, Tenant};
 use tidegate_base::telemetry::commands_finished;
@@ -10,13 +13,18 @@ use tidegate_core::operations::operation::Operation;
 use tidegate_core::operations::storage;
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_engine::pipeline::PipelineRequest;
-use tidegate_plugin::{Confirmation, DeviceValue, Settable};
+use tidegate_engine::writer::WriteError;
+use tidegate_plugin::{Confirmation, DeviceValue, Settable, SettableKind};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_store::Statement;
 use tokio::time::Instant;
 
-use super::model::{Command, CommandAction, CommandBody, CommandRequest, CommandState, MAX_TIMEOUT_MS, SendPolicy};
+use super::limits::CommandPermit;
+use super::model::{
+    Command, CommandAction, CommandBody, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS,
+    SendPolicy,
+};
 use super::outbox::PendingCommand;
 use super::record::{notification, to_operation};
 use super::{Commands, SharedOutbox, values};
@@ -38,7 +46,20 @@ impl StagedCommands {
         &self.outcomes
     }
 
-    /// Starts sending. Call it after the commit, in the order of the commits.
+    fn push(&mut self, result: Result<PendingCommand, ApiError>) {
+        match result {
+            Ok(pending) => {
+                self.outcomes.push(Ok(pending.command.id));
+                self.accepted.push(pending);
+            }
+            Err(error) => {
+                commands_finished("refused").increment(1);
+                self.outcomes.push(Err(error));
+            }
+        }
+    }
+
+    /// Starts sending. Call it after the commit, if any. Of two commands for one value, the one activated last wins.
     pub fn activate(self) {
         if !self.accepted.is_empty() {
             self.outbox.update(|outbox| self.accepted.into_iter().for_each(|pending| outbox.insert(pending)));
@@ -67,82 +88,164 @@ impl Commands {
         commit: &mut PipelineRequest,
     ) -> Result<StagedCommands, ApiError> {
         let first_id = self.app.ids.allocate(requests.len() as u64, &self.app.writer).await?;
-        let mut accepted = Vec::with_capacity(requests.len());
-        let mut outcomes = Vec::with_capacity(requests.len());
+        let mut staged = StagedCommands { outbox: self.outbox.clone(), accepted: Vec::new(), outcomes: Vec::new() };
         for (id, request) in (first_id..).zip(requests) {
-            let skips_rate_limit = request.skips_rate_limit;
-            match self.prepare(tenant, id, request).await.and_then(|command| self.admit(command, skips_rate_limit)) {
-                Ok(pending) => {
-                    accepted.push(pending);
-                    outcomes.push(Ok(id));
-                }
+            match self.accept(tenant, id, request).await {
                 Err(error) if error.is_temporary() => return Err(error),
-                Err(error) => {
-                    commands_finished("refused").increment(1);
-                    outcomes.push(Err(error));
-                }
+                result => staged.push(result),
             }
         }
+        let accepted: Vec<&Command> = staged.accepted.iter().map(|pending| &*pending.command).collect();
         self.add_to_commit(tenant, &accepted, commit);
-        Ok(StagedCommands { outbox: self.outbox.clone(), accepted, outcomes })
+        Ok(staged)
     }
 
-    /// Commits and activates a command that sets a value, and returns its operation. It must run to completion.
-    pub async fn set(&self, tenant: &Tenant, request: CommandRequest) -> Result<Operation, ApiError> {
-        let id = self.app.ids.allocate(1, &self.app.writer).await?;
+    /// Like [`Commands::stage`], for commands that never write anything. It refuses what is sent at most once.
+    pub async fn stage_unstored(
+        &self,
+        tenant: &Tenant,
+        requests: Vec<CommandRequest>,
+    ) -> Result<StagedCommands, ApiError> {
+        let mut staged = StagedCommands { outbox: self.outbox.clone(), accepted: Vec::new(), outcomes: Vec::new() };
+        for mut request in requests {
+            request.options.must_be_repeatable = true;
+            // A failed read refuses only its own command, because the others may be all that keeps equipment safe.
+            staged.push(self.accept(tenant, self.unstored_id(), request).await);
+        }
+        Ok(staged)
+    }
+
+    async fn accept(&self, tenant: &Tenant, id: u64, request: CommandRequest) -> Result<PendingCommand, ApiError> {
         let command = self.prepare(tenant, id, request).await?;
-        self.commit_one(command, Vec::new()).await
+        let permit = self.admit(&command)?;
+        let created_ms = command.body.policy.created_ms;
+        Ok(PendingCommand::new(command, permit, Instant::now(), created_ms))
+    }
+
+    fn unstored_id(&self) -> u64 {
+        self.next_unstored_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Commits and activates a command that sets a value, and returns its operation. It must run to completion. If the
+    /// store fails or is full, a user's command that may be repeated is sent without being stored.
+    pub async fn set(&self, tenant: &Tenant, request: CommandRequest) -> Result<Operation, ApiError> {
+        let allocated = self.app.ids.allocate(1, &self.app.writer).await;
+        let command = self.prepare(tenant, allocated.clone().unwrap_or_default(), request).await?;
+        let Err(cause) = allocated else { return self.commit_one(command, Vec::new()).await };
+        let permit = self.admit(&command)?;
+        self.send_unstored(command, permit, cause)
     }
 
     pub(super) async fn commit_one(&self, command: Command, statements: Vec<Statement>) -> Result<Operation, ApiError> {
-        let tenant = command.tenant.clone();
-        let operation = to_operation(&command, &CommandState::Pending.into()).expect("invariant: it sets a value");
-        let pending = self.admit(command, false)?;
+        let permit = self.admit(&command)?;
+        let admitted = Instant::now();
         // A full topic would otherwise fail the request although its rows are stored.
         let mut commit = ProcessingOptions::skipping_full_topics().into_request();
         commit.change.statements = statements;
-        self.add_to_commit(&tenant, std::slice::from_ref(&pending), &mut commit);
-        self.app.pipeline.submit(&tenant, commit).await?;
-        if let CommandAction::Set { device, name, value } = &pending.command.body.action
+        self.add_to_commit(&command.tenant, &[&command], &mut commit);
+        if let Err(cause) = self.app.pipeline.submit(&command.tenant, commit).await {
+            return self.send_unstored(command, permit, cause);
+        }
+        let operation = pending_operation(&command);
+        self.activate_manual(command, permit, admitted);
+        Ok(operation)
+    }
+
+    /// Gives a command that could not be stored a new id, and sends it. An uplink's is refused, because the cloud would
+    /// send it again.
+    pub(super) fn send_unstored(
+        &self,
+        mut command: Command,
+        permit: CommandPermit,
+        cause: WriteError,
+    ) -> Result<Operation, ApiError> {
+        let is_store_error =
+            matches!(cause, WriteError::StoreFull | WriteError::Unwritable | WriteError::Locked | WriteError::Failed);
+        let is_of_user = matches!(command.body.origin, CommandIssuer::User(_));
+        if !is_store_error || !is_of_user || command.body.policy.at_most_once {
+            return Err(cause.into());
+        }
+        command.id = self.unstored_id();
+        let operation = pending_operation(&command);
+        // The client's fields can be large, and no stored operation needs them.
+        command.body.posted = None;
+        self.activate_manual(command, permit, Instant::now());
+        Ok(operation)
+    }
+
+    /// The timeout runs from `start`.
+    fn activate_manual(&self, command: Command, permit: CommandPermit, start: Instant) {
+        if let CommandAction::Set { device, name, value } = &command.body.action
             && let Some(observer) = self.app.observer()
         {
-            observer.on_manual_set(&tenant, *device, name, value);
+            observer.on_manual_set(&command.tenant, *device, name, value);
         }
-        self.outbox.update(|outbox| outbox.insert(pending));
-        Ok(operation)
+        let created_ms = command.body.policy.created_ms;
+        self.outbox.update(|outbox| outbox.insert(PendingCommand::new(command, permit, start, created_ms)));
     }
 
     /// Checks a request, and decides how it is sent.
     pub(super) async fn prepare(&self, tenant: &Tenant, id: u64, request: CommandRequest) -> Result<Command, ApiError> {
-        let CommandRequest { action, timeout_ms, origin, .. } = request;
+        let CommandRequest { action, timeout_ms, origin, options } = request;
         let (value, route) = match &action {
             CommandAction::Set { device, name, value } => {
                 let route = self.find_route(tenant, *device, name).await?;
-                (convert(&route.settable, value)?, Some(route))
+                let rounded = options.is_computed.then(|| values::round_to_step(&route.settable.kind, value)).flatten();
+                (convert(&route.settable, rounded.as_ref().unwrap_or(value))?, Some(route))
             }
             CommandAction::Publish { .. } => (None, None),
         };
-        let policy = self.policy(route.as_ref().map(|route| &route.settable), timeout_ms);
-        let input = route.map(|route| route.input_name().to_string());
-        Ok(Command {
-            id,
-            tenant: tenant.clone(),
-            body: CommandBody { action, value, input, origin, policy, posted: None },
-        })
+        let policy = self.policy(route.as_ref(), value.as_ref(), timeout_ms, options)?;
+        let input = route.as_ref().map(|route| route.input_name().to_string());
+        let step = match route.as_ref().map(|route| &route.settable.kind) {
+            Some(SettableKind::Number { step, .. }) => *step,
+            _ => None,
+        };
+        let enabled_by = route.and_then(|route| route.settable.enabled_by);
+        let body = CommandBody { action, value, input, origin, policy, posted: None, step, enabled_by };
+        Ok(Command { id, tenant: tenant.clone(), body })
     }
 
-    fn policy(&self, settable: Option<&Settable>, timeout_ms: Option<i64>) -> SendPolicy {
+    /// A publication has no route.
+    fn policy(
+        &self,
+        route: Option<&CommandRoute>,
+        value: Option<&DeviceValue>,
+        timeout_ms: Option<i64>,
+        options: CommandOptions,
+    ) -> Result<SendPolicy, ApiError> {
+        let settable = route.map(|route| &route.settable);
+        let refusal = |reason: &str| match settable {
+            Some(settable) => ApiError::unprocessable(format!("'{}' {reason}", settable.name)),
+            None => ApiError::unprocessable(format!("a publication {reason}")),
+        };
+        let at_most_once = settable.is_some_and(|settable| settable.is_at_most_once_for(value));
+        if at_most_once && options.must_be_repeatable {
+            return Err(refusal("is sent at most once, and would be late or repeated"));
+        }
+        if options.lease_ms.is_some() && !settable.is_some_and(|settable| settable.has_timer) {
+            return Err(refusal("has no timer in the device, so it cannot have a lease"));
+        }
+        let lease_ms = options.lease_ms.map(u32::try_from).transpose();
+        let lease_ms = lease_ms.map_err(|_| refusal("cannot have such a long lease"))?;
+        let confirmation = match settable {
+            Some(settable) if !settable.is_optimistic => settable.confirmation,
+            _ => Confirmation::Sending,
+        };
         let declared_seconds = settable.and_then(|settable| settable.timeout_seconds);
         let default_seconds = declared_seconds.map_or(self.app.config.commands.timeout_seconds, u64::from);
         let default_ms = i64::try_from(default_seconds.saturating_mul(1000)).unwrap_or(i64::MAX);
         let created_ms = self.app.clock.now_ms();
-        SendPolicy {
-            at_most_once: settable.is_some_and(|settable| settable.at_most_once),
-            confirmation: settable.map_or(Confirmation::Sending, |settable| settable.confirmation),
+        Ok(SendPolicy {
+            at_most_once,
+            is_safe: options.is_safe && !at_most_once,
+            is_for_driver: route.is_some_and(CommandRoute::has_driver),
+            lease_ms,
+            confirmation,
             created_ms,
             deadline_ms: created_ms + timeout_ms.unwrap_or(default_ms).min(MAX_TIMEOUT_MS),
             has_trusted_times: self.app.clock.is_trusted(),
-        }
+        })
     }
 
     async fn find_route(&self, tenant: &Tenant, device: u64, name: &str) -> Result<CommandRoute, ApiError> {
@@ -161,25 +264,18 @@ impl Commands {
         Err(ApiError::unprocessable(format!("'{name}' cannot be set: {advice}")))
     }
 
-    fn admit(&self, command: Command, skips_rate_limit: bool) -> Result<PendingCommand, ApiError> {
-        let now = Instant::now();
-        let is_replacement = self.outbox.state.lock().pending_for_same_value(&command).is_some();
-        let permit = if skips_rate_limit {
-            self.limits.reserve(&command, is_replacement)
-        } else {
-            self.limits.admit(&command, is_replacement, now)
-        };
-        let permit = permit.map_err(|message| Problem::new(ProblemKind::TooManyRequests, message))?;
-        let created_ms = command.body.policy.created_ms;
-        Ok(PendingCommand::new(command, permit, now, created_ms))
+    pub(super) fn admit(&self, command: &Command) -> Result<CommandPermit, ApiError> {
+        let is_replacement = self.outbox.state.lock().pending_for_same_value(command).is_some();
+        let permit = self.limits.admit(command, is_replacement, Instant::now());
+        permit.map_err(|message| Problem::new(ProblemKind::TooManyRequests, message).into())
     }
 
-    fn add_to_commit(&self, tenant: &Tenant, accepted: &[PendingCommand], commit: &mut PipelineRequest) {
+    fn add_to_commit(&self, tenant: &Tenant, accepted: &[&Command], commit: &mut PipelineRequest) {
         if accepted.is_empty() {
             return;
         }
         let caller = Caller::internal(tenant, &self.base_url);
-        let commands = || accepted.iter().map(|pending| &*pending.command);
+        let commands = || accepted.iter().copied();
         commit.change.statements.extend(commands().map(Command::insert_statement));
         for operation in commands().filter_map(|command| to_operation(command, &CommandState::Pending.into())) {
             commit.change.statements.push(storage::insert_statement(tenant, &operation));
@@ -188,6 +284,10 @@ impl Commands {
         commit.change.is_urgent = true;
         commit.change.defer_until = None;
     }
+}
+
+fn pending_operation(command: &Command) -> Operation {
+    to_operation(command, &CommandState::Pending.into()).expect("invariant: it sets a value")
 }
 
 /// Converts the constant of a rule's `set` to the kind that the device takes, which is `None` for a button.
@@ -201,6 +301,6 @@ pub fn convert_value(settable: &Settable, value: &DeviceValue) -> Result<Option<
 }
 
 fn convert(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
-    let converted = values::convert(&settable.kind, value);
+    let converted = values::convert(settable, value);
     converted.map_err(|reason| ApiError::unprocessable(format!("'{}' {reason}", settable.name)))
 }

@@ -2,22 +2,22 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use futures_util::future::LocalBoxFuture;
-use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
 use tidegate_core::device_data::table_mapping::StoredObject as _;
 use tidegate_core::operations::executor::CommandExecutor;
 use tidegate_core::operations::operation::Operation;
 use tidegate_store::StoreError;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Commands;
+use super::device_memory::DeviceMemory;
 use super::lifecycle::outcome_at_restart;
 use super::limits::CommandLimits;
-use super::model::{Command, CommandOutcome, CommandState, delete_statements};
+use super::model::{Command, CommandOutcome, CommandState, FIRST_UNSTORED_ID, delete_statements};
 use super::outbox::PendingCommand;
 use super::record::recorded_outcome;
 use crate::Inputs;
@@ -32,15 +32,16 @@ impl Commands {
         base_url: &'a str,
     ) -> LocalBoxFuture<'a, Result<Arc<Self>, StoreError>> {
         Box::pin(async move {
+            let start_ms = app.clock.now_ms();
             let commands = Arc::new(Self {
                 app: app.clone(),
                 inputs,
                 base_url: base_url.to_owned(),
                 limits: CommandLimits::new(app.config.commands.max_pending, app.config.commands.per_second),
                 outbox: Arc::default(),
-                results_stored: watch::Sender::new(()),
-                rule_results: Mutex::default(),
+                next_unstored_id: AtomicU64::new(first_unstored_id(start_ms)),
             });
+            commands.outbox.state.lock().memory = DeviceMemory::new(start_ms);
             let stored = load_commands(app).await?;
             if !stored.is_empty() {
                 commands.restore(stored, load_outcomes(app).await?, first_id_after_copy(app).await?);
@@ -59,14 +60,16 @@ impl Commands {
         for command in stored {
             let outcome = match recorded.remove(&command.id) {
                 Some(outcome) if outcome.state != CommandState::Pending => {
-                    self.rule_results.lock().extend(command.rule_result(outcome));
+                    // The operation does not record how far a failed command got.
+                    let was_received = outcome.is_success() || command.body.policy.is_for_driver;
+                    self.outbox.update(|outbox| outbox.report(command.rule_result(&outcome, was_received)));
                     continue;
                 }
                 None if command.target().is_some() => {
                     Some(CommandOutcome::new(CommandState::Cancelled, "its operation was deleted"))
                 }
                 // An at-most-once command becomes unknown instead, so that no rule repeats it.
-                _ if command.id < first_id_after_copy && !command.body.policy.at_most_once => {
+                _ if command.id < first_id_after_copy && !command.body.policy.is_sent_once() => {
                     Some(CommandOutcome::new(CommandState::Discarded, FROM_COPY))
                 }
                 _ => outcome_at_restart(command.body.policy, trusted_now_ms),
@@ -82,6 +85,13 @@ impl Commands {
             self.outbox.update(|outbox| outbox.finish(id, outcome));
         }
     }
+}
+
+/// Depends on the time, so that a late answer or request does not match a command of a later run.
+fn first_unstored_id(start_ms: i64) -> u64 {
+    const IDS_PER_MS: u64 = 1000;
+    let offset = start_ms.unsigned_abs().saturating_mul(IDS_PER_MS);
+    FIRST_UNSTORED_ID + offset % (FIRST_UNSTORED_ID / 2)
 }
 
 /// Reads the outbox in the order of creation, and deletes damaged rows.

@@ -10,17 +10,15 @@ use tidegate_plugin::{Confirmation, DeviceValue};
 use tokio::time::Instant;
 
 use super::limits::{CommandLimits, CommandPermit};
-use super::model::{Command, CommandAction, CommandBody, CommandIssuer, CommandState, SendPolicy};
+use super::model::{Command, CommandAction, CommandBody, CommandIssuer, CommandState, FIRST_UNSTORED_ID, SendPolicy};
 use super::outbox::{Outbox, PendingCommand};
 
 const ON: DeviceValue = DeviceValue::OnOff(true);
 
 fn command(id: u64, tenant: &str, action: CommandAction, value: Option<DeviceValue>) -> Command {
-    let confirmation = Confirmation::Report;
-    let policy =
-        SendPolicy { at_most_once: false, confirmation, created_ms: 0, deadline_ms: 1, has_trusted_times: true };
-    let body =
-        CommandBody { action, value, input: None, origin: CommandIssuer::User("ann".into()), policy, posted: None };
+    let policy = SendPolicy::new(Confirmation::Report, 0, 1);
+    let origin = CommandIssuer::Rule { name: "heating".into(), tag: String::new() };
+    let body = CommandBody { action, value, input: None, origin, policy, posted: None, step: None, enabled_by: None };
     Command { id, tenant: tenant.into(), body }
 }
 
@@ -77,6 +75,58 @@ fn publication_is_not_retried_after_a_newer_one() {
     assert!(outbox.is_overtaken(1));
 }
 
+#[test]
+fn safe_publications_pass_the_limits_and_replace_each_other() {
+    let safe = |id, bytes| {
+        let mut command = publish(id, bytes);
+        command.body.policy.is_safe = true;
+        command
+    };
+    assert_eq!(admit_until_refused(&CommandLimits::new(1, 1), &safe(1, 1), Instant::now()).len(), 1000);
+    let mut outbox = Outbox::default();
+    for command in [safe(1, 1), safe(2, 2), safe(3, 2), publish(4, 1)] {
+        insert(&mut outbox, command);
+    }
+    assert_eq!([1, 2, 3].map(|id| outbox.get_mut(id).is_some()), [true, false, true]);
+    outbox.get_mut(1).unwrap().lifecycle.record_attempt(Instant::now(), None);
+    insert(&mut outbox, safe(5, 2));
+    assert_eq!([1, 3, 4, 5].map(|id| outbox.get_mut(id).is_some()), [false, false, true, true]);
+}
+
+#[test]
+fn rules_get_each_result_once_and_without_waiting_for_a_failing_store() {
+    let tenant = "edge".into();
+    let mut outbox = Outbox::default();
+    let take = |outbox: &mut Outbox| -> Vec<_> {
+        outbox.rule_results.drain(..).map(|result| (result.id, result.is_stored)).collect()
+    };
+    for id in [FIRST_UNSTORED_ID, 1, 2] {
+        insert(&mut outbox, set(id, "edge", 1));
+    }
+    assert_eq!(take(&mut outbox), [(FIRST_UNSTORED_ID, false)]);
+
+    let mut batch = outbox.results.start_batches().remove(0).1;
+    insert(&mut outbox, set(3, "edge", 1));
+    outbox.fail_batch(&tenant, &mut batch);
+    insert(&mut outbox, set(4, "edge", 1));
+    outbox.fail_batch(&tenant, &mut batch);
+    assert_eq!(take(&mut outbox), [(1, false), (2, false), (3, false)]);
+
+    outbox.end_batch(&tenant, batch);
+    outbox.finish(4, CommandState::Confirmed.into());
+    assert_eq!(take(&mut outbox), []);
+    let batch = outbox.results.start_batches().remove(0).1;
+    outbox.end_batch(&tenant, batch);
+    assert_eq!(take(&mut outbox), [(4, true)]);
+}
+
+#[test]
+fn released_body_still_parses() {
+    let body = r#"{"action":{"set":{"device":1,"name":"POWER","value":true}},"value":true,"input":"plugs",
+        "origin":{"user":"ann"},"policy":{"confirmation":"report","createdMs":0,"deadlineMs":1,"hasTrustedTimes":true}}"#;
+    assert!(!serde_json::from_str::<CommandBody>(body).unwrap().policy.is_safe);
+}
+
 proptest! {
     #[test]
     fn newest_command_remains_and_each_has_one_result(
@@ -95,8 +145,9 @@ proptest! {
         for finished in outbox.results.start_batches().remove(0).1 {
             prop_assert!(states.insert(finished.command.id as usize, finished.outcome.state).is_none());
         }
-        for (id, device) in devices.iter().enumerate() {
-            let has_newer = devices[id + 1..].contains(device);
+        for (position, id) in order.iter().enumerate() {
+            let id = *id as usize;
+            let has_newer = order[position + 1..].iter().any(|later| devices[*later as usize] == devices[id]);
             prop_assert_eq!(states[&id], if has_newer { CommandState::Replaced } else { CommandState::Cancelled });
         }
     }

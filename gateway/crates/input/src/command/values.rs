@@ -1,7 +1,7 @@
 //! Converts a requested value to the kind that a device takes.
 
 use tidegate_base::text::join_with_or;
-use tidegate_plugin::{DeviceValue, SettableKind};
+use tidegate_plugin::{DeviceValue, Settable, SettableKind};
 
 /// A device cannot report a longer text, so it could not confirm one.
 const MAX_TEXT_CHARS: usize = 255;
@@ -9,14 +9,14 @@ const MAX_TEXT_CHARS: usize = 255;
 const STEP_TOLERANCE: f64 = 1e-6;
 
 /// Returns the value to encode, which is `None` for a button. The error says what the device takes.
-pub(super) fn convert(kind: &SettableKind, value: &DeviceValue) -> Result<Option<DeviceValue>, String> {
-    let converted = match kind {
+pub(super) fn convert(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, String> {
+    let converted = match &settable.kind {
         SettableKind::Button if value.as_on_off() == Some(true) => return Ok(None),
         SettableKind::Button => return Err("is a button, which takes only true".to_owned()),
         SettableKind::OnOff => DeviceValue::OnOff(value.as_on_off().ok_or("takes on or off (true or false)")?),
         SettableKind::Number { min, max, step, .. } => {
             let number = value.as_number().ok_or("takes a number, such as 21.5")?;
-            check_range(number, *min, *max, *step)?;
+            check_range(number, *min, *max, step.filter(|_| !settable.is_step_advisory))?;
             DeviceValue::Number(number)
         }
         SettableKind::Choice { choices } => {
@@ -35,6 +35,27 @@ pub(super) fn convert(kind: &SettableKind, value: &DeviceValue) -> Result<Option
         }
     };
     Ok(Some(converted))
+}
+
+/// The nearest step within the range. Returns `None` if there are no steps, or the value is no number within the range.
+pub(super) fn round_to_step(kind: &SettableKind, value: &DeviceValue) -> Option<DeviceValue> {
+    let &SettableKind::Number { min, max, step: Some(step), .. } = kind else { return None };
+    let number = value.as_number()?;
+    check_range(number, min, max, None).ok()?;
+    let start = min.unwrap_or(0.0);
+    let mut steps = ((number - start) / step).round();
+    if let Some(max) = max {
+        steps = steps.min(((max - start) / step + STEP_TOLERANCE).floor());
+    }
+    // The device must get 0.3, and not 0.30000000000000004.
+    let decimals = decimals_of(start).max(decimals_of(step));
+    let rounded: f64 = format!("{:.decimals$}", start + steps * step).parse().ok()?;
+    // The addition turns -0 into 0.
+    Some(DeviceValue::Number(rounded.min(max.unwrap_or(f64::MAX)) + 0.0))
+}
+
+fn decimals_of(number: f64) -> usize {
+    number.to_string().split_once('.').map_or(0, |(_, fraction)| fraction.len())
 }
 
 fn check_range(number: f64, min: Option<f64>, max: Option<f64>, step: Option<f64>) -> Result<(), String> {
@@ -85,7 +106,22 @@ mod tests {
             (&SettableKind::Button, "false", Err("is a button, which takes only true")),
         ] {
             let expected = expected.map(|json| json.map(value)).map_err(str::to_owned);
-            assert_eq!(convert(kind, &value(given)), expected, "{given}");
+            assert_eq!(convert(&Settable::new("x".into(), kind.clone()), &value(given)), expected, "{given}");
+        }
+    }
+
+    #[test]
+    fn computed_number_is_rounded_within_the_range() {
+        for (min, max, step, given, expected) in [
+            (-10.0, 10.0, 0.1, 0.12, Some("0.1")),
+            (-0.9, 0.9, 0.3, -0.01, Some("0")),
+            (5.0, 25_000.0, 10.0, 25_000.0, Some("24995")),
+            (0.0, 0.3, 0.1, 0.29, Some("0.3")),
+            (0.0, 100.0, 1.0, 100.2, None),
+        ] {
+            let kind = SettableKind::Number { min: Some(min), max: Some(max), step: Some(step), unit: None };
+            let rounded = round_to_step(&kind, &DeviceValue::Number(given));
+            assert_eq!(rounded.map(|value| value.to_string()).as_deref(), expected, "{given}");
         }
     }
 

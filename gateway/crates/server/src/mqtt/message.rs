@@ -63,6 +63,8 @@ pub struct DeliveryOptions {
     pub subscription_ids: Box<[u32]>,
     /// Present if the gateway itself has published the message.
     pub ticket: Option<Arc<Ticket>>,
+    /// Whether the holder of `ticket` counts this subscriber's delivery.
+    pub needs_receipt: bool,
 }
 
 /// A message to send to a client, whose session tracks the acknowledgement.

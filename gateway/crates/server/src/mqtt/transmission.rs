@@ -2,8 +2,9 @@
 //!
 //! The sender holds a [`Transmission`], and each queue entry holds the shared [`Ticket`]. Dropping the transmission
 //! withdraws the message, and dropping the last ticket settles it. So no code that discards queue entries has to notify
-//! the sender.
+//! the sender. In the same way, a [`Receipt`] that is dropped without being confirmed stands for a lost message.
 
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -23,6 +24,33 @@ pub struct Outbound {
     pub at_most_once: bool,
 }
 
+/// What the queues tell the sender.
+#[derive(Debug, Default)]
+struct Progress {
+    sent_ms: OnceLock<i64>,
+    open_receipts: AtomicUsize,
+    is_delivered: AtomicBool,
+    /// Cancelled once the message is delivered or withdrawn.
+    ended: CancellationToken,
+}
+
+/// Stands for a message that is in flight to a receiver.
+pub struct Receipt(Arc<Progress>);
+
+impl Receipt {
+    /// Call this when the receiver has acknowledged the message, or at once for QoS 0.
+    pub fn confirm(self) {
+        self.0.is_delivered.store(true, Ordering::SeqCst);
+        self.0.ended.cancel();
+    }
+}
+
+impl Drop for Receipt {
+    fn drop(&mut self) {
+        self.0.open_receipts.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
 /// The conditions under which a queue may send a message.
 #[derive(Debug)]
 pub struct Ticket {
@@ -30,7 +58,7 @@ pub struct Ticket {
     /// Forbids sending the message again after a lost connection.
     pub at_most_once: bool,
     clock: Clock,
-    sent_ms: Arc<OnceLock<i64>>,
+    progress: Arc<Progress>,
     settled: CancellationToken,
 }
 
@@ -46,7 +74,7 @@ impl Ticket {
             deadline,
             at_most_once,
             clock: clock.clone(),
-            sent_ms: Arc::default(),
+            progress: Arc::default(),
             settled: CancellationToken::new(),
         })
     }
@@ -64,7 +92,13 @@ impl Ticket {
 
     /// Call this before the message is written, so that no answer can be older.
     pub fn record_sending(&self) {
-        self.sent_ms.get_or_init(|| self.clock.now_ms());
+        self.progress.sent_ms.get_or_init(|| self.clock.now_ms());
+    }
+
+    /// Call this when the message is written to a receiver whose delivery counts.
+    pub fn receipt(&self) -> Receipt {
+        self.progress.open_receipts.fetch_add(1, Ordering::SeqCst);
+        Receipt(self.progress.clone())
     }
 }
 
@@ -79,8 +113,11 @@ type Withdrawal = Box<dyn Fn(&Arc<Ticket>) + Send + Sync>;
 /// One attempt to send a message. Dropping it removes the message from all queues, which may take the broker's lock.
 #[must_use]
 pub struct Transmission {
+    /// Whether a client of the gateway's broker has subscribed to the topic itself, as a device does. Only such clients
+    /// then count for [`Transmission::is_delivered`].
+    pub has_direct_receiver: bool,
     ticket: Weak<Ticket>,
-    sent_ms: Arc<OnceLock<i64>>,
+    progress: Arc<Progress>,
     settled: CancellationToken,
     withdraw: Withdrawal,
 }
@@ -89,8 +126,9 @@ impl Transmission {
     /// `withdraw` removes the entries that hold the ticket.
     pub fn new(ticket: &Arc<Ticket>, withdraw: impl Fn(&Arc<Ticket>) + Send + Sync + 'static) -> Self {
         Self {
+            has_direct_receiver: false,
             ticket: Arc::downgrade(ticket),
-            sent_ms: ticket.sent_ms.clone(),
+            progress: ticket.progress.clone(),
             settled: ticket.settled.clone(),
             withdraw: Box::new(withdraw),
         }
@@ -98,7 +136,22 @@ impl Transmission {
 
     /// The wall time at which the message first went to a connection.
     pub fn sent_ms(&self) -> Option<i64> {
-        self.sent_ms.get().copied()
+        self.progress.sent_ms.get().copied()
+    }
+
+    /// Whether the message is in flight on a connection that is still open.
+    pub fn awaits_acknowledgement(&self) -> bool {
+        self.progress.open_receipts.load(Ordering::SeqCst) > 0
+    }
+
+    /// Whether a receiver has acknowledged the message, or it was written with QoS 0.
+    pub fn is_delivered(&self) -> bool {
+        self.progress.is_delivered.load(Ordering::SeqCst)
+    }
+
+    /// Resolves once the message is delivered or withdrawn.
+    pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.progress.ended.clone().cancelled_owned()
     }
 
     /// Whether no queue holds the message any more, because it was delivered or dropped.
@@ -110,12 +163,18 @@ impl Transmission {
     pub fn settled(&self) -> impl Future<Output = ()> + Send + use<> {
         self.settled.clone().cancelled_owned()
     }
+
+    /// Removes the message from all queues. Afterwards, [`Transmission::sent_ms`] is final.
+    pub fn withdraw(&mut self) {
+        if let Some(ticket) = std::mem::take(&mut self.ticket).upgrade() {
+            (self.withdraw)(&ticket);
+        }
+        self.progress.ended.cancel();
+    }
 }
 
 impl Drop for Transmission {
     fn drop(&mut self) {
-        if let Some(ticket) = self.ticket.upgrade() {
-            (self.withdraw)(&ticket);
-        }
+        self.withdraw();
     }
 }

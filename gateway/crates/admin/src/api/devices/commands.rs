@@ -66,7 +66,7 @@ fn describe_set_value() -> Operation {
     Operation::new(TAG, "Set a value of a device")
         .role(Role::TidegateValueSet)
         .body(schema::<NewCommand>())
-        .response(202, "The command is stored, and pending.", schema::<CommandView>())
+        .response(202, "The command is pending. It is stored, unless `recorded` is false.", schema::<CommandView>())
         .location_header()
         .errors(&[404, 409, 429, 507])
 }
@@ -178,7 +178,11 @@ async fn find_device(app: &AdminState, caller: &Caller, address: &str) -> Result
 }
 
 async fn load(app: &AdminState, caller: &Caller, device: u64, id: u64) -> Result<CommandView, ApiError> {
-    let operation: Option<DeviceOperation> = list::get(&app.store, caller.principal.tenant.as_str(), id).await?;
+    let tenant = &caller.principal.tenant;
+    let mut operation = app.commands.find_unstored(tenant, id);
+    if operation.is_none() {
+        operation = list::get(&app.store, tenant.as_str(), id).await?;
+    }
     let operation = operation.filter(|operation| operation.device == device);
     operation.and_then(|operation| app.commands.view(&operation)).ok_or_else(no_such_command)
 }

@@ -1,0 +1,64 @@
+//! Remembers what the caches of current values do not know: which commands a device has had, and since when its cached
+//! values can be trusted.
+//!
+//! At its limit, a map is emptied and replaced by the most cautious assumption for all devices.
+
+use tidegate_base::fast_hash::FastHashMap;
+use tokio::time::Instant;
+
+use super::lifecycle::ValueHistory;
+
+const MAX_VALUES: usize = 8192;
+const MAX_DEVICES: usize = 16_384;
+
+#[derive(Default)]
+pub(super) struct DeviceMemory {
+    histories: FastHashMap<(u64, String), ValueHistory>,
+    /// The time of each device's last unreliable report.
+    unreliable_ms: FastHashMap<u64, i64>,
+    /// No device's report up to this time counts as live.
+    forgotten_ms: i64,
+    /// Until when the timer of a forgotten value may be running.
+    forgotten_timer_end: Option<Instant>,
+}
+
+impl DeviceMemory {
+    /// Reports from before `start_ms` belong to an earlier run of the gateway.
+    pub(super) fn new(start_ms: i64) -> Self {
+        Self { forgotten_ms: start_ms - 1, ..Self::default() }
+    }
+
+    pub(super) fn history(&self, device: u64, name: &str) -> ValueHistory {
+        if let Some(history) = self.histories.get(&(device, name.to_owned())) {
+            return history.clone();
+        }
+        let mut history = ValueHistory::default();
+        history.timer_end = self.forgotten_timer_end;
+        history
+    }
+
+    pub(super) fn update_history(&mut self, device: u64, name: &str, change: impl FnOnce(&mut ValueHistory)) {
+        let mut history = self.history(device, name);
+        change(&mut history);
+        self.histories.insert((device, name.to_owned()), history);
+        if self.histories.len() > MAX_VALUES {
+            for (_, forgotten) in self.histories.drain() {
+                self.forgotten_ms = self.forgotten_ms.max(forgotten.last_sent_ms().unwrap_or(i64::MIN));
+                self.forgotten_timer_end = self.forgotten_timer_end.max(forgotten.timer_end);
+            }
+        }
+    }
+
+    pub(super) fn note_unreliable_report(&mut self, device: u64, received_ms: i64) {
+        let noted_ms = self.unreliable_ms.entry(device).or_insert(received_ms);
+        *noted_ms = received_ms.max(*noted_ms);
+        if self.unreliable_ms.len() > MAX_DEVICES {
+            self.forgotten_ms = self.unreliable_ms.drain().map(|(_, ms)| ms).fold(self.forgotten_ms, i64::max);
+        }
+    }
+
+    /// The time up to which the device's reports do not count as live.
+    pub(super) fn unreliable_ms(&self, device: u64) -> i64 {
+        self.unreliable_ms.get(&device).map_or(self.forgotten_ms, |noted_ms| self.forgotten_ms.max(*noted_ms))
+    }
+}

@@ -1,0 +1,73 @@
+//! What the finished commands for one value of one device mean for the next one.
+
+use std::time::Duration;
+
+use tidegate_plugin::{DeviceValue, TimerRequest};
+use tokio::time::Instant;
+
+use super::{CommandOutcome, CommandState, Lifecycle, SendPolicy};
+
+const MAX_SENT_VALUES: usize = 4;
+/// How long a command may take to have its effect. A report that arrives within this time may not show it yet.
+const MAX_TRANSIT_MS: u32 = 5_000;
+
+#[derive(Clone, Debug)]
+struct SentValue {
+    value: DeviceValue,
+    sent_ms: i64,
+    is_confirmed: bool,
+}
+
+/// The commands that were sent for one value. It is kept only in memory.
+#[derive(Clone, Debug, Default)]
+pub struct ValueHistory {
+    /// The last command for each of the latest values, oldest first.
+    sent: Vec<SentValue>,
+    /// Until when the device's timer may be running.
+    pub(in crate::command) timer_end: Option<Instant>,
+}
+
+impl ValueHistory {
+    /// Adds a command that has ended.
+    pub fn record(&mut self, lifecycle: &Lifecycle, outcome: &CommandOutcome, now: Instant) {
+        let (Some(value), Some(sent_ms)) = (&lifecycle.value, lifecycle.last_sent_ms) else { return };
+        self.sent.retain(|sent| sent.value != *value);
+        if self.sent.len() == MAX_SENT_VALUES {
+            self.sent.remove(0);
+        }
+        let is_confirmed = outcome.state == CommandState::Confirmed;
+        self.sent.push(SentValue { value: value.clone(), sent_ms, is_confirmed });
+
+        if let Some(lease_ms) = lifecycle.policy.lease_ms {
+            let end = now + Duration::from_millis(u64::from(lease_ms) + u64::from(MAX_TRANSIT_MS));
+            self.timer_end = self.timer_end.max(Some(end));
+        } else if outcome.is_success() {
+            self.timer_end = None;
+        }
+    }
+
+    /// What a new command does with the device's timer. A timer that is left running would undo the command.
+    pub fn timer_request(&self, policy: SendPolicy, now: Instant) -> Option<TimerRequest> {
+        if let Some(duration_ms) = policy.lease_ms {
+            return Some(TimerRequest::Start { duration_ms });
+        }
+        self.timer_end.filter(|end| now < *end).map(|_| TimerRequest::Cancel)
+    }
+
+    /// When the last command was sent, or `None` if none was.
+    pub(in crate::command) fn last_sent_ms(&self) -> Option<i64> {
+        self.sent.last().map(|sent| sent.sent_ms)
+    }
+
+    /// When the last command for another value than `value` was sent.
+    pub(super) fn last_contrary_ms(&self, value: &DeviceValue) -> Option<i64> {
+        self.sent.iter().rfind(|sent| sent.value != *value).map(|sent| sent.sent_ms)
+    }
+
+    /// Whether a command may have caused the change to `reported`, after a report at `previous_ms`.
+    pub(super) fn explains(&self, reported: &DeviceValue, previous_ms: i64) -> bool {
+        let may_be_due =
+            |sent: &SentValue| !sent.is_confirmed && sent.sent_ms + i64::from(MAX_TRANSIT_MS) >= previous_ms;
+        self.sent.iter().any(|sent| may_be_due(sent) && sent.value.matches(reported))
+    }
+}
