@@ -163,6 +163,12 @@ test("a greenhouse is automated without code", async (t) => {
     await see("Confirmed", row(/31\.5.*Set fan\/POWER to On/));
     await see("Confirmed", row(/26\.5.*Set fan\/POWER to Off/));
     await checkPage(page, "rule");
+
+    await fan.send("stat/fan/RESULT", { POWER: "ON" });
+    await eventually("the fan is on", async () => (await api("devices/fan")).values.POWER.value);
+    await visit(page, await addressOf("fan"));
+    await see(/Off.*Safe state.*Manual change.*the rule ventilate.*difference began/, page.locator(".devices-desired"));
+    await checkPage(page, "device-desired");
   });
 
   await t.test("the lights switch at 07:00 in the browser's time zone", async () => {

@@ -141,6 +141,24 @@ test("rules", async (t) => {
     await see("No rule matches");
   });
 
+  await t.test("the form says what is safe, and warns before the rule is saved", async () => {
+    const lamp = { set: "lamp/level", to: 80, refresh: "30s" };
+    const rule = { values: VENTILATE.values, when: "t > 30", then: [lamp], else: [{ set: "lamp/level", to: 10 }] };
+    await put("dim", rule);
+    await visit(page, "#/rules/dim/edit");
+    await see("has no safe state", page.locator(".notice.warning"));
+    await label("Safe branch").selectOption("When it clears");
+    await label("Enforce").first().selectOption("Yes");
+    await see("Set lamp/level to 10", page.locator(".facts"));
+    assert.equal(await page.getByText("has no safe state").count(), 0);
+    await checkPage(page, "rule-safety");
+    await click("Save");
+    await seePage("dim");
+    await see("Set lamp/level to 80, enforced, refreshed every 30s");
+    await see("Declared. The safe branch is “else”.");
+    assert.deepEqual(await stored("dim"), { ...rule, safe: "else", then: [{ ...lamp, enforce: true }] });
+  });
+
   await t.test("a rule with a plugin is entered as JSON, and listed on the plugin's page", async () => {
     await visit(page, "#/plugins");
     await click("Upload a plugin");

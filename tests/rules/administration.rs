@@ -41,7 +41,7 @@ pub(super) fn run(gateway: &Gateway, arguments: &[&str]) -> Result<String, Strin
     if succeeded { Ok(stdout + &stderr) } else { Err(stderr) }
 }
 
-fn apply(gateway: &Gateway, site: &str, options: &[&str]) -> Result<String, String> {
+pub(super) fn apply(gateway: &Gateway, site: &str, options: &[&str]) -> Result<String, String> {
     fs::write(gateway.path("site.toml"), site).unwrap();
     run(gateway, &[&["apply", "site.toml"], options].concat())
 }

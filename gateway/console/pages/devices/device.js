@@ -16,6 +16,7 @@ import { followValues } from "../../lib/values.js";
 import { alarmCard } from "./alarms.js";
 import { jsonButton, modelOf, statusBadges } from "./common.js";
 import { controlCard } from "./controls.js";
+import { desiredCard } from "./desired.js";
 import { deviceTable, rowsOfObjects } from "./list.js";
 import { operationCard } from "./operations.js";
 import { valueCards } from "./values.js";
@@ -154,11 +155,12 @@ export async function renderDevice(page, id) {
   const externalIds = identity?.externalIds?.slice(0, MAX_LISTED_IDS) ?? [];
   const values = valueCards(page, id);
   const controls = controlCard(id, signal);
+  const desired = desiredCard();
 
   /** @type {[title: string, isShown: boolean, content: () => Promise<Child> | Child][]} */
   const views = [
     ["Values", hasRole("MEASUREMENT_READ", "TIDEGATE_VALUE_SET"), () =>
-      [controls.element, hasRole("MEASUREMENT_READ") && values.elements]],
+      [controls.element, desired.element, hasRole("MEASUREMENT_READ") && values.elements]],
     ["Alarms", hasRole("ALARM_READ"), () => alarmCard(page, id, refreshStatus)],
     ["Events", hasRole("EVENT_READ"), () => eventCard(page, device)],
     ["Operations", hasRole("DEVICE_CONTROL_READ"), () => operationCard(page, device)],
@@ -174,6 +176,7 @@ export async function renderDevice(page, id) {
   function showValues([current]) {
     if (title !== "Values") return;
     controls.update(current);
+    desired.update(current);
     values.update(current);
   }
   const track = followValues({ device: `id:${id}` }, signal, showValues, refreshStatus);

@@ -10,6 +10,7 @@ import { DEVICES } from "../../lib/resources.js";
 import { button, card, row } from "../../lib/ui.js";
 import { CALCULATION, expressionEditor, literalText, parseLiteral } from "./expression.js";
 import { pickValue, pickerField } from "./picker.js";
+import { actionSafetyFields } from "./safety.js";
 import { ACTION_TITLES, aliasesOf, describeValue, kindOfAction, parseRef, refFields, refText } from "./spec.js";
 import { addValue } from "./values.js";
 
@@ -151,6 +152,7 @@ function actionControls(model, action) {
     hasOperand && !operand && action.to === undefined &&
       expressionEditor(model, action, "compute", { label: "Value", grammar: CALCULATION }),
     !hasOperand && hints.some(Boolean) && h("small", { class: "muted rules-hint" }, hints),
+    actionSafetyFields(model, action),
   ];
 }
 

@@ -13,6 +13,7 @@ import { pageOf, pagedTable } from "../../lib/table.js";
 import {
   button, card, code, facts, linkButton, muted, notice, pageHeader, problemText, timeAgo,
 } from "../../lib/ui.js";
+import { safeStateText } from "./safety.js";
 import { describeAction, describeTrigger, describeValue, loadSpec, triggerOf } from "./spec.js";
 import { firingTable, savedWarnings, stateBadge, timerText, valueList, warningNotice } from "./status.js";
 import { trialCard } from "./trial.js";
@@ -32,6 +33,7 @@ function definition(rule) {
     [elseTitle({ rule, trigger: triggerOf(rule) }) || "", actions(rule.else)],
     ["Plugin", rule.plugin && pluginLink(rule.plugin)],
     ["Its actions", actions(rule.actions)],
+    ["Safe state", safeStateText(rule, rule.status.safe)],
     ...optionFacts(rule),
   ]);
 }

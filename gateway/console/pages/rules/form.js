@@ -11,6 +11,7 @@ import { RULES, checkIsNew, requireChange } from "../../lib/resources.js";
 import { button, card, notice, pageHeader, toast } from "../../lib/ui.js";
 import { actionsCard, loadSettables } from "./actions.js";
 import { checkLimits } from "./expression.js";
+import { checkRule, safetySection } from "./safety.js";
 import { siteBar } from "./site.js";
 import { loadSpec, triggerOf } from "./spec.js";
 import { savedWarnings } from "./status.js";
@@ -20,9 +21,6 @@ import { valuesCard } from "./values.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
 
-/** Stands in for the name until the user has entered one. */
-const UNNAMED = "new-rule";
-
 /** @param {FormModel} model */
 function editAsJson(model) {
   formDialog("Edit as JSON", {
@@ -30,7 +28,7 @@ function editAsJson(model) {
     async submit({ text }, close) {
       const rule = parseJsonField("The rule", text);
       // The form can show only a well-formed rule.
-      await request("PUT", RULES + path`/${model.value.name ?? UNNAMED}`, { json: rule, query: { dryRun: true } });
+      await checkRule(model, rule);
       close();
       model.change(() => Object.assign(model.value, { rule, trigger: triggerOf(rule) }));
     },
@@ -76,9 +74,10 @@ export async function renderRuleForm({ root, signal }, name) {
   const back = name ? path`#/rules/${name}` : "#/rules";
   const content = h("div", { class: "stack" });
   const model = formModel("rule", { name, rule, trigger: name ? triggerOf(rule) : "when" }, show);
+  const safety = safetySection(model, signal);
 
   function show() {
-    fill(content, cards(model, !name, site));
+    fill(content, cards(model, !name, site), safety.elements());
   }
 
   async function submit() {
@@ -104,7 +103,10 @@ export async function renderRuleForm({ root, signal }, name) {
     cancel: back,
     actions: button("Edit as JSON", () => editAsJson(model), { icon: "code", kind: "quiet" }),
     submit,
-    update: model.sync,
+    update() {
+      model.sync();
+      safety.update();
+    },
   }, model.control, content);
   fill(root,
     pageHeader(name ? `Edit ${name}` : "New rule", { parent: [name ?? "Rules", back] }),

@@ -115,8 +115,9 @@ export function describeEffect({ kind, target, value = "" }) {
 /** @param {any} action As in a rule. */
 export function describeAction(action) {
   const kind = kindOfAction(action);
-  const { to, compute, payload, alarm, event, after } = action;
+  const { to, compute, payload, alarm, event, after, enforce, refresh, lease } = action;
   const value = kind === "publish" ? payload : to ?? compute ?? alarm ?? event ?? "the plugin's value";
   const text = describeEffect({ kind, target: refText(action[kind], action.device), value });
-  return after ? `${text}, after ${after}` : text;
+  const upkeep = [enforce && "enforced", refresh && `refreshed every ${refresh}`, lease && `with a lease of ${lease}`];
+  return [text, after && `after ${after}`, ...upkeep].filter(Boolean).join(", ");
 }

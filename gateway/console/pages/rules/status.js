@@ -20,6 +20,7 @@ const TIMER_TEXTS = {
   delay: "Delayed action",
   repeat: "Repeats",
   retry: "Tries again",
+  refresh: "Sends the value again",
   midnight: "A new day starts",
   clock: "Checks the time",
   plugin: "The plugin runs",

@@ -40,11 +40,11 @@ const OPTIONS = {
   minOn: { label: "Shortest time active", only: WITH_STATE, hint: DURATION },
   minOff: { label: "Shortest time cleared", only: WITH_STATE },
   cooldown: { label: "Act at most every" },
-  repeat: { label: "Repeat every", only: WITH_STATE, hint: "Until it clears, or its alarm is acknowledged." },
+  repeat: { label: "Repeat every", only: WITH_STATE, hint: "Until it clears. Acknowledging never stops a set." },
   manualOverride: { label: "Suspend after manual change for" },
   maxAge: { label: "Values expire after", example: "Never" },
-  onUnknown: { label: "If a value has expired", only: ["when"],
-    type: [["", "Keep the state"], ["else", "Clear the rule"], ["then", "Activate the rule"]] },
+  onUnknown: { label: "If a value has expired", only: ["when"], hint: "By default, a declared safe state applies.",
+    type: [["", "Default"], ["keep", "Keep the state"], ["else", "Clear the rule"], ["then", "Activate the rule"]] },
 };
 
 /**

@@ -1,13 +1,14 @@
 //! `tidegate device show`
 
-use tidegate_admin::api::devices::{Device, LatestValue, SettableValue, SettableValueKind};
+use serde_json::json;
+use tidegate_admin::api::devices::{DesiredValue, Device, LatestValue, SettableValue, SettableValueKind};
 use tidegate_base::text::join_with_or;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::manage::TargetArgs;
 use super::values::{fetch_device, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::GatewayClient;
-use crate::cli::terminal::{optional_cell, print, table};
+use crate::cli::terminal::{cell, eprint, optional_cell, print, table};
 
 pub(super) async fn run(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
     let (device, response) = fetch_device(client, &args.device).await?;
@@ -17,6 +18,9 @@ pub(super) async fn run(client: &GatewayClient, args: &TargetArgs) -> anyhow::Re
         print(&describe(&device))?;
     }
     warn_of_missing_values(std::slice::from_ref(&device));
+    if device.desired_incomplete {
+        eprint("the values that rules desire are missing, because the rules are busy: run the command again");
+    }
     Ok(())
 }
 
@@ -51,7 +55,26 @@ fn describe(device: &Device) -> Vec<String> {
         lines.push(String::new());
         lines.extend(table(&["CAN SET", "TO"], 2, rows));
     }
+    if !device.desired.is_empty() {
+        let rows = device.desired.iter().map(|(name, desired)| desired_row(name, desired));
+        lines.push(String::new());
+        lines.extend(table(&["DESIRED", "VALUE", "BY", "SINCE", "STATE"], 5, rows));
+    }
     lines
+}
+
+fn desired_row(name: &str, desired: &DesiredValue) -> Vec<String> {
+    let value = cell(&json!(desired.value)) + if desired.safe { " (safe)" } else { "" };
+    let authors: Vec<_> = desired.by.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+    let mut state = match &desired.differs_since {
+        None => "reached".to_owned(),
+        Some(since) if desired.pending => format!("differs since {since}; still trying"),
+        Some(since) => format!("differs since {since}; a manual change"),
+    };
+    if let Some(reason) = &desired.reason {
+        state = format!("{state} ({reason})");
+    }
+    vec![name.to_owned(), value, authors.join(", "), desired.since.clone(), state]
 }
 
 fn time_of(value: &LatestValue) -> String {

@@ -10,6 +10,7 @@ use tidegate_admin::api::rules::{RuleResponse, RuleWarnings, spec_fields};
 use tidegate_admin::site::toml_writer::format_site;
 use tidegate_base::time::time_zones;
 use tidegate_rules::runtime::{ActionRecord, FiringRecord, InstanceStatus, RuleSummary, TimerStatus};
+use tidegate_rules::spec::{Branch, SafeState};
 
 use crate::cli::client::decode;
 use crate::cli::terminal::{cell, eprint, optional_cell, table};
@@ -39,7 +40,7 @@ impl LocalTimes {
 }
 
 pub(super) fn print_warnings(response: &Value) {
-    let Ok(RuleWarnings { warnings }) = decode(response) else { return };
+    let Ok(RuleWarnings { warnings, .. }) = decode(response) else { return };
     for warning in warnings {
         eprint(&format!("warning: {warning}"));
     }
@@ -68,6 +69,7 @@ pub(super) fn rule_lines(response: Value, times: &LocalTimes) -> anyhow::Result<
     let definition = format_site(&json!({"rules": {name: spec_fields(response)}}))?;
     let mut lines: Vec<_> = definition.split('\n').map(str::to_owned).collect();
     lines.push(format!("state: {}", describe_state(&status.summary)));
+    lines.push(format!("safe: {}", status.safe.as_ref().map_or_else(|| "nothing".to_owned(), describe_safe_state)));
     lines.extend(status.summary.problem.map(|problem| format!("problem: {problem}")));
     let firings = status.firings.unwrap_or_default();
     for table in [instance_table(&status.summary.instances, times), firing_table(&firings, times)] {
@@ -77,6 +79,18 @@ pub(super) fn rule_lines(response: Value, times: &LocalTimes) -> anyhow::Result<
         }
     }
     Ok(lines)
+}
+
+/// For example, `else[0] (declared; the safe branch is else)`.
+fn describe_safe_state(SafeState { declared, branch, actions }: &SafeState) -> String {
+    let actions = if actions.is_empty() { "no action".to_owned() } else { actions.join(", ") };
+    let origin = if *declared { "declared" } else { "guessed" };
+    let branch = match branch {
+        Some(Branch::Then) => "; the safe branch is then",
+        Some(Branch::Else) => "; the safe branch is else",
+        None => "",
+    };
+    format!("{actions} ({origin}{branch})")
 }
 
 fn instance_table(instances: &[InstanceStatus], times: &LocalTimes) -> Vec<String> {

@@ -50,6 +50,7 @@ pub(super) async fn plan(
         if let Some(decoder) = &decoder
             && (is_other_world || Some(decoder.canonical()) != current_decoder)
         {
+            planner.commands.add_input(&name, spec.as_ref().is_some_and(|spec| spec.discovery.is_some()));
             let checked = catalog.check_ref(planner, world, decoder).await?;
             command_topics = checked.map(|(_, topics)| topics).unwrap_or_default();
         } else if let Some(active) = existing.as_ref().map(|input| input.active())

@@ -12,6 +12,8 @@ use tidegate_input::CommandRoute;
 use tidegate_plugin::{DeviceValue, SettableKind};
 use tidegate_server::http::open_enum::OpenEnum;
 
+use super::desired_values::DesiredValue;
+
 /// A device with its current values.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -42,6 +44,13 @@ pub struct Device {
     /// The values that can be set, by name. Absent if there are none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settable: BTreeMap<String, SettableValue>,
+    /// What rules and pending commands ask for, by name. Absent in a list, and if the caller may not read commands.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub desired: BTreeMap<String, DesiredValue>,
+    /// Present if `desired` lacks the values of rules, because the rules are busy or still loading.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub desired_incomplete: bool,
     /// The name of the product.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
@@ -152,6 +161,8 @@ impl Device {
             ambiguous_values: ambiguous_values.unwrap_or_default(),
             incomplete: status.values.is_some_and(|found| !found.is_complete),
             settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect(),
+            desired: BTreeMap::new(),
+            desired_incomplete: false,
             model: status.description.model,
             manufacturer: status.description.manufacturer,
             descriptions: status.description.values,

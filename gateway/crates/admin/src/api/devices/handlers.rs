@@ -26,6 +26,7 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
+use super::desired_values::DesiredValues;
 use super::{DEVICES_PATH, Device, TAG, device_address};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -180,5 +181,6 @@ fn parse_name(body: &[u8], limits: &JsonLimits) -> Result<String, InvalidInput> 
 async fn device_response(app: &AdminState, caller: &Caller, entry: DeviceEntry) -> Result<Response, ApiError> {
     let device = status::load(app, caller, vec![entry]).await?.pop().ok_or_else(no_such_device)?;
     let routes = app.inputs.settables(&caller.principal.tenant, device.id).await?;
-    Ok(ok(&Device::new(device, &routes)))
+    let DesiredValues { by_name, is_incomplete } = DesiredValues::load(app, &caller.principal, device.id).await;
+    Ok(ok(&Device { desired: by_name, desired_incomplete: is_incomplete, ..Device::new(device, &routes) }))
 }

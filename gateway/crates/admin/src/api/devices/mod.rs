@@ -1,6 +1,7 @@
 //! `/tidegate/v1/devices`: the devices of the caller's tenant, with their current values and commands.
 
 pub(crate) mod commands;
+mod desired_values;
 pub(crate) mod device_json;
 pub(crate) mod handlers;
 pub(crate) mod pins;
@@ -9,6 +10,7 @@ use serde_json::json;
 use tidegate_server::http::openapi::Parameter;
 
 pub use self::commands::NewCommand;
+pub use self::desired_values::DesiredValue;
 pub use self::device_json::{AmbiguousValue, Device, LatestValue, SettableValue, SettableValueKind, ValueReport};
 pub use self::handlers::DeviceName;
 pub use self::pins::{ChartFields, ChartList, Pin, PinnedChart, Pins};

@@ -10,7 +10,7 @@ use tidegate_core::devices::address::{ambiguous_address, candidates};
 use tidegate_core::devices::value_names;
 use tidegate_core::error::ApiError;
 use tidegate_input::command::convert_value;
-use tidegate_plugin::{DeviceValue, Settable, TrialRunner, World};
+use tidegate_plugin::{DeviceValue, Settable, SettableKind, TrialRunner, World};
 use tidegate_rules::spec::{Name, Rule, ValueRef, Write};
 use tidegate_server::access::{Principal, Role};
 
@@ -33,13 +33,54 @@ pub(crate) struct PlannedCommands {
     settables: Vec<Settable>,
     /// Whether a decoder sends commands, but learns only from a device's messages what it can set.
     is_incomplete: bool,
+    /// The inputs that get these decoders.
+    inputs: HashSet<String>,
+    has_discovery: bool,
 }
 
 impl PlannedCommands {
     pub(crate) fn add_plugin(&mut self, world: World, instance: &TrialRunner) {
-        let sends_commands = world == World::Driver || !instance.command_topics().is_empty();
         self.settables.extend_from_slice(instance.default_settables());
-        self.is_incomplete |= instance.default_settables().is_empty() && sends_commands;
+        self.is_incomplete |= learns_settables(world, instance.command_topics(), instance.default_settables());
+    }
+
+    /// Notes an input that is new, or gets another decoder.
+    pub(crate) fn add_input(&mut self, name: &str, has_discovery: bool) {
+        self.inputs.insert(name.to_owned());
+        self.has_discovery |= has_discovery;
+    }
+}
+
+fn learns_settables(world: World, command_topics: &[String], defaults: &[Settable]) -> bool {
+    let sends_commands = world == World::Driver || !command_topics.is_empty();
+    sends_commands && defaults.is_empty()
+}
+
+/// What the target of a `set` is, or can turn out to be.
+pub(super) struct PossibleSettables {
+    pub(super) settables: Vec<Settable>,
+    /// False if a device can still declare or announce another one.
+    pub(super) is_complete: bool,
+}
+
+impl PossibleSettables {
+    /// The defaults of all inputs, as they will be after the planned changes.
+    fn of_inputs(app: &AdminState, principal: &Principal, planned: &PlannedCommands) -> Self {
+        let mut settables = planned.settables.clone();
+        let mut is_incomplete = planned.is_incomplete || planned.has_discovery;
+        let inputs = app.inputs.list(Some(&principal.tenant));
+        for input in inputs.iter().filter(|input| !planned.inputs.contains(&*input.queue.name)) {
+            let active = input.active();
+            let defaults = active.decoder.default_settables();
+            settables.extend_from_slice(defaults);
+            is_incomplete |= active.spec.discovery.is_some();
+            is_incomplete |= learns_settables(active.spec.world(), active.decoder.command_topics(), defaults);
+        }
+        Self { settables, is_complete: !is_incomplete }
+    }
+
+    pub(super) fn is_button(&self) -> bool {
+        !self.settables.is_empty() && self.settables.iter().all(|settable| settable.kind == SettableKind::Button)
     }
 }
 
@@ -47,6 +88,8 @@ pub(super) struct DeviceChecks<'a> {
     app: &'a AdminState,
     principal: &'a Principal,
     planned: &'a PlannedCommands,
+    /// For `*`, and for devices that do not offer a value yet.
+    defaults: PossibleSettables,
     /// Values that rules will store, so that it is no mistake to read them.
     stored_values: HashSet<ValueRef>,
     ids: HashMap<Name, Result<u64, Finding>>,
@@ -63,6 +106,7 @@ impl<'a> DeviceChecks<'a> {
             app,
             principal,
             planned,
+            defaults: PossibleSettables::of_inputs(app, principal, planned),
             stored_values: HashSet::new(),
             ids: HashMap::new(),
             value_names: HashMap::new(),
@@ -151,6 +195,43 @@ impl<'a> DeviceChecks<'a> {
             (Err(_), None) => format!("'{}' cannot be set{hint}", target.value),
         };
         Ok(Some(if self.planned.is_incomplete { Finding::Warning(message) } else { Finding::Error(message) }))
+    }
+
+    pub(super) async fn possible_settables(&mut self, target: &ValueRef) -> Result<PossibleSettables, ApiError> {
+        let with_same_name = |settables: &[Settable], is_complete| PossibleSettables {
+            settables: settables.iter().filter(|settable| *settable.name == *target.value).cloned().collect(),
+            is_complete,
+        };
+        let mut route = None;
+        if !target.is_wildcard()
+            && let Ok(id) = self.find(&target.device).await?
+        {
+            route = self.app.inputs.command_route(&self.principal.tenant, id, &target.value).await?;
+        }
+        Ok(match route {
+            None => with_same_name(&self.defaults.settables, self.defaults.is_complete),
+            Some(route) if self.planned.inputs.contains(&**route.input_name()) => {
+                with_same_name(&self.planned.settables, !self.planned.is_incomplete && !self.planned.has_discovery)
+            }
+            Some(route) => PossibleSettables { settables: vec![route.settable], is_complete: true },
+        })
+    }
+
+    /// The id for each address of the devices that the checks have found so far. Other rules can use any of them.
+    pub(super) async fn ids_by_address(&mut self) -> sqlx::Result<HashMap<Name, u64>> {
+        let found: HashSet<u64> = self.ids.values().flatten().copied().collect();
+        let mut addresses: Vec<Name> = Vec::new();
+        for id in found {
+            addresses.push(format!("id:{id}").into());
+            self.app.inventory.for_each_external_id(id, |address| addresses.push(address.into()));
+        }
+        let mut ids = HashMap::new();
+        for address in addresses {
+            if let Ok(id) = self.find(&address).await? {
+                ids.insert(address, id);
+            }
+        }
+        Ok(ids)
     }
 
     async fn find(&mut self, address: &Name) -> sqlx::Result<Result<u64, Finding>> {

@@ -15,7 +15,7 @@ use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
 use tidegate_rules::runtime::RuleStatus;
-use tidegate_rules::spec::RuleSpec;
+use tidegate_rules::spec::{RuleSpec, SafeState};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
@@ -28,7 +28,7 @@ use super::validation::{
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_rule, with_field_errors};
 use crate::api::support::pagination::{page_response, paginate, raw_json};
-use crate::api::support::read_only::visible_json;
+use crate::api::support::read_only::visible_rule_json;
 use crate::api::support::request_body::read_object;
 use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -59,6 +59,9 @@ pub struct RuleResponse {
 pub struct RuleWarnings {
     /// What is valid, but probably a mistake.
     pub warnings: Vec<FieldError>,
+    /// What the rule would treat as safe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    safe: Option<SafeState>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -104,7 +107,7 @@ fn rule_name() -> Parameter {
 }
 
 fn to_text(caller: &Caller, value: &impl Serialize) -> String {
-    visible_json(&caller.principal, ROLE, value)
+    visible_rule_json(&caller.principal, ROLE, value)
 }
 
 fn describe_list() -> Operation {
@@ -173,7 +176,7 @@ fn describe_put() -> Operation {
     with_field_errors(Operation::new(TAG, "Create or replace a rule"))
         .description("Also needs the rights to read the rule's values and to do its actions.")
         .role(ROLE)
-        .parameter(Parameter::flag("dryRun", "Only checks the rule, and returns its warnings."))
+        .parameter(Parameter::flag("dryRun", "Only checks the rule, and returns its warnings and safe state."))
         .body(component("NewRule"))
         .response(200, "The rule was replaced, or only checked.", schema::<PutRuleResponse>())
         .response(201, "The rule was created.", schema::<RuleResponse>())
@@ -195,10 +198,11 @@ async fn put(
     let (spec, rule) = parse_rule(&name, &text).map_err(DocumentError::invalid)?;
     let _site_guard = app.site_locks.lock(principal.tenant.clone()).await;
     let stored = app.rules.get(&principal.tenant, &name);
+    let safe = rule.safe_state();
     let candidate = Candidate { path: SitePath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
     let warnings = validate(&app, principal, candidate).await?;
     if dry_run {
-        return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings })));
+        return Ok(ok(&PutRuleResponse::Checked(RuleWarnings { warnings, safe })));
     }
     app.rules.apply(principal, vec![(name.clone(), spec)], Vec::new()).await?;
     let mut rule = find(&app, &caller, &name).await?;

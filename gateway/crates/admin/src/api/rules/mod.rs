@@ -4,7 +4,8 @@ mod device_checks;
 pub(crate) mod firings;
 pub(crate) mod handlers;
 mod likely_mistakes;
-mod rights;
+pub(crate) mod rights;
+mod safety_checks;
 pub(crate) mod trials;
 pub(crate) mod validation;
 

@@ -3,14 +3,14 @@
 //! A rule that stays as it is, or is only disabled, is never refused for what has happened since it was written. So a
 //! rule can always be switched off, and a gateway always starts with the site file that it last applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::spec;
 use tidegate_core::error::ApiError;
 use tidegate_rules::calendar::{Calendar, SiteSettings};
-use tidegate_rules::spec::{Rule, RuleSpec, Write, find_loop};
+use tidegate_rules::spec::{Name, Rule, RuleSpec, SharedTarget, Write, find_loop, find_shared_targets};
 use tidegate_server::access::Principal;
 use tokio::task::coop::consume_budget;
 
@@ -18,6 +18,7 @@ pub(crate) use super::device_checks::PlannedCommands;
 use super::device_checks::{DeviceChecks, Finding};
 use super::likely_mistakes::{comparison_with_text, likely_mistakes};
 use super::rights::check_rights;
+use super::safety_checks::{check_repetition, missing_safe_state};
 use crate::AdminState;
 use crate::site::field_errors::{FieldErrors, SitePath};
 
@@ -90,6 +91,12 @@ impl RuleValidator<'_> {
             self.check_devices(&mut devices, candidate).await?;
             consume_budget().await;
         }
+        // These come last, so that a site with many of their warnings still shows the others.
+        for candidate in candidates {
+            self.check_safety(&mut devices, candidate).await?;
+            consume_budget().await;
+        }
+        self.check_shared_targets(candidates, kept, &devices.ids_by_address().await?);
         Ok(())
     }
 
@@ -140,6 +147,38 @@ impl RuleValidator<'_> {
             self.report(candidate, &field, finding);
         }
         Ok(())
+    }
+
+    async fn check_safety(&mut self, devices: &mut DeviceChecks<'_>, candidate: &Candidate) -> Result<(), ApiError> {
+        let rule = &candidate.rule;
+        let mut buttons = Vec::new();
+        for action in &rule.actions {
+            let Some(target) = action.set_target() else { continue };
+            let possible = devices.possible_settables(target).await?;
+            if let Some((field, finding)) = check_repetition(action, &possible) {
+                self.report(candidate, &field, Some(finding));
+            }
+            if possible.is_button() {
+                buttons.push(&*action.path);
+            }
+        }
+        if let Some(warning) = missing_safe_state(rule, &buttons).filter(|_| rule.enabled) {
+            self.warnings.add(&candidate.path, warning);
+        }
+        Ok(())
+    }
+
+    fn check_shared_targets(&mut self, candidates: &[Candidate], kept: &[&Rule], device_ids: &HashMap<Name, u64>) {
+        // Of two rules, the later one is reported, and only a changed one can be refused.
+        let mut candidates: Vec<_> = candidates.iter().collect();
+        candidates.sort_by_key(|candidate| candidate.is_changed);
+        let rules: Vec<_> = kept.iter().copied().chain(candidates.iter().map(|candidate| &candidate.rule)).collect();
+        for SharedTarget { rule, is_conflict, explanation } in find_shared_targets(&rules, device_ids) {
+            let Some(index) = rule.checked_sub(kept.len()) else { continue };
+            let InvalidInput { field, reason, .. } = explanation;
+            let finding = if is_conflict { Finding::Error(reason) } else { Finding::Warning(reason) };
+            self.report(candidates[index], &field, Some(finding));
+        }
     }
 
     fn report(&mut self, candidate: &Candidate, field: &str, finding: Option<Finding>) {

@@ -17,8 +17,13 @@ pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, Stat
         let is_own = tenant == viewer.tenant;
         // A reason can quote values, which the metrics and statistics roles may not read.
         let sees_reason = (is_own && viewer.allows(Role::TidegateRuleAdmin)) || viewer.allows(Role::TidegateOperator);
-        let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { "see `tidegate rule show`".into() };
-        problems.push(("failing", format!("{name}{}: {reason}", tenant_suffix(&tenant, viewer))));
+        // A safe command outlasts its rule.
+        let (prefix, hint) = match app.rules.get(&tenant, &name) {
+            Some(_) => ("", "see `tidegate rule show`"),
+            None => ("the deleted rule ", "its last safe command has not arrived; the gateway keeps trying"),
+        };
+        let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { hint.into() };
+        problems.push(("failing", format!("{prefix}{name}{}: {reason}", tenant_suffix(&tenant, viewer))));
     }
     let count = app.rules.count();
     let summary = if count > 0 && sees_all_tenants(viewer) { pluralize(count, "rule") } else { String::new() };

@@ -1,0 +1,117 @@
+// Shows and edits a rule's safe state, and how its actions keep their values.
+
+import { path, request } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { boundFields } from "../../lib/form-model.js";
+import { folded } from "../../lib/form.js";
+import { RULES } from "../../lib/resources.js";
+import { card, facts } from "../../lib/ui.js";
+import { describeAction, kindOfAction } from "./spec.js";
+import { warningNotice } from "./status.js";
+import { elseTitle, withTrigger } from "./triggers.js";
+
+/** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
+
+/** Stands in for the name until the user has entered one. */
+const UNNAMED = "new-rule";
+const CHECK_DELAY_MS = 400;
+
+/** @type {Record<string, FieldSpec>} */
+const SAFE = { safe: { label: "Safe action", type: "boolean", example: "Follow the rule" } };
+/** @type {Record<string, Record<string, FieldSpec>>} By the kind of action. */
+const ACTION_FIELDS = {
+  publish: SAFE,
+  set: {
+    ...SAFE,
+    enforce: { label: "Enforce", type: "boolean", hint: "Undoes manual changes." },
+    refresh: { label: "Refresh every", example: "Never", hint: "For equipment that reverts by itself." },
+    lease: { label: "Lease", example: "None", hint: "Without the gateway, the device switches back after this." },
+  },
+};
+
+/**
+ * @param {FormModel} model
+ * @param {any} action
+ */
+export function actionSafetyFields(model, action) {
+  const specs = ACTION_FIELDS[kindOfAction(action)];
+  if (!specs) return null;
+  const element = folded("Safety", h("div", { class: "fields" }, boundFields(model, action, specs)));
+  element.open = Object.keys(specs).some((key) => action[key] !== undefined);
+  return element;
+}
+
+/** @param {any} rule */
+function hasCommands(rule) {
+  const actions = [...rule.then ?? [], ...rule.else ?? [], ...Object.values(rule.actions ?? {})];
+  return actions.some((action) => kindOfAction(action) in ACTION_FIELDS);
+}
+
+/**
+ * @param {any} rule
+ * @param {{declared: boolean, branch?: string, actions: string[]}} [safe] As the gateway reports it.
+ */
+export function safeStateText(rule, safe) {
+  if (!safe) return hasCommands(rule) && "None";
+  // A path is `else[0]` or `actions.NAME`.
+  const actions = safe.actions.map((name) => {
+    const [, list, index, key] = /^(\w+)(?:\[(\d+)\]|\.(.*))$/.exec(name) ?? [];
+    return h("div", null, describeAction(rule[list][index ?? key]));
+  });
+  const origin = safe.declared ? "Declared." : "Guessed, because the rule declares none.";
+  return [actions, h("small", { class: "detail" }, origin, safe.branch && ` The safe branch is “${safe.branch}”.`)];
+}
+
+/**
+ * Has the gateway check a rule without storing it.
+ * @param {FormModel} model
+ * @param {any} rule
+ * @param {AbortSignal} [signal]
+ */
+export function checkRule(model, rule, signal) {
+  return request("PUT", RULES + path`/${model.value.name ?? UNNAMED}`, { json: rule, query: { dryRun: true }, signal });
+}
+
+/**
+ * The end of the form. It shows what the gateway makes of the rule while the user edits it.
+ * @param {FormModel} model
+ * @param {AbortSignal} signal
+ */
+export function safetySection(model, signal) {
+  const [safeState, warnings] = [h("div"), h("div")];
+  warnings.hidden = true;
+  let checkedText = "";
+  let timer = 0;
+
+  async function check() {
+    const text = checkedText;
+    const rule = withTrigger(model.value);
+    // A rule is invalid until the form is complete. Saving it shows why.
+    const result = await checkRule(model, rule, signal).catch(() => null);
+    if (text !== checkedText) return;
+    fill(safeState, result && facts([["Safe actions", safeStateText(rule, result.safe)]]));
+    fill(warnings, warningNotice(result?.warnings));
+    warnings.hidden = !warnings.firstChild;
+  }
+
+  return {
+    elements() {
+      const { rule } = model.value;
+      /** @type {[string, string][]} */
+      const branches = [["", "Not declared"], ["then", "Then"], ["else", elseTitle(model.value) || "Otherwise"]];
+      const hint = "Its commands are repeated until they arrive, and no limit drops them.";
+      const choice = boundFields(model, rule, { safe: { label: "Safe branch", type: branches, hint } });
+      return [
+        (hasCommands(rule) || rule.safe) &&
+          card({ title: "Safe state" }, !rule.plugin && h("div", { class: "fields" }, choice), safeState),
+        warnings,
+      ];
+    },
+    update() {
+      if (model.control.value === checkedText) return;
+      checkedText = model.control.value;
+      clearTimeout(timer);
+      timer = setTimeout(check, CHECK_DELAY_MS);
+    },
+  };
+}
