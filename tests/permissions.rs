@@ -7,6 +7,7 @@
 mod logins;
 mod ngsi;
 mod streams;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

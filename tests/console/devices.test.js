@@ -193,15 +193,20 @@ test("devices and alarms", async (t) => {
       assert.equal(await askForCredentials(id, token), 404);
     }
     await visit(page, "#/devices/registrations");
+    const confirmWithPassword = async (name) => {
+      await page.getByLabel("Your own password").fill(PASSWORD);
+      await confirm(name);
+    };
     await click("Accept", row("first"));
+    await confirmWithPassword("Accept");
     await row("first").getByText("Accepted").waitFor();
     await checkPage(page, "registrations");
     await click("Accept all");
-    await confirm("Accept all");
+    await confirmWithPassword("Accept all");
     await seeToast("Accepted 1 device. Skipped 1 device");
     await click("Accept", row("guarded"));
     await page.getByLabel("Security token").fill("1234");
-    await confirm("Accept");
+    await confirmWithPassword("Accept");
     await row("guarded").getByText("Accepted").waitFor();
     assert.equal(await askForCredentials("guarded", "1234"), 201);
     await click("Reject the device <b>?&%");

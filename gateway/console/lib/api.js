@@ -184,9 +184,23 @@ export function getIfExists(target, signal) {
  * @param {string} user `USER` or `TENANT/USER`.
  * @param {string} password
  */
-export function passwordHeader(user, password) {
+function passwordHeader(user, password) {
   const credentials = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
   return { Authorization: `Basic ${credentials}` };
+}
+
+/**
+ * Like `request`, for what a token may not do: a stolen one must not be able to create a lasting login.
+ * @param {string} password Of the user who is logged in.
+ * @param {string} method
+ * @param {string} target
+ * @param {unknown} [json]
+ */
+export function requestWithPassword(password, method, target, json) {
+  const headers = passwordHeader(`${currentLogin()?.tenant}/${currentLogin()?.user}`, password);
+  return request(method, target, { json, headers }).catch((error) => {
+    throw error.status === 401 ? new Error("Your own password is wrong.") : error;
+  });
 }
 
 /**

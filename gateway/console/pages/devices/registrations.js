@@ -1,14 +1,14 @@
 // Requests of new devices for their own credentials.
 
-import { ApiError, get, path, request } from "../../lib/api.js";
+import { get, path, request, requestWithPassword } from "../../lib/api.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { fill, h, isolate } from "../../lib/dom.js";
-import { field, formDialog, input } from "../../lib/form.js";
+import { field, formDialog, input, passwordInput } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
 import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { badge, button, card, confirmAction, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
+import { badge, button, card, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
 import { sectionTabs } from "./common.js";
 
 const REQUESTS = "/devicecontrol/newDeviceRequests";
@@ -27,47 +27,47 @@ export async function renderRegistrations({ root, signal }) {
   /**
    * @param {string} title
    * @param {string} submitText
-   * @param {HTMLElement} control
+   * @param {HTMLElement[]} controls
    * @param {(values: Record<string, string>) => Promise<unknown>} send
    */
-  const ask = (title, submitText, control, send) => formDialog(title, {
+  const ask = (title, submitText, controls, send) => formDialog(title, {
     submitText,
     async submit(values, close) {
       await send(values);
       close();
       list.refresh().catch(showError);
     },
-  }, control);
+  }, ...controls);
 
-  const register = () => ask("Register a device", "Register",
+  const register = () => ask("Register a device", "Register", [
     field("Device ID", input("id", "", { required: true }), "The ID that the device sends, such as its serial number."),
-    ({ id }) => request("POST", REQUESTS, { json: { id: id.trim() } }));
+    field("Your own password", passwordInput("password"), "Needed only for a device whose user was removed."),
+  ], ({ id, password }) => {
+    const json = { id: id.trim() };
+    return password ? requestWithPassword(password, "POST", REQUESTS, json) : request("POST", REQUESTS, { json });
+  });
+
+  const passwordField = () => field("Your own password", passwordInput("password", "", { required: true }),
+    "Needed because an accepted device gets its own user and password.");
 
   /** @param {string} id */
-  async function accept(id) {
-    const send = (values = {}) => request("PUT", REQUESTS + path`/${id}`, { json: { status: "ACCEPTED", ...values } });
-    try {
-      await send();
-    } catch (error) {
-      // The list does not say which devices have sent a token.
-      if (!(error instanceof ApiError && error.message.includes("securityToken"))) throw error;
-      const hint = [isolate(id), " has sent a token. It may be printed on the device."];
-      const token = field("Security token", input("securityToken", "", { required: true }), hint);
-      ask("Accept the device", "Accept", token, send);
-    }
-    await list.refresh();
-  }
+  const accept = (id) => ask("Accept the device", "Accept", [
+    // The list does not say which devices have sent a token.
+    field("Security token", input("securityToken", ""),
+      ["Only if ", isolate(id), " has sent one. It may be printed on the device."]),
+    passwordField(),
+  ], ({ securityToken, password }) => {
+    const json = { status: "ACCEPTED", securityToken: securityToken || undefined };
+    return requestWithPassword(password, "PUT", REQUESTS + path`/${id}`, json);
+  });
 
-  async function acceptAll() {
-    const consequence = "Every device that is ready to accept gets its own user and password.";
-    if (!(await confirmAction("Accept all devices?", consequence, "Accept all"))) return;
+  const acceptAll = () => ask("Accept all devices?", "Accept all", [passwordField()], async ({ password }) => {
     /** @type {{successful: boolean}[]} */
-    const outcomes = await request("POST", `${REQUESTS}/acceptAll`);
+    const outcomes = await requestWithPassword(password, "POST", `${REQUESTS}/acceptAll`);
     const skipped = outcomes.filter(({ successful }) => !successful).length;
     const rest = skipped > 0 ? ` Skipped ${count(skipped, "device")} that sent a security token.` : "";
     toast(`Accepted ${count(outcomes.length - skipped, "device")}.${rest}`, skipped > 0 ? "warning" : "good");
-    await list.refresh();
-  }
+  });
 
   /** @param {string} id */
   const rejectButton = (id) => deleteButton({

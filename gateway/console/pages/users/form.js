@@ -1,6 +1,6 @@
 // Creates a user, or changes its password, roles and MQTT permissions.
 
-import { get, passwordHeader, path, request } from "../../lib/api.js";
+import { get, path, request, requestWithPassword } from "../../lib/api.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, fields, form, input, linesOf, passwordInput, textArea } from "../../lib/form.js";
@@ -71,12 +71,9 @@ function saveUser(values, exists) {
   const { userName, mqttOnly, password, ownPassword } = values;
   const roles = Object.keys(values).filter((key) => !mqttOnly && key.startsWith("ROLE_") && values[key]);
   const json = { userName, mqttOnly, roles, password: password || undefined };
-  // A token cannot set a password, or a stolen one would give lasting access.
-  const headers = password ? passwordHeader(`${currentLogin()?.tenant}/${currentLogin()?.user}`, ownPassword) : {};
+  const method = exists ? "PUT" : "POST";
   const target = usersPath() + (exists ? path`/${userName}` : "");
-  return request(exists ? "PUT" : "POST", target, { json, headers }).catch((error) => {
-    throw error.status === 401 ? new Error("Your own password is wrong.") : error;
-  });
+  return ownPassword ? requestWithPassword(ownPassword, method, target, json) : request(method, target, { json });
 }
 
 /** @param {Values} values */
@@ -102,7 +99,8 @@ export async function renderUserForm({ root, query, signal }, name) {
   function update(values) {
     roles.hidden = values.mqttOnly;
     password.required = !name && !GUESTS.includes(values.userName);
-    ownPassword.required = values.password !== "";
+    const becomesGuest = values.mqttOnly && !opened.mqttOnly && GUESTS.includes(values.userName);
+    ownPassword.required = !name || values.password !== "" || becomesGuest;
   }
 
   /** @param {Values} values */
@@ -136,7 +134,7 @@ export async function renderUserForm({ root, query, signal }, name) {
         checkbox("mqttOnly", "A device: it can use only MQTT, with a password of any length", opened.mqttOnly),
         fields(
           field("Password", password, name && "Leave it blank to keep the current one."),
-          field("Your own password", ownPassword, "Needed to set a password."))),
+          field("Your own password", ownPassword, "Needed to create a user or set a password."))),
       roles,
       opened.permissions && permissionsCard(opened.permissions))));
 }

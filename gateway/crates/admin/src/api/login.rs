@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, State};
 use axum::response::{IntoResponse as _, Response};
+use hyper::StatusCode;
 use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, StatusCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_core::error::ApiError;
@@ -64,9 +64,9 @@ fn describe_log_in() -> Operation {
         .without_errors(&[500])
 }
 
-async fn log_in(State(app): AdminStateExtractor, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
+async fn log_in(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     // Otherwise a token could outlast its logout and the limit on renewals.
-    if bearer_token(&headers).is_some() {
+    if caller.principal.uses_token {
         let message = "Access is denied. Logging in needs a user name and a password; renew a token with PUT.";
         return Err(Problem::new(ProblemKind::Forbidden, message).into());
     }

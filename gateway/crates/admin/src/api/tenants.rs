@@ -20,13 +20,14 @@ use tidegate_core::parameters::{parameter, reject_unknown_parameters};
 use tidegate_core::response::read_response;
 use tidegate_server::access::accounts::{Account, TenantRow, TenantTable, check_tenant_name};
 use tidegate_server::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
-use tidegate_server::http::caller::{Caller, require_password_login};
+use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::api::support::pagination::page_body;
+use crate::cumulocity_api::users::store_account;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const ROLE: Role = Role::TenantManagementAdmin;
@@ -127,7 +128,6 @@ fn describe_create() -> Operation {
 async fn create(State(app): AdminStateExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    require_password_login(&headers)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let NewTenant { id, admin_name, admin_password: password } = NewTenant::parse(&body, &json_limits(&app.config))?;
     let tenant = Tenant::from(id.as_str());
@@ -139,9 +139,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let _guard = app.account_locks.lock(DEFAULT_TENANT.into()).await;
     let now_ms = app.clock.now_ms();
     let statements = tenant_table(&app).add(&tenant, &account, now_ms).await?;
-    app.writer.commit_rows(statements).await?;
-    app.auth.put_user(account.row.clone()).expect("invariant: the name was checked and the hash is fresh");
-    app.broker.refresh_user(&tenant, &account.row.name);
+    store_account(&app, &caller.principal, None, account.clone(), statements).await?;
     let row = TenantRow { name: tenant, created_ms: now_ms };
     let body = CreatedTenant {
         tenant: TenantResponse::new(&caller, &row),

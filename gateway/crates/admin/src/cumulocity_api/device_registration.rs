@@ -7,6 +7,9 @@
 //! an operator accepts it           ─▶ ACCEPTED
 //! the device requests them again   ─▶ the user `device_<id>` is created and the request is deleted
 //! ```
+//!
+//! Accepting a device, or readmitting one whose user was removed, decides that it gets a user. So these steps need a
+//! login with a password, although they store no user themselves.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
@@ -34,7 +37,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, query, read_body};
 use tidegate_store::{Statement, Value as Bound};
 
-use super::users::{store_and_activate, user_table};
+use super::users::{store_account, user_table};
 use crate::{AdminState, AdminStateExtractor};
 
 const PATH: &str = "/devicecontrol/newDeviceRequests";
@@ -83,6 +86,9 @@ pub(crate) async fn create(
     if find_request(&app, tenant, &id).await?.is_some() {
         let message = format!("id: there is already a request for the device '{id}'");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Non Unique Result", message));
+    }
+    if is_locked_out(&app, tenant, &id).await? {
+        principal.require_password_login()?;
     }
     // Each request becomes a user, so the user limit applies.
     let limit = app.config.limits.users_per_tenant;
@@ -165,6 +171,7 @@ pub(crate) async fn accept(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
+    caller.principal.require_password_login()?;
     let (headers, body) = read_request(&app, request).await?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?;
@@ -191,6 +198,7 @@ pub(crate) async fn accept(
 /// POST `…/acceptAll`: accepts all pending devices, except those that need a security token.
 pub(crate) async fn accept_all(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
+    caller.principal.require_password_login()?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let pending: Vec<(String, Option<String>)> =
         sqlx::query_as("SELECT id, token FROM new_device WHERE tenant = ? AND status = ? ORDER BY created, id")
@@ -274,7 +282,7 @@ pub(crate) async fn request_credentials(
         Err(error) => return Err(error.into()),
     };
     statements.push(Statement { sql: DELETE_REQUEST_SQL, values: vec![text(tenant.as_str()), text(&device.id)] });
-    store_and_activate(&app, account, statements).await?;
+    store_account(&app, &caller.principal, None, account, statements).await?;
     let url = format!("{}/devicecontrol/deviceCredentials/{}", caller.base_url, encode_path_segment(&device.id));
     let credentials =
         json!({"id": device.id, "self": url, "tenantId": tenant.as_str(), "username": name, "password": password});
@@ -298,7 +306,7 @@ impl DeviceRegistrar for AdminState {
         async move {
             check_id(id)?;
             let _guard = self.account_locks.lock(tenant.clone()).await;
-            if find_including_locked_out(self, tenant, id).await?.is_some_and(|device| device.status == LOCKED_OUT) {
+            if is_locked_out(self, tenant, id).await? {
                 let message =
                     format!("The user of the device '{id}' was removed. Register the device again to readmit it.");
                 return Err(ApiError::new(StatusCode::FORBIDDEN, "security/Forbidden", message));
@@ -315,7 +323,7 @@ impl DeviceRegistrar for AdminState {
                 result => result?,
             };
             statements.push(Statement { sql: DELETE_REQUEST_SQL, values: vec![text(tenant.as_str()), text(id)] });
-            store_and_activate(self, account, statements).await
+            store_account(self, &Caller::internal(tenant, "").principal, None, account, statements).await
         }
         .boxed()
     }
@@ -356,6 +364,10 @@ async fn set_status(app: &AdminState, tenant: &Tenant, device: &NewDeviceRequest
 
 async fn find_request(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
     Ok(find_including_locked_out(app, tenant, id).await?.filter(|device| device.status != LOCKED_OUT))
+}
+
+async fn is_locked_out(app: &AdminState, tenant: &Tenant, id: &str) -> Result<bool, ApiError> {
+    Ok(find_including_locked_out(app, tenant, id).await?.is_some_and(|device| device.status == LOCKED_OUT))
 }
 
 /// Like `find_request`, but includes locked-out devices.

@@ -17,7 +17,7 @@ use tidegate_core::paging::{MAX_PAGE_SIZE, PageRequest, render_json_page};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_server::access::accounts::{Account, UserFields, UserTable};
 use tidegate_server::access::{AuthError, Principal, Role, Roles, UserRow, generate_password, is_guest};
-use tidegate_server::http::caller::{Caller, client_connection, require_password_login};
+use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use tidegate_store::Statement;
 
@@ -69,7 +69,7 @@ pub(crate) async fn add_users(
     let mut accounts = Vec::new();
     let mut permissions_by_user = Vec::new();
     for (account, permissions) in users {
-        check_guest_right(caller, &account)?;
+        check_account_change(caller, None, &account)?;
         permissions_by_user.push((account.row.name.clone(), permissions));
         accounts.push(account);
     }
@@ -84,9 +84,21 @@ pub(crate) async fn add_users(
     Ok(())
 }
 
-/// A guest opens the listeners that all tenants share, so only an operator may set one up.
-pub(crate) fn check_guest_right(caller: &Principal, account: &Account) -> Result<(), AuthError> {
-    if account.is_guest() { caller.require(Role::TidegateOperator) } else { Ok(()) }
+/// Checks what the role for a route does not cover. Every route that stores an account passes this check, in
+/// [`add_users`] or [`store_account`]. `stored` is the account before the change.
+pub(crate) fn check_account_change(
+    caller: &Principal,
+    stored: Option<&Account>,
+    account: &Account,
+) -> Result<(), AuthError> {
+    // A guest opens the listeners that all tenants share.
+    if account.is_guest() {
+        caller.require(Role::TidegateOperator)?;
+    }
+    // Even a user without a usable password is a login: a client certificate can name it.
+    let is_new_login =
+        stored.is_none_or(|stored| stored.row.hash != account.row.hash || (account.is_guest() && !stored.is_guest()));
+    if is_new_login { caller.require_password_login() } else { Ok(()) }
 }
 
 /// GET `/user/{tenant}/users`: lists a page of users.
@@ -228,7 +240,9 @@ async fn change_password(
     };
     let mut fields = UserFields::default();
     fields.password = Some(new_password.into_owned());
-    update_user(app, caller, name, fields).await?;
+    // The password was just verified, so a token in the header does not matter.
+    let caller = Principal { uses_token: false, ..caller.clone() };
+    update_user(app, &caller, name, fields).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -272,9 +286,6 @@ async fn read_user_fields(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let fields = UserFields::parse(&body, tenant, &json_limits(&app.config))?;
-    if fields.password.is_some() {
-        require_password_login(&headers)?;
-    }
     Ok((headers, fields))
 }
 
@@ -311,20 +322,23 @@ async fn update_user(
     if stored.row.is_mqtt_only && fields.is_mqtt_only == Some(false) && hash.is_none() {
         return Err(InvalidInput::new("password", "is required to turn off mqttOnly; the old one may be weak").into());
     }
-    let mut account = stored.with_fields(fields);
-    check_guest_right(caller, &account)?;
+    let mut account = stored.clone().with_fields(fields);
     account.row.hash = hash.unwrap_or(account.row.hash);
     let statements = users.update(&account).await?;
-    store_and_activate(app, account.clone(), statements).await?;
+    store_account(app, caller, Some(&stored), account.clone(), statements).await?;
     Ok(account)
 }
 
-/// Commits `statements`, then updates the user in the authenticator and the broker.
-pub(crate) async fn store_and_activate(
+/// Commits `statements`, then updates the user in the authenticator and the broker. `stored` is the account before the
+/// change.
+pub(crate) async fn store_account(
     app: &AdminState,
+    caller: &Principal,
+    stored: Option<&Account>,
     account: Account,
     statements: Vec<Statement>,
 ) -> Result<(), ApiError> {
+    check_account_change(caller, stored, &account)?;
     app.writer.commit_rows(statements).await?;
     activate(app, account);
     Ok(())

@@ -15,7 +15,7 @@ use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::Planner;
 use crate::AdminState;
 use crate::api::mqtt::permissions::{parse_permissions, store_permissions};
-use crate::cumulocity_api::users::{add_users, check_guest_right, user_table};
+use crate::cumulocity_api::users::{add_users, check_account_change, user_table};
 
 const KIND: ItemKind = ItemKind::MqttPermissions;
 
@@ -85,7 +85,7 @@ fn plan_user(
         is_mqtt_only,
     });
     if let Ok(account) = &account {
-        check_guest_right(&planner.caller.principal, account)?;
+        check_account_change(&planner.caller.principal, None, account)?;
     }
     Ok(account.map_err(|error| planner.errors.add(path, error.to_string())).ok())
 }

@@ -176,6 +176,9 @@ async fn put(
     let acl = Permissions::parse_entries(fields.get("acl").ok_or_else(missing)?, "acl")?;
     let credentials = fields.get("credentials").map(|raw| ApiClientCredentials::parse(raw, &limits));
     let credentials = credentials.transpose().map_err(|error| error.within("credentials"))?;
+    if credentials.is_some() {
+        caller.principal.require_password_login()?;
+    }
     let (limit, now_ms) = (app.config.dsh.api_clients, app.clock.now_ms());
     let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, credentials, limit, now_ms).await?;
     let body = render(&caller, &client, false);
@@ -218,7 +221,7 @@ async fn rotate_key(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
-    caller.require(ROLE)?;
+    caller.require(ROLE)?.require_password_login()?;
     let key = app.access.clients.rotate_key(&app.writer, &id).await?;
     Ok(uncacheable(&ApiKey { apikey: key }))
 }

@@ -95,6 +95,7 @@ impl Credentials {
                 user: self.user,
                 roles: user.roles,
                 password_version: user.password_version,
+                uses_token: false,
             }),
             _ => Err(AuthError::BadCredentials),
         }

@@ -162,7 +162,8 @@ impl LoginTokens {
         match auth.user(&tenant, &name) {
             Some(user) if user.is_mqtt_only => Err(AuthError::BadCredentials),
             Some(user) if self.password_tag(&user.hash) == pwd => {
-                Ok(Principal { tenant, user: name, roles: user.roles, password_version: user.password_version })
+                let password_version = user.password_version;
+                Ok(Principal { tenant, user: name, roles: user.roles, password_version, uses_token: true })
             }
             _ => Err(AuthError::RevokedToken),
         }
@@ -205,7 +206,7 @@ mod tests {
 
         let roles = Roles::NONE.with(Role::AlarmRead);
         auth.put_user(row("edge", "ann", &hash, roles)).unwrap();
-        let ann = Principal { roles, ..auth.principal(&"edge".into(), "ann").unwrap() };
+        let ann = Principal { roles, uses_token: true, ..auth.principal(&"edge".into(), "ann").unwrap() };
         let end_ms = (NOW_MS / 1_000 + LIFETIME_SECONDS) * 1_000;
         assert_eq!(verify(&token, end_ms - 1), Ok(ann), "the token has the user's current roles");
         assert_eq!(verify(&token, end_ms), Err(AuthError::ExpiredToken));

@@ -55,6 +55,8 @@ pub struct Principal {
     pub roles: Roles,
     /// The version of the user's password at the time of verification.
     pub password_version: PasswordVersion,
+    /// Whether the credentials were a short-lived token, which must not be exchanged for lasting ones.
+    pub uses_token: bool,
 }
 
 impl Principal {
@@ -70,6 +72,15 @@ impl Principal {
     /// [`AuthError::NotAllowed`].
     pub fn require(&self, role: Role) -> Result<(), AuthError> {
         if self.allows(role) { Ok(()) } else { Err(AuthError::NotAllowed(role)) }
+    }
+
+    /// Checks that the user may create a login that lasts: a user, a password or an API key. Otherwise a leaked token
+    /// could be turned into permanent access.
+    ///
+    /// # Errors
+    /// [`AuthError::PasswordRequired`].
+    pub fn require_password_login(&self) -> Result<(), AuthError> {
+        if self.uses_token { Err(AuthError::PasswordRequired) } else { Ok(()) }
     }
 }
 
@@ -103,6 +114,12 @@ pub enum AuthError {
     /// The request is about users of another tenant, which no role allows.
     #[error("Access is denied. Only administrators of a tenant can manage its users.")]
     OtherTenant,
+    /// The request would create a lasting login, and was authenticated with a token.
+    #[error(
+        "Access is denied. A token cannot set a password, or create a user or an API key; log in with user name and \
+         password."
+    )]
+    PasswordRequired,
     /// A new password is shorter than [`MIN_PASSWORD_CHARS`] or longer than [`MAX_PASSWORD_BYTES`].
     #[error("password must have at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes.")]
     InvalidPasswordLength,
@@ -128,7 +145,7 @@ impl AuthError {
             Self::BadCredentials => "credentials",
             Self::ForeignToken | Self::RevokedToken => "token",
             Self::ExpiredToken => "token_expired",
-            Self::NotAllowed(_) | Self::OtherTenant => "role",
+            Self::NotAllowed(_) | Self::OtherTenant | Self::PasswordRequired => "role",
             Self::InvalidPasswordLength => "password",
             Self::Busy => "busy",
         }
@@ -147,6 +164,7 @@ mod tests {
             user: "ann".into(),
             roles: [Role::MeasurementAdmin].into_iter().collect(),
             password_version: PasswordVersion::default(),
+            uses_token: false,
         };
         assert!(principal.allows(Role::MeasurementAdmin));
         assert_eq!(principal.require(Role::MeasurementAdmin), Ok(()));

@@ -35,9 +35,13 @@ pub struct Caller {
 impl Caller {
     /// The gateway itself, as the caller for objects that it creates on its own. Links start with `base_url`.
     pub fn internal(tenant: &Tenant, base_url: &str) -> Self {
-        let password_version = PasswordVersion::default();
-        let principal =
-            Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password_version };
+        let principal = Principal {
+            tenant: tenant.clone(),
+            user: "tidegate".into(),
+            roles: Roles::NONE,
+            password_version: PasswordVersion::default(),
+            uses_token: false,
+        };
         Self { principal, base_url: base_url.to_owned() }
     }
 
@@ -104,16 +108,6 @@ pub fn client_connection(extensions: &Extensions) -> Result<&ClientConnection, P
 /// The token in `Authorization: Bearer`.
 pub fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
     LoginTokens::parse_bearer(headers.get(AUTHORIZATION)?.as_bytes())
-}
-
-/// Refuses a request that would set a password, if it was authenticated with a token. Otherwise a leaked token, which
-/// is short-lived, could be turned into permanent access.
-pub fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
-    if bearer_token(headers).is_some() {
-        let message = "Access is denied. A token cannot set a password; log in with user name and password.";
-        return Err(Problem::new(ProblemKind::Forbidden, message));
-    }
-    Ok(())
 }
 
 /// Extracts the gateway's base URL for a request without authenticating it.

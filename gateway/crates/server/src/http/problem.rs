@@ -212,7 +212,7 @@ impl From<AuthError> for Problem {
             | AuthError::ForeignToken
             | AuthError::ExpiredToken
             | AuthError::RevokedToken => ProblemKind::Unauthorized,
-            AuthError::NotAllowed(_) | AuthError::OtherTenant => ProblemKind::Forbidden,
+            AuthError::NotAllowed(_) | AuthError::OtherTenant | AuthError::PasswordRequired => ProblemKind::Forbidden,
             AuthError::InvalidPasswordLength => ProblemKind::Invalid,
             AuthError::Busy => ProblemKind::Busy,
         };

@@ -16,7 +16,7 @@ use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_server::access::Role;
-use tidegate_server::http::caller::{Caller, require_password_login};
+use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{json_limits, query, read_body};
@@ -57,8 +57,8 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let body = app.json_trees.admit(body).await?;
     let request = parse_request(&body, &json_limits(&app.config))?;
     if !request.users.is_empty() {
-        caller.require(Role::UserManagementAdmin)?;
-        require_password_login(&headers)?;
+        // Refuse before the retained messages are stored, and also in a dry run.
+        caller.require(Role::UserManagementAdmin)?.require_password_login()?;
     }
 
     let _guard = app.site_locks.lock(tenant.clone()).await;

@@ -237,7 +237,7 @@ impl Authenticator {
     #[must_use]
     pub fn principal(&self, tenant: &Tenant, name: &str) -> Option<Principal> {
         let UserRecord { roles, password_version, .. } = self.user(tenant, name)?;
-        Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password_version })
+        Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password_version, uses_token: false })
     }
 
     /// Returns `principal` with its current roles, or `None` if the user has since been removed or has a new password.

@@ -32,7 +32,8 @@ async fn check(auth: &Authenticator, header: impl AsRef<[u8]>) -> AuthOutcome {
 }
 
 fn principal(tenant: &str, user: &str) -> Principal {
-    Principal { tenant: tenant.into(), user: user.into(), roles: ROLES, password_version: PasswordVersion::default() }
+    let password_version = PasswordVersion::default();
+    Principal { tenant: tenant.into(), user: user.into(), roles: ROLES, password_version, uses_token: false }
 }
 
 #[tokio::test]
