@@ -43,7 +43,7 @@ async fn readers_see_no_credentials_in_subscriptions() {
         "tidegate": {"metadata": {"plugin": "ngsi-metadata", "settings": {"set": {"X-Key": "s3cret"}}}},
     });
     for (uri, masked) in [
-        (endpoint.url("/in?key=s3cret"), endpoint.url("/in?***")),
+        (endpoint.url("/in?key=s3cret"), endpoint.url("/***")),
         (format!("mqtt://s3cret@{}/a@b", endpoint.addr), format!("mqtt://***@{}/a@b", endpoint.addr)),
     ] {
         subscribe(&gateway, &uri, &secrets).await;

@@ -10,12 +10,21 @@ pub fn transfer_allowance(bytes: usize) -> Duration {
     Duration::from_secs((bytes / MIN_LINK_BYTES_PER_SECOND) as u64)
 }
 
+/// Cuts the description of a failure after the HTTP status, where the endpoint's own text begins.
+///
+/// That text is for administrators only, and stays out of the log. It can repeat any part of the request, such as a key
+/// in the path or the body, which no filter knows to be a secret.
+pub fn without_response_body(description: &str) -> &str {
+    let body_start = description.find(" answered ").and_then(|start| Some(start + description[start..].find(": ")?));
+    &description[..body_start.unwrap_or(description.len())]
+}
+
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushFailure {
     /// The category, which is also a metric label.
     pub kind: PushFailureKind,
-    /// A description for operators. Contains no secrets.
+    /// A description for administrators. Log it only [`without_response_body`].
     pub reason: String,
     /// The delay that the endpoint requested.
     pub retry_after: Option<Duration>,

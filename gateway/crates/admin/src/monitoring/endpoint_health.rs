@@ -106,12 +106,6 @@ fn failing_push_consumer(push_consumer: &PushConsumer) -> Option<FailingEndpoint
     Some(FailingEndpoint { topic: push_consumer.topic.clone(), consumer: push_consumer.consumer.clone(), description })
 }
 
-/// Cuts the description of a failure after the HTTP status, where the endpoint's own text begins.
-pub(crate) fn without_response_body(description: &str) -> &str {
-    let body_start = description.find(" answered ").and_then(|start| Some(start + description[start..].find(": ")?));
-    &description[..body_start.unwrap_or(description.len())]
-}
-
 /// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.
 fn redact_uri(uri: &str) -> String {
     let (scheme, rest) = uri.split_at(uri.find("://").map_or(0, |index| index + "://".len()));

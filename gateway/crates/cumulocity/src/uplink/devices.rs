@@ -14,6 +14,7 @@ use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_base::random;
+use tidegate_client::failure::without_response_body;
 use tidegate_core::api::Api;
 use tidegate_core::device_data::object::raw_field;
 use tidegate_core::devices::hierarchy::InventoryIndex;
@@ -193,7 +194,8 @@ impl DeviceDirectory {
                     Err(error)
                         if error.failure.is_message_specific || error.status.is_some_and(|status| status == 500) =>
                     {
-                        tracing::warn!(device = local, reason = error.failure.reason, "the cloud refused fragments");
+                        let reason = without_response_body(&error.failure.reason);
+                        tracing::warn!(device = local, reason, "the cloud refused fragments");
                     }
                     Err(error) => return Err(error),
                 }

@@ -15,6 +15,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::process::fault_points;
 use tidegate_base::time::timestamps;
+use tidegate_client::failure::without_response_body;
 use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::device_data::list;
@@ -120,7 +121,8 @@ impl OperationRelay {
                 continue;
             };
             if previous.is_none() {
-                tracing::warn!(id = self.push_id, reason = failure.reason, "an uplink cannot exchange operations");
+                let reason = without_response_body(&failure.reason);
+                tracing::warn!(id = self.push_id, reason, "an uplink cannot exchange operations");
             }
             tokio::time::sleep(self.poll_interval.max(failure.retry_after.unwrap_or_default())).await;
         }
@@ -172,7 +174,8 @@ impl OperationRelay {
             }
             match if_found(self.cloud.write(Method::PUT, &path, body.finish()).await) {
                 Err(error) if error.failure.is_message_specific => {
-                    tracing::warn!(reason = error.failure.reason, "the cloud refused the update of an operation");
+                    let reason = without_response_body(&error.failure.reason);
+                    tracing::warn!(reason, "the cloud refused the update of an operation");
                 }
                 outcome => return outcome.map(drop),
             }

@@ -21,7 +21,7 @@ use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::random::random_fraction;
 use tidegate_base::telemetry::{LogThrottle, push_requests};
 use tidegate_client::endpoint::PushEndpoint;
-use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion};
+use tidegate_client::failure::{PushFailure, PushFailureKind, Suspicion, without_response_body};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -593,7 +593,7 @@ impl PushSender<'_> {
             .set_needs_dead_letters(!has_dead_letters && suspects == 1 && (is_suspect || failure.is_message_specific));
         if attempts == 1 {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
-                let reason = &failure.reason;
+                let reason = without_response_body(&failure.reason);
                 tracing::warn!(
                     %tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed,
                     "push delivery is failing"
@@ -605,7 +605,7 @@ impl PushSender<'_> {
 
     fn log_refusal(&self, options: &DeliveryOptions, failure: &PushFailure, action: &str) {
         self.log_throttled(options, |TopicKey { tenant, name, .. }, consumer, endpoint, suppressed| {
-            let reason = &failure.reason;
+            let reason = without_response_body(&failure.reason);
             tracing::warn!(%tenant, topic = name, consumer, %endpoint, reason, suppressed, "{action}");
         });
     }

@@ -31,14 +31,18 @@ fn mask_endpoint(endpoint: &mut Value) {
     }
 }
 
-/// Masks the query, and the user name as well as the password: some brokers take an access token as the user name.
+/// Masks the query, and the path of a URL, which is the secret of many webhooks. Masks the user name as well as the
+/// password, because some brokers take an access token as the user name.
 fn mask_uri(uri: &str) -> String {
     let Some((scheme, rest)) = uri.split_once("://") else { return MASK.to_owned() };
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let rest = authority.rsplit_once('@').map_or_else(|| rest.to_owned(), |(_, host)| format!("{MASK}@{host}{path}"));
-    match rest.split_once('?') {
-        Some((before, _)) => format!("{scheme}://{before}?{MASK}"),
-        None => format!("{scheme}://{rest}"),
+    let has_topic = scheme.to_ascii_lowercase().starts_with("mqtt");
+    let path = if has_topic || path.len() <= 1 { path.to_owned() } else { format!("/{MASK}") };
+    let host = authority.rsplit_once('@').map_or_else(|| authority.to_owned(), |(_, host)| format!("{MASK}@{host}"));
+    let masked = format!("{scheme}://{host}{path}");
+    match masked.split_once('?') {
+        Some((before, _)) => format!("{before}?{MASK}"),
+        None => masked,
     }
 }
 

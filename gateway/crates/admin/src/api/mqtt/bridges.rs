@@ -13,15 +13,15 @@ use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::escape_label;
 use tidegate_broker::bridge::{BridgeDefinition, BridgeState, BridgeStatus, BridgeSummary, Bridges};
 use tidegate_core::error::ApiError;
-use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::{created_at, ok};
+use tidegate_server::http::json_response::{created_at, ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::PathParams;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::StoreError;
 
 use super::{ROLE, TAG};
+use crate::api::support::read_only::visible_json;
 use crate::api::support::request_body::read_object;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -54,15 +54,11 @@ pub struct BridgeList {
 }
 
 impl Bridge {
-    fn new(summary: BridgeSummary, viewer: &Principal) -> Self {
+    fn new(summary: BridgeSummary) -> Self {
         let mut fields = match summary.definition.redacted_fields() {
             Value::Object(fields) => fields,
             _ => Map::new(),
         };
-        // Some brokers expect a token in the query.
-        if let Some(path) = fields.get_mut("webSocket").filter(|_| !viewer.allows(ROLE)) {
-            *path = "/***".into();
-        }
         let uri = fields.remove("uri").unwrap_or_default();
         Self {
             name: summary.definition.name.clone(),
@@ -91,8 +87,8 @@ fn describe_list() -> Operation {
 async fn list(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let viewer = caller.require_read(ROLE)?;
     let summaries = app.bridges.summaries(Some(&viewer.tenant));
-    let bridges = summaries.into_iter().map(|summary| Bridge::new(summary, viewer)).collect();
-    Ok(ok(&BridgeList { bridges }))
+    let bridges = summaries.into_iter().map(Bridge::new).collect();
+    Ok(ok_serialized(visible_json(viewer, ROLE, &BridgeList { bridges }).into_bytes()))
 }
 
 fn describe_get() -> Operation {
@@ -104,7 +100,9 @@ async fn get(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    Ok(ok(&find(&app, caller.require_read(ROLE)?, &name)?))
+    let viewer = caller.require_read(ROLE)?;
+    let bridge = find(&app, &viewer.tenant, &name)?;
+    Ok(ok_serialized(visible_json(viewer, ROLE, &bridge).into_bytes()))
 }
 
 fn describe_put() -> Operation {
@@ -134,7 +132,7 @@ async fn put(
         app.bridges.check_address(&definition)?;
     }
     store(&app, tenant, definition).await?;
-    let bridge = find(&app, &caller.principal, &name)?;
+    let bridge = find(&app, tenant, &name)?;
     if previous.is_some() {
         return Ok(ok(&bridge));
     }
@@ -159,9 +157,8 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn find(app: &AdminState, viewer: &Principal, name: &str) -> Result<Bridge, ApiError> {
-    let summary = app.bridges.summary(&viewer.tenant, name).ok_or_else(no_such_bridge)?;
-    Ok(Bridge::new(summary, viewer))
+fn find(app: &AdminState, tenant: &Tenant, name: &str) -> Result<Bridge, ApiError> {
+    app.bridges.summary(tenant, name).map(Bridge::new).ok_or_else(no_such_bridge)
 }
 
 fn no_such_bridge() -> ApiError {

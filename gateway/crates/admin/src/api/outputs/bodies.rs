@@ -11,8 +11,8 @@ use tidegate_engine::output::PushConsumer;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::component;
 
+use super::CONSUMERS_PATH;
 use super::queues::spec::OutputQueueSpec;
-use super::{CONSUMERS_PATH, ROLE};
 use crate::AdminState;
 
 /// Without `subscription`, the output has its own queue, and needs `push.format` or one of the queue's fields, such as
@@ -110,12 +110,6 @@ impl Output {
         let settings = output.settings();
         let totals = output.dead_letters.totals();
         let queue = OutputQueueSpec::of(app, output);
-        // The endpoint's answer may quote a token in the URI.
-        let last_error = if caller.principal.allows(ROLE) {
-            failures.last_error
-        } else {
-            failures.last_error.map(|_| "only administrators of outputs can see the reason".to_owned())
-        };
         Self {
             id: output.id.to_string(),
             url: format!("{}{CONSUMERS_PATH}/{}", caller.base_url, output.id),
@@ -130,7 +124,7 @@ impl Output {
             operations_error: output.operations_error(),
             attempts: failures.attempts,
             failing_since: failures.since_ms.map(timestamps::format_ms),
-            last_error,
+            last_error: failures.last_error,
             owns_queue: queue.is_some(),
             held_messages: queue.is_some().then(|| app.topics.held_statistics(&output.topic, output.id).messages),
             queue,

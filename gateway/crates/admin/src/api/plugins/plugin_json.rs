@@ -2,16 +2,17 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_engine::plugin_registry::{PluginLanguage, PluginVersion};
 use tidegate_plugin::{LastFault, PluginId, QuarantineEntry, World};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::usage::{RecentFault, TenantUsage};
 use super::{PLUGINS_PATH, all_of};
 use crate::AdminState;
+use crate::api::support::read_only::visible_plugin_error;
 
 /// The form of an uploaded plugin's name.
 pub(super) const NAME_PATTERN: &str = "^[a-z][a-z0-9-]{0,63}$";
@@ -72,7 +73,7 @@ impl PluginSummary {
     }
 
     pub(super) fn built_in(app: &AdminState, caller: &Caller, name: &'static str, world: World) -> Self {
-        let state = RuntimeState::new(app, &caller.principal.tenant, &PluginId::built_in(name));
+        let state = RuntimeState::new(app, &caller.principal, &PluginId::built_in(name));
         Self {
             name: name.to_owned(),
             link: format!("{}{PLUGINS_PATH}/{name}", caller.base_url),
@@ -139,7 +140,7 @@ pub struct VersionSummary {
 impl VersionSummary {
     pub(super) fn new(app: &AdminState, caller: &Caller, version: &PluginVersion) -> Self {
         let tenant = &caller.principal.tenant;
-        let state = RuntimeState::new(app, tenant, &version.id(tenant));
+        let state = RuntimeState::new(app, &caller.principal, &version.id(tenant));
         let PluginVersion { name, version, world, language, digest, size, author, created_ms } = version.clone();
         Self {
             link: format!("{}{PLUGINS_PATH}/{name}/versions/{version}", caller.base_url),
@@ -173,7 +174,8 @@ struct RuntimeState {
 }
 
 impl RuntimeState {
-    fn new(app: &AdminState, tenant: &Tenant, plugin: &PluginId) -> Self {
+    fn new(app: &AdminState, viewer: &Principal, plugin: &PluginId) -> Self {
+        let tenant = &viewer.tenant;
         let routes = app.routes.routes_using_plugin(tenant, plugin);
         let inputs = app.inputs.using_plugin(tenant, plugin);
         let held_by_routes = routes.iter().map(|route| app.topics.held_statistics(&route.topic, route.id).messages);
@@ -183,8 +185,8 @@ impl RuntimeState {
             inputs: inputs.len(),
             rules: app.rules.plugin_users(tenant, plugin).len(),
             held_messages: held_by_routes.chain(held_by_inputs).sum(),
-            usage: app.plugins.usage(tenant, plugin).into(),
-            quarantine: app.plugins.quarantine().get(tenant, plugin).map(PluginQuarantine::from),
+            usage: TenantUsage::new(app.plugins.usage(tenant, plugin), viewer),
+            quarantine: app.plugins.quarantine().get(tenant, plugin).map(|entry| PluginQuarantine::new(entry, viewer)),
         }
     }
 }
@@ -199,9 +201,9 @@ pub struct PluginQuarantine {
     pub reason: Box<str>,
 }
 
-impl From<QuarantineEntry> for PluginQuarantine {
-    fn from(QuarantineEntry { since_ms, reason }: QuarantineEntry) -> Self {
-        Self { since: timestamps::format_ms(since_ms), reason }
+impl PluginQuarantine {
+    pub(super) fn new(QuarantineEntry { since_ms, reason }: QuarantineEntry, viewer: &Principal) -> Self {
+        Self { since: timestamps::format_ms(since_ms), reason: visible_plugin_error(viewer, reason) }
     }
 }
 

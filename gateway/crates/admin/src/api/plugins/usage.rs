@@ -12,7 +12,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::subscriptions::errors::not_found;
 use tidegate_plugin::{LastFault, PluginFault, PluginInstance, PluginUsage, World};
-use tidegate_server::access::Role;
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -22,6 +22,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::canary_json::PLACE_PATTERN;
 use super::{TAG, all_of, require_plugin_admin_or};
+use crate::api::support::read_only::visible_plugin_error;
 use crate::{AdminRoute, AdminStateExtractor};
 
 /// A plugin's most recent fault.
@@ -62,8 +63,9 @@ pub struct UsageCounters {
     last_fault: Option<RecentFault>,
 }
 
-impl From<PluginUsage> for UsageCounters {
-    fn from(usage: PluginUsage) -> Self {
+impl UsageCounters {
+    fn new(usage: PluginUsage, viewer: &Principal) -> Self {
+        let visible = |fault: LastFault| LastFault { reason: visible_plugin_error(viewer, fault.reason), ..fault };
         let faults = PluginFault::KINDS.into_iter().zip(usage.faults).filter(|(_, count)| *count > 0);
         Self {
             messages: usage.messages,
@@ -71,7 +73,7 @@ impl From<PluginUsage> for UsageCounters {
             late: usage.late,
             faults: faults.map(|(kind, count)| (kind.to_owned(), count)).collect(),
             processor_microseconds: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
-            last_fault: usage.last_fault.map(RecentFault::from),
+            last_fault: usage.last_fault.map(visible).map(RecentFault::from),
         }
     }
 }
@@ -91,9 +93,9 @@ pub(super) struct TenantUsage {
     memory_bytes: u64,
 }
 
-impl From<PluginUsage> for TenantUsage {
-    fn from(usage: PluginUsage) -> Self {
-        Self { calls: usage.calls, memory_bytes: usage.memory_bytes, counters: usage.into() }
+impl TenantUsage {
+    pub(super) fn new(usage: PluginUsage, viewer: &Principal) -> Self {
+        Self { calls: usage.calls, memory_bytes: usage.memory_bytes, counters: UsageCounters::new(usage, viewer) }
     }
 }
 
@@ -179,7 +181,7 @@ async fn get(
             plugin: plugin.name.to_string(),
             version: plugin.tenant.as_ref().map(|_| plugin.version),
             world: instance.plugin().world().into(),
-            counters: usage.into(),
+            counters: UsageCounters::new(usage, &caller.principal),
         }
     };
     let canary = route.canary.as_ref().zip(route.extension.canary.as_ref());

@@ -1,41 +1,81 @@
-//! What a user with only `ROLE_TIDEGATE_CONFIG_READ` sees of an input, rule, output or bridge.
+//! What a user with only `ROLE_TIDEGATE_CONFIG_READ` sees of an input, output, bridge, rule or plugin.
 //!
 //! Passwords and keys are redacted for everyone. But secrets also stand in fields that administrators need to see: a
-//! chat service has its token in the URI's path or the body, and a decoder has its key in its settings.
+//! chat service has its token in the URI's path or the body, a broker takes one as the user name, and a decoder has its
+//! key in its settings. The error of a peer or a plugin can repeat any of these.
+//!
+//! So a reader sees numbers and flags, and only the texts that are listed here. A new text field is hidden until it is
+//! added to the list.
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidegate_client::target_secrets::REDACTED;
 use tidegate_server::access::{Principal, Role};
 
-const HIDDEN: &str = "***";
+/// What a reader sees in place of an error text.
+const HIDDEN_REASON: &str = "only administrators can see the reason";
 
-/// Renders an item for a viewer. Administrators get it without a tree, which would change the digits of its numbers.
+/// The fields of inputs, outputs and bridges whose text, or list of texts, a reader sees.
+const VISIBLE_TEXTS: &[&[&str]] = &[
+    // What the item is.
+    &["id", "self", "name", "subscription", "subscriber", "plugin", "discovery", "stream", "connect", "gatewayId"],
+    // Which messages it takes.
+    &["topic", "sourceKey", "apis", "device", "deviceIdType", "typeFilter"],
+    &["in", "out", "direction", "filter", "localPrefix", "remotePrefix"],
+    // How it sends and stores them.
+    &["format", "contentType", "encoding", "markup", "onFault", "onFull"],
+    &["version", "mqttVersion", "clientId", "headerNames", "alpn", "ca", "certificate"],
+    // Its status. `error` and `lastDrop` are those of a bridge, which never quotes the other broker.
+    &["creationTime", "failingSince", "state", "protocol", "error", "lastDrop"],
+];
+
+/// Renders an input, an output or a bridge for a viewer.
 pub(crate) fn visible_json(viewer: &Principal, admin_role: Role, item: &impl Serialize) -> String {
+    render(viewer, admin_role, item, |item| hide_texts("", item))
+}
+
+/// Renders a rule for a viewer. Its definition is public, except for the settings of its plugin.
+pub(crate) fn visible_rule_json(viewer: &Principal, admin_role: Role, rule: &impl Serialize) -> String {
+    render(viewer, admin_role, rule, |rule| {
+        let Some(plugin) = rule.get_mut("plugin").filter(|plugin| plugin.is_object()) else { return };
+        plugin["settings"] = json!({});
+        if let Some(problem) = rule.pointer_mut("/status/problem") {
+            *problem = HIDDEN_REASON.into();
+        }
+    })
+}
+
+/// A plugin's error text can quote its settings, its code or a raw message. The administrators of plugins and of what
+/// uses them see it.
+pub(crate) fn visible_plugin_error(viewer: &Principal, reason: Box<str>) -> Box<str> {
+    let roles =
+        [Role::TidegatePluginAdmin, Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin];
+    if roles.into_iter().any(|role| viewer.allows(role)) { reason } else { HIDDEN_REASON.into() }
+}
+
+/// Administrators get the item without a tree, which would change the digits of its numbers.
+fn render(viewer: &Principal, admin_role: Role, item: &impl Serialize, hide: impl FnOnce(&mut Value)) -> String {
     if viewer.allows(admin_role) {
         return serde_json::to_string(item).expect("invariant: an item has only string keys");
     }
     // Plugin settings can contain a number that a tree cannot hold.
     let mut item = serde_json::to_value(item).unwrap_or_else(|_| json!({}));
-    hide_fields(&mut item);
+    hide(&mut item);
     item.to_string()
 }
 
-/// Blanks the fields that may contain a secret.
-fn hide_fields(item: &mut Value) {
-    match item {
-        Value::Array(items) => items.iter_mut().for_each(hide_fields),
-        Value::Object(fields) => {
-            let is_plugin = fields.contains_key("plugin");
-            let is_destination = fields.contains_key("uri");
-            for (name, value) in fields {
-                match (name.as_str(), value) {
-                    ("settings", value) if is_plugin => *value = json!({}),
-                    ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = HIDDEN.into()),
-                    ("body", value) if is_destination => *value = HIDDEN.into(),
-                    ("uri" | "url", Value::String(uri)) => *uri = without_path(uri),
-                    (_, value) => hide_fields(value),
-                }
-            }
+/// Hides what a reader may not see in the value of the field `name`.
+fn hide_texts(name: &str, value: &mut Value) {
+    match (name, value) {
+        // Users choose the names within these two, so the list does not apply.
+        ("settings", settings) => *settings = json!({}),
+        ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = REDACTED.into()),
+        (_, Value::Object(fields)) => fields.iter_mut().for_each(|(name, value)| hide_texts(name, value)),
+        (_, Value::Array(elements)) => elements.iter_mut().for_each(|element| hide_texts(name, element)),
+        ("uri" | "url", Value::String(uri)) => *uri = without_path(uri),
+        (_, Value::String(text)) if !VISIBLE_TEXTS.iter().any(|names| names.contains(&name)) => {
+            let replacement = if name.ends_with("Error") { HIDDEN_REASON } else { REDACTED };
+            replacement.clone_into(text);
         }
         _ => {}
     }
@@ -43,8 +83,8 @@ fn hide_fields(item: &mut Value) {
 
 /// Keeps the scheme, host and port.
 fn without_path(uri: &str) -> String {
-    let Some((scheme, rest)) = uri.split_once("://") else { return HIDDEN.to_owned() };
+    let Some((scheme, rest)) = uri.split_once("://") else { return REDACTED.to_owned() };
     let (authority, path) = rest.split_once(['/', '?', '#']).unwrap_or((rest, ""));
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    if path.is_empty() { format!("{scheme}://{host}") } else { format!("{scheme}://{host}/{HIDDEN}") }
+    if path.is_empty() { format!("{scheme}://{host}") } else { format!("{scheme}://{host}/{REDACTED}") }
 }

@@ -12,6 +12,7 @@ use tidegate_base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, r
 use tidegate_base::time::timestamps;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_broker::TenantStatistics;
+use tidegate_client::failure::without_response_body;
 use tidegate_dsh::live::LatestUsage;
 use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use tidegate_ngsi::subscriptions::NgsiSubscription;
@@ -29,7 +30,7 @@ use super::output_checks::{ENDPOINT_STATES, check_output, describe_queue_drops, 
 use super::rule_checks::check_rules;
 use super::storage_checks::check_storage;
 use crate::AdminState;
-use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
+use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint};
 use crate::monitoring::health;
 use crate::monitoring::store_forecast::StoreUsage;
 
