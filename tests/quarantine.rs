@@ -8,6 +8,7 @@ use crate::harness::{
     typed_subscription, value_of,
 };
 use crate::held_messages::{quarantine_gateway, restore_plugin};
+use crate::inputs::{connect, create_input, publish, upload_script};
 use crate::plugin_faults::start_with_faulty_plugin;
 use crate::plugin_registry::{PATH, upload};
 
@@ -292,4 +293,27 @@ async fn devices_that_crash_a_plugin_do_not_stop_it_for_others() {
     release(&gateway, "my-filter").await;
     gateway.measure(&bad[0], "t", 2).await;
     assert_eq!(value_of(&consumers[0].receive().await.json()), 2);
+}
+
+#[tokio::test]
+async fn releasing_the_plugin_of_a_rule_needs_the_rights_for_the_rule() {
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 1\n").await;
+    gateway.add_user("edge", "ann", "ROLE_TIDEGATE_PLUGIN_ADMIN,ROLE_MEASUREMENT_READ").await;
+    upload_script(&gateway, "mine&world=rule", "export function decide() { for (;;); }").await.expect(201);
+    let decoder = json!({"plugin": "json", "settings": {"device": "hall"}});
+    create_input(&gateway, "hall", &json!({"topic": "hall", "decoder": decoder})).await;
+    let rule = json!({"values": {"t": "hall/t"}, "plugin": {"plugin": "mine"}, "actions": {"fan": {"set": "fan/on"}}});
+    gateway.put("/tidegate/v1/rules/airing", &rule).await.expect(201);
+    let mut sensor = connect(&gateway, "sensor").await;
+    eventually("the plugin is in quarantine", async || {
+        publish(&mut sensor, "hall", r#"{"t":20}"#).await;
+        get_plugin(&gateway, "mine/versions/1").await.get("quarantine").map(drop)
+    })
+    .await;
+
+    for path in ["mine", "mine/versions/1"] {
+        let request = gateway.call("POST", &format!("{PATH}/{path}/release"));
+        request.user("ann", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
+    }
+    assert_eq!(release(&gateway, "mine").await["lifted"], true);
 }

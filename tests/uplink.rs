@@ -1,5 +1,6 @@
 //! The Cumulocity uplink (`docs/compatibility/cumulocity/uplink.md`). A second gateway plays the cloud tenant.
 
+mod roles;
 mod tenants;
 
 use serde_json::{Value, json};

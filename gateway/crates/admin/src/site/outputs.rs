@@ -89,7 +89,10 @@ pub(super) async fn plan(
         desired.extend(queue.iter().flat_map(|queue| queue.canonical(app, tenant)));
         let label = if repeated.contains(&name) { label_with_topic(&name, &topic) } else { name.clone() };
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
-        check_target(planner, &path, &target, streams)?;
+        let only_pauses = paused && current.is_some() && change.fields == ["paused"];
+        if !only_pauses {
+            check_target(planner, &path, &target, streams)?;
+        }
         if let Some(queue) = &mut queue {
             queue.check(planner, &path, &topic, current.as_deref(), &mut change).await?;
         }

@@ -147,7 +147,10 @@ fn describe_update() -> Operation {
     let discard_state = "Delete the state of the processors that the update removes, including open windows.";
     let flag_or_empty = json!({"anyOf": [{"type": "boolean"}, {"const": ""}], "default": false});
     Operation::new(TAG, "Change, pause or resume a push consumer")
-        .description("The consumer keeps its position in the topic, and its dead letters.")
+        .description(
+            "The consumer keeps its position in the topic, and its dead letters. Resuming needs the same roles as \
+             creating.",
+        )
         .role(ROLE)
         .parameter(Parameter::query("discardState", discard_state).schema(flag_or_empty))
         .body(schema::<OutputUpdate>())
@@ -181,14 +184,14 @@ async fn update(
     }
     let settings = push_consumer.settings();
     let target = match fields.get("push") {
-        Some(raw) => {
-            let target = settings.target.parse_update(raw, &limits).map_err(|error| error.within("push"))?;
-            check_access(&app, &caller, &target)?;
-            target
-        }
+        Some(raw) => settings.target.parse_update(raw, &limits).map_err(|error| error.within("push"))?,
         None => settings.target.clone(),
     };
     let paused = fields.get("paused").map_or(Ok(settings.paused), |raw| json::boolean(raw, "paused"))?;
+    let is_resumed = settings.paused && !paused;
+    if is_resumed || fields.get("push").is_some() {
+        check_access(&app, &caller, &target)?;
+    }
     let own_queue = if let Some(active) = OutputQueueSpec::of(&app, &push_consumer) {
         // Delivered messages must not count as waiting.
         app.writer.flush_acknowledgements().await;

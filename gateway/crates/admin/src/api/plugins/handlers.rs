@@ -17,7 +17,7 @@ use tidegate_core::response::read_response;
 use tidegate_engine::pipeline::ReleaseSummary;
 use tidegate_engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, UploadResult};
 use tidegate_plugin::{LastFault, PluginId, PluginInstance, World, built_ins};
-use tidegate_server::access::Role;
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
@@ -28,6 +28,7 @@ use super::plugin_json::{
     NAME_PATTERN, PluginQuarantine, PluginRelease, PluginSummary, RemainingFault, VersionSummary,
 };
 use super::{PLUGINS_PATH, TAG, require_plugin_admin_or};
+use crate::api::rules::rights::check_rights;
 use crate::api::support::pagination::{page_body, paginate};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -250,7 +251,8 @@ fn describe_release() -> Operation {
         .description(
             "Releases all versions of the plugin, or a built-in plugin, in this tenant. Held messages of the \
              subscriptions and inputs that use the plugin are processed again, in order. The response is sent once \
-             every held message has been processed or the remaining ones have failed again.",
+             every held message has been processed or the remaining ones have failed again. Releasing the plugin of a \
+             rule needs the rights for that rule.",
         )
         .role(Role::TidegatePluginAdmin)
         .response(200, "The outcome for the held messages.", schema::<PluginRelease>())
@@ -272,7 +274,7 @@ async fn release(
     if plugins.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
     }
-    lift_quarantine(&app, tenant, &plugins).await
+    lift_quarantine(&app, &caller.principal, &plugins).await
 }
 
 fn describe_release_version() -> Operation {
@@ -290,12 +292,25 @@ async fn release_version(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let version = find_version(&app, tenant, names).await?;
-    lift_quarantine(&app, tenant, &[version.id(tenant)]).await
+    lift_quarantine(&app, &caller.principal, &[version.id(tenant)]).await
+}
+
+/// Releasing the plugin of a rule starts the rule again, so it needs the same rights as enabling the rule.
+fn check_rule_rights(app: &AdminState, caller: &Principal, plugins: &[PluginId]) -> Result<(), ApiError> {
+    let tenant = &caller.tenant;
+    let quarantined = plugins.iter().filter(|plugin| app.plugins.quarantine().get(tenant, plugin).is_some());
+    let names: BTreeSet<_> = quarantined.flat_map(|plugin| app.rules.plugin_users(tenant, plugin)).collect();
+    for rule in app.rules.compiled(tenant).iter().filter(|rule| rule.enabled && names.contains(&rule.name)) {
+        check_rights(app, caller, rule)?;
+    }
+    Ok(())
 }
 
 /// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions and inputs
 /// again.
-async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]) -> Result<Response, ApiError> {
+async fn lift_quarantine(app: &AdminState, caller: &Principal, plugins: &[PluginId]) -> Result<Response, ApiError> {
+    check_rule_rights(app, caller, plugins)?;
+    let tenant = &caller.tenant;
     let lifted = plugins.iter().filter(|plugin| app.plugins.quarantine().lift(tenant, plugin)).count();
     let using_routes = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
     let subscription_ids: BTreeSet<u64> = using_routes.map(|route| route.id).collect();
@@ -325,7 +340,7 @@ async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]
         dropped,
         held,
         last_fault: latest_fault.map(|(plugin, fault)| RemainingFault::new(&plugin, fault)),
-        quarantine: quarantine.map(PluginQuarantine::from),
+        quarantine: quarantine.map(|entry| PluginQuarantine::new(entry, caller)),
     }))
 }
 

@@ -7,7 +7,7 @@ use tidegate_rules::spec::{Rule, Write};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 
-pub(super) fn check_rights(app: &App, principal: &Principal, rule: &Rule) -> Result<(), Problem> {
+pub(crate) fn check_rights(app: &App, principal: &Principal, rule: &Rule) -> Result<(), Problem> {
     let require = |role| if principal.allows(role) { Ok(()) } else { Err(format!("This needs the role {role}.")) };
     let denied = |field: &str, reason: String| {
         Problem::new(
