@@ -76,6 +76,24 @@ async fn home_setup_moves_in_with_its_bridge_and_a_device_named_admin() {
     import(&gateway, &as_operator, true, &["users: 0 new, 2 unchanged"]);
 }
 
+#[tokio::test]
+async fn denials_that_cannot_be_carried_over_fail_the_import() {
+    let gateway = Gateway::start().await;
+    let write = |name: &str, text: &str| fs::write(gateway.path(name), text).unwrap();
+    write("mosquitto.conf", "listener 1883\nallow_anonymous true\nacl_file acl\n");
+    write("acl", "pattern readwrite home/#\npattern deny home/%u/lock\nuser kid\ntopic deny home/door\n");
+    let expected = ["Not imported:", "acl:2: this denial depends on the user name", "acl:4: this denial"];
+    import(&gateway, &[], false, &expected);
+    assert!(device("kid").try_connect(gateway.listener_addr("mqtt")).await.is_err());
+
+    write("mosquitto.conf", "listener 1883\npassword_file passwords\nacl_file acl\n");
+    write("passwords", &format!("kid:{HASH}\n"));
+    import(&gateway, &[], true, &["create user kid"]);
+    // An import never changes an existing user.
+    write("acl", "pattern readwrite home/#\nuser kid\ntopic deny home/oven\n");
+    import(&gateway, &[], false, &["user kid: it keeps its current permissions, which lack a denial"]);
+}
+
 fn user(name: &str, filter: &str) -> Value {
     json!({"name": name, "passwordHash": HASH, "permissions": {"subscribe": [filter]}})
 }

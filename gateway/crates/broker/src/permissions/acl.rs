@@ -100,7 +100,7 @@ pub fn check_acl_line(line: &str) -> Result<(), String> {
 }
 
 /// The filter of a line that denies.
-pub(crate) fn denied_filter(line: &str) -> Option<&str> {
+pub fn denied_filter(line: &str) -> Option<&str> {
     AclLine::parse(line).filter(|line| line.grant == Grant::Deny).map(|line| line.filter)
 }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_broker::{check_acl_line, is_reserved};
+use tidegate_broker::{check_acl_line, denied_filter, is_reserved};
+use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER};
 
 use super::source::{Findings, SourceLine, split_word};
 
@@ -20,6 +21,8 @@ pub(super) struct AclFile {
 struct AclSection {
     origin: String,
     lines: Vec<String>,
+    /// The lines that deny, each with its origin.
+    denials: Vec<SourceLine>,
     /// Set if a line that may deny something was not understood.
     is_broken: bool,
 }
@@ -72,9 +75,23 @@ impl AclFile {
         self.users.iter().map(|(name, section)| (name.as_str(), section.origin.as_str()))
     }
 
-    /// The lines that apply to a user, or to anonymous clients. Returns `None` if they may lack a denial.
-    pub(super) fn lines_for(&self, user: Option<&str>) -> Option<Vec<String>> {
-        let own = user.map_or(Some(&self.anonymous), |name| self.users.get(name));
+    /// The `deny` lines that depend on the name of the user: those below a `user` line, and the patterns that have one
+    /// of `placeholders`.
+    pub(super) fn denials_by_name<'a>(&'a self, placeholders: &'a [&str]) -> impl Iterator<Item = &'a SourceLine> {
+        let has_name = |line: &&SourceLine| placeholders.iter().any(|placeholder| line.text.contains(placeholder));
+        let patterns = self.patterns.denials.iter().filter(has_name);
+        patterns.chain(self.users.values().flat_map(|section| &section.denials))
+    }
+
+    /// The lines that apply to a user or a guest. Returns `None` if they may lack a denial.
+    pub(super) fn lines_for(&self, user: &str) -> Option<Vec<String>> {
+        let own = match user {
+            ANONYMOUS_USER => Some(&self.anonymous),
+            // This guest can log in with the name of any section.
+            UNKNOWN_USER if self.users.values().any(|section| section.is_broken) => return None,
+            UNKNOWN_USER => None,
+            _ => self.users.get(user),
+        };
         let sections = own.into_iter().chain([&self.patterns]);
         if sections.clone().any(|section| section.is_broken) {
             return None;
@@ -87,6 +104,9 @@ impl AclSection {
     fn add(&mut self, line: &SourceLine, concerned: &str, findings: &mut Findings) {
         match normalize(line) {
             Ok(normalized) => {
+                if denied_filter(&normalized).is_some() {
+                    self.denials.push(line.clone());
+                }
                 self.lines.push(normalized);
                 if let Some(text) = caveat(line) {
                     findings.note(&line.origin, text);

@@ -71,6 +71,7 @@ pub(super) fn read(file: &Path, options: &ReadOptions) -> anyhow::Result<BrokerC
         Some(path) => persistence::read_retained(&paths.resolve(path), &mut findings),
         None => Vec::new(),
     };
+    findings.remove_repeated_problems();
     if users.is_empty() && bridges.is_empty() && retained.is_empty() && findings.problems.is_empty() {
         findings.problem(&file.display().to_string(), "found nothing to import; is this the main configuration file?");
     }

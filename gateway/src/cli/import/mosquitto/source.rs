@@ -1,5 +1,6 @@
 //! Finds Mosquitto's files, splits them into lines, and collects findings for the report.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
@@ -25,6 +26,12 @@ impl Findings {
 
     pub(in crate::cli::import) fn problem(&mut self, origin: &str, text: impl Display) {
         self.problems.push(format!("{origin}: {text}"));
+    }
+
+    /// Listeners that share a file find the same problems in it.
+    pub(super) fn remove_repeated_problems(&mut self) {
+        let mut seen = BTreeSet::new();
+        self.problems.retain(|problem| seen.insert(problem.clone()));
     }
 }
 

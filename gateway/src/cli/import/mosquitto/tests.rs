@@ -163,6 +163,26 @@ fn guests_are_admitted_only_if_they_could_connect_from_everywhere() {
 }
 
 #[test]
+fn denials_by_name_are_never_lost_silently() {
+    let config = "listener 1883\nlistener 1884\nallow_anonymous true\nacl_file acl\n";
+    let read = |config: &str, acl: &str| read_files(config, &[("acl", acl.as_bytes())], &ReadOptions::default());
+    for acl in ["pattern read #\npattern deny %u/a", "user kid\ntopic deny a", "user kid\ntopic deny a+"] {
+        let broker = read(config, acl);
+        assert!(!rights(&broker).contains("(unknown)"), "{acl}");
+        assert_eq!(broker.findings.problems.len(), 1, "{:?}", broker.findings.problems);
+        assert_problem(&broker, "acl:2: ");
+    }
+    let by_client = "pattern deny %c/a";
+    assert!(rights(&read(config, by_client)).ends_with("(unknown): pattern deny %c/a"));
+    assert_problem(&read(&format!("{config}use_username_as_clientid true"), by_client), "acl:1: this denial");
+    assert!(rights(&read(config, "user (unknown)\ntopic #")).ends_with("(unknown): topic deny #"));
+
+    let stricter_on_loopback = "per_listener_settings true\nlistener 1883\npassword_file passwords\n\
+                                listener 1884 localhost\npassword_file passwords\nacl_file acl";
+    assert_problem(&read(stricter_on_loopback, "user ann\ntopic deny a"), "user ann: a denial that applied only");
+}
+
+#[test]
 fn rights_of_one_listener_do_not_spread_to_another() {
     let restricted = "ann: topic readwrite a; bob: topic deny #";
     let config =

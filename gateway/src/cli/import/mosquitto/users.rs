@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use tidegate_admin::api::import::document::ImportedUser;
-use tidegate_broker::TopicPermissions;
+use tidegate_broker::{TopicPermissions, denied_filter};
 use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER, is_guest};
 
 use super::acl::AclFile;
@@ -84,7 +84,7 @@ impl UserCollector<'_> {
             if !listener.uses_name_as_client_id {
                 logins.push((ANONYMOUS_USER, None));
             }
-            if hashes.is_none() {
+            if hashes.is_none() && acl.is_none_or(|acl| check_unknown_guest(listener, acl, self.findings)) {
                 logins.push((UNKNOWN_USER, None));
             }
         }
@@ -123,7 +123,14 @@ impl UserCollector<'_> {
                 "its password or rights differ on ports {port} and {other}; choose with --listener PORT"
             ));
         }
-        if logins.iter().any(|(_, user)| user != chosen) {
+        let all_lines = logins.iter().flat_map(|(_, user)| &user.permissions.acl);
+        let mut denials = all_lines.filter(|line| denied_filter(line).is_some());
+        if denials.any(|line| !chosen.permissions.acl.contains(line)) {
+            let text = format!(
+                "a denial that applied only on the machine itself: the rights of port {port} now apply there too"
+            );
+            self.findings.problem(&format!("user {name}"), text);
+        } else if logins.iter().any(|(_, user)| user != chosen) {
             let text = format!("its password and rights of port {port} now also apply on the machine itself");
             self.findings.note(&format!("user {name}"), text);
         }
@@ -139,6 +146,20 @@ impl UserCollector<'_> {
             }
         }
     }
+}
+
+/// Whether the guest `(unknown)` can stand for the clients of a listener without a password file. They all get the same
+/// rights, so a denial that depends on the client's user name would be lost. Reports each such line.
+fn check_unknown_guest(listener: &MosquittoListener, acl: &AclFile, findings: &mut Findings) -> bool {
+    let placeholders: &[&str] = if listener.uses_name_as_client_id { &["%u", "%c"] } else { &["%u"] };
+    let text = "this denial depends on the user name, and without a password file all names are the guest (unknown), \
+                so that guest is left out. Give these clients passwords in a password_file, or remove the line";
+    let mut can_be_admitted = true;
+    for line in acl.denials_by_name(placeholders) {
+        findings.problem(&line.origin, text);
+        can_be_admitted = false;
+    }
+    can_be_admitted
 }
 
 /// A listener has a password file or an ACL file that cannot be used.
@@ -174,7 +195,7 @@ fn permissions(name: &str, listener: &MosquittoListener, acl: Option<&AclFile>) 
         return Some(TopicPermissions { publish: all.clone(), subscribe: all, ..TopicPermissions::default() });
     };
     let is_pattern = |line: &str| line.starts_with("pattern");
-    let mut lines = acl.lines_for((name != ANONYMOUS_USER).then_some(name))?;
+    let mut lines = acl.lines_for(name)?;
     if listener.uses_name_as_client_id {
         // The gateway lets clients choose their id, which must not give them another user's topics.
         for line in lines.iter_mut().filter(|line| is_pattern(line)) {

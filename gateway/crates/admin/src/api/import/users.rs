@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_base::json::InvalidInput;
-use tidegate_broker::TopicPermissions;
+use tidegate_broker::{TopicPermissions, denied_filter};
 use tidegate_core::error::ApiError;
 use tidegate_server::access::accounts::{Account, AccountError};
 use tidegate_server::access::{Role, is_guest, unusable_password_hash};
@@ -75,6 +75,15 @@ fn compare(user: &ImportedUser, existing: &Account, permissions: &TopicPermissio
     let has_same_login = user.password_hash.as_ref().map_or(is_guest(&user.name), |hash| *hash == existing.row.hash);
     if has_same_login && *permissions == user.permissions {
         return ImportOutcome::Unchanged.into();
+    }
+    let wanted = &user.permissions;
+    let lacks_line = wanted.acl.iter().any(|line| denied_filter(line).is_some() && !permissions.acl.contains(line));
+    let lacks_filter = wanted.deny.iter().any(|filter| !permissions.deny.contains(filter));
+    if has_same_login && (lacks_line || lacks_filter) {
+        return ImportOutcome::Conflict.with_note(
+            "it keeps its current permissions, which lack a denial; add that in the console, or remove the user and \
+             import again",
+        );
     }
     if has_same_login {
         return ImportOutcome::Unchanged
