@@ -515,6 +515,18 @@ async fn csv_text_is_never_a_formula() {
     let table = gateway.get(PATH).header("Accept", "text/csv").await.expect(200).text();
     let cells: Vec<_> = table.lines().skip(1).map(|row| row.splitn(3, ',').last().unwrap()).collect();
     assert_eq!(cells, [r#"'=2*21,'@a.b,-2.5,"'+1,2""#, "'=2*21,c.-d,1,' -1+1"]);
+
+    // A spreadsheet that expects semicolons or tabs ignores the quotes, and starts a cell after each of them.
+    let reading = json!({
+        "source": {"id": device}, "type": "t", "time": "2026-03-01T12:01:00Z",
+        "x;=1;": {"y\t @2": {"value": 1, "unit": "a;\"+3\n-4;b-5"}},
+    });
+    gateway.post_measurement(&reading).await.expect(201);
+    let table = gateway.get(PATH).header("Accept", "text/csv").await.expect(200).text();
+    assert!(table.contains(",\"x;'=1;.y\t '@2\",1,\"a;\"\"'+3\n'-4;b-5\"\n"), "{table}");
+    let history = format!("/tidegate/v1/history?value=id:{device}/x%3B%3D1%3B.y%09%20%402&from=2026-03-01&format=csv");
+    let table = gateway.get(&history).await.expect(200).text();
+    assert!(table.contains("x;'=1;.y\t '@2\"\n"), "{table}");
 }
 
 #[tokio::test]
