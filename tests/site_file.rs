@@ -562,3 +562,37 @@ keepAliveSeconds = "30"
         assert!(response.text().contains("a comma before a closing bracket"), "{path}: {}", response.text());
     }
 }
+
+#[tokio::test]
+async fn an_export_applies_whatever_names_the_user_has_chosen() {
+    let gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
+    let endpoint = MockEndpoint::start().await;
+    let script = "(message) => message";
+    let settings = json!({"a": {"file": "x"}, "b": [{"env": "NOT_A_SECRET"}]});
+    let webhook = json!({"webhook": {"secret": WEBHOOK_SECRET}, "decoder": {"plugin": "json"}});
+    let output = |headers: Value| {
+        let transforms = json!([{"plugin": "file", "settings": settings}]);
+        json!({"uri": endpoint.url("/"), "apis": ["events"], "headers": headers, "transforms": transforms})
+    };
+    let rule = |alias: &str| json!({"values": {alias: "printer/job"}, "on": alias, "then": [{"event": "printed"}]});
+    let site = json!({
+        "plugins": {"file": {"file": "file.js", "world": "transform", "contentBase64": STANDARD.encode(script)}},
+        "inputs": {"plugin": webhook, "settings": webhook},
+        "outputs": {
+            "env": output(json!({"env": WEBHOOK_SECRET})),
+            "file": output(json!({"file": WEBHOOK_SECRET})),
+            "plugin": output(json!({})),
+            "settings": output(json!({"plugin": WEBHOOK_SECRET, "settings": WEBHOOK_SECRET})),
+        },
+        "rules": {"env": rule("env"), "file": rule("file")},
+    });
+    gateway.put(SITE, &site).await.expect(200);
+
+    run(&gateway, &["export", "--output", "site.toml"], &[]).unwrap();
+    let exported = fs::read_to_string(gateway.path("site.toml")).unwrap();
+    let variables = exported.lines().filter_map(|line| line.strip_prefix("#   "));
+    let variables: Vec<_> = variables.map(|name| (name, WEBHOOK_SECRET)).collect();
+    assert_eq!(variables.len(), 6, "{exported}");
+    run(&gateway, &["apply", "site.toml"], &variables).unwrap();
+    assert_eq!(gateway.put(&format!("{SITE}?dryRun=true"), &site).await.expect(200).json()["changes"], json!([]));
+}

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value};
 use tidegate_admin::site::toml_writer::format_key;
-use tidegate_admin::site::{FieldError, PLUGIN_CONTENT};
+use tidegate_admin::site::{FieldError, PLUGIN_CONTENT, can_be_reference};
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, read_text};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -24,8 +24,6 @@ const MAX_SITE_BYTES: u64 = 16 << 20;
 /// The total size of the plugins, files and variables that a site file refers to. It is the default of
 /// `plugins.tenant_bytes`.
 const MAX_INCLUDED_BYTES: usize = 64 << 20;
-/// The length of the path of an item's field, as in `outputs.uplink.uri`. `[site]` has no items.
-const FIELD_DEPTH: usize = 3;
 /// Stands in for a value that could not be read, so that the gateway can still check the rest.
 const UNRESOLVED: &str = "unresolved";
 /// Hiding a shorter value in a message would only garble the words that contain it.
@@ -77,7 +75,7 @@ impl SiteFile {
             errors: Vec::new(),
             secrets: Vec::new(),
         };
-        let site = Value::Object(converter.convert_table(document.get_ref(), false));
+        let site = Value::Object(converter.convert_table(document.get_ref()));
         let Converter { errors, secrets, .. } = converter;
         drop(document);
         Ok(Self { name: name.to_owned(), text, site, errors, secrets })
@@ -231,14 +229,12 @@ struct Converter<'a> {
 }
 
 impl Converter<'_> {
-    fn convert_table(&mut self, table: &DeTable<'_>, in_settings: bool) -> Map<String, Value> {
+    fn convert_table(&mut self, table: &DeTable<'_>) -> Map<String, Value> {
         let is_plugin = matches!(&self.path[..], [section, _] if section == "plugins");
         let (mut fields, errors_before) = (Map::new(), self.errors.len());
         for (key, value) in table {
             let key: &str = key.get_ref();
-            // Settings are free-form, and the API shows them. A table in them therefore never refers to a secret.
-            let in_settings = in_settings || (key == "settings" && table.contains_key("plugin"));
-            fields.insert(key.to_owned(), self.convert_at(key, value, in_settings));
+            fields.insert(key.to_owned(), self.convert_at(key, value));
         }
         // The path of the file may itself be a reference that could not be resolved.
         if is_plugin
@@ -250,9 +246,9 @@ impl Converter<'_> {
         fields
     }
 
-    fn convert_at(&mut self, segment: &str, value: &Spanned<DeValue<'_>>, in_settings: bool) -> Value {
+    fn convert_at(&mut self, segment: &str, value: &Spanned<DeValue<'_>>) -> Value {
         self.path.push(segment.to_owned());
-        let converted = self.convert(value, in_settings).unwrap_or_else(|message| {
+        let converted = self.convert(value).unwrap_or_else(|message| {
             self.errors.push(FieldError { path: self.path.clone(), message });
             UNRESOLVED.into()
         });
@@ -260,7 +256,7 @@ impl Converter<'_> {
         converted
     }
 
-    fn convert(&mut self, value: &Spanned<DeValue<'_>>, in_settings: bool) -> Result<Value, String> {
+    fn convert(&mut self, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
         Ok(match value.get_ref() {
             DeValue::String(text) => Value::String(text.to_string()),
             DeValue::Boolean(flag) => Value::Bool(*flag),
@@ -276,7 +272,7 @@ impl Converter<'_> {
             }
             DeValue::Array(items) => {
                 let items = items.iter().enumerate();
-                items.map(|(index, item)| self.convert_at(&index.to_string(), item, in_settings)).collect()
+                items.map(|(index, item)| self.convert_at(&index.to_string(), item)).collect()
             }
             DeValue::Table(table) => {
                 if let Some(file) = self.driver_file(table) {
@@ -284,13 +280,12 @@ impl Converter<'_> {
                     self.reserve(text.len())?;
                     return Ok(text.into());
                 }
-                let is_field = self.path.len() >= FIELD_DEPTH || matches!(&self.path[..], [site, _] if site == "site");
-                let may_be_reference = !in_settings && is_field && table.len() == 1;
+                let may_be_reference = table.len() == 1 && can_be_reference(&self.path);
                 let argument = |key: &str| table.get(key).filter(|_| may_be_reference)?.get_ref().as_str();
                 match (argument("env"), argument("file")) {
                     (Some(name), _) => self.include_secret(self.read_variable(name)?)?,
                     (_, Some(file)) => self.include_secret(self.read_file(file, read_text_with_lf)?)?,
-                    (None, None) => Value::Object(self.convert_table(table, in_settings)),
+                    (None, None) => Value::Object(self.convert_table(table)),
                 }
             }
         })

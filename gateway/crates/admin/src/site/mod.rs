@@ -28,6 +28,7 @@ mod plugins;
 pub(crate) mod queue_policy;
 #[cfg(test)]
 mod reference_page;
+mod references;
 mod report;
 mod retention;
 mod rules;
@@ -52,6 +53,7 @@ use self::apply::ApplyOptions;
 pub use self::document::ItemKind;
 use self::field_errors::DocumentError;
 pub use self::field_errors::{FieldError, SiteErrors};
+pub use self::references::can_be_reference;
 pub use self::report::{ChangeAction, ReportedChange, SiteReport, UndescribedItem};
 use crate::AdminState;
 

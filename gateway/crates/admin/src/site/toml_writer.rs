@@ -8,6 +8,8 @@ use anyhow::Context as _;
 use serde_json::{Map, Value};
 use tidegate_base::telemetry::escape_controls;
 
+use super::references::can_be_reference;
+
 /// Longer values are spread over several lines.
 const MAX_LINE_CHARS: usize = 120;
 /// In the order in which a message passes them.
@@ -93,14 +95,23 @@ pub fn format_site(site: &Value) -> anyhow::Result<String> {
 }
 
 /// The environment variables that the site refers to.
-pub fn secret_variables(value: &Value) -> BTreeSet<&str> {
-    match value {
-        Value::Object(fields) => match variable_name(fields) {
-            Some(name) => [name].into(),
-            None => fields.values().flat_map(secret_variables).collect(),
-        },
-        Value::Array(items) => items.iter().flat_map(secret_variables).collect(),
-        _ => BTreeSet::new(),
+pub fn secret_variables(site: &Value) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    collect_variables(site, &mut Vec::new(), &mut names);
+    names
+}
+
+fn collect_variables<'a>(value: &'a Value, path: &mut Vec<String>, names: &mut BTreeSet<&'a str>) {
+    if let Some(name) = value.as_object().and_then(variable_name).filter(|_| can_be_reference(path)) {
+        names.insert(name);
+        return;
+    }
+    let fields = value.as_object().into_iter().flatten().map(|(name, field)| (name.clone(), field));
+    let elements = value.as_array().into_iter().flatten().enumerate();
+    for (segment, inner) in fields.chain(elements.map(|(index, element)| (index.to_string(), element))) {
+        path.push(segment);
+        collect_variables(inner, path, names);
+        path.pop();
     }
 }
 
