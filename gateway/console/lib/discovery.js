@@ -46,7 +46,7 @@ export function approvalNotice(inputs, onChange) {
   }
   return total > 0 && h("div", { "data-key": `approval:${names}` }, notice("warning",
     h("p", null, `${count(total, "announced value needs", "announced values need")} an administrator's approval. `,
-      "Their publisher is unknown, as after an import, or their device already exists. ",
+      "Their publisher is unknown, as after an import, or their device or command topic may belong to another client. ",
       "Approving lets the gateway use their topics."),
     row(canChange(INPUTS) && hasRole("TIDEGATE_MQTT_ADMIN") && button("Approve all", approve, { kind: "primary" }),
       names.map((name) => linkButton(`Review ${name}`, path`#/inputs/${name}?state=waiting`)))));

@@ -215,6 +215,11 @@ impl Broker {
         self.state.lock().access_of_client(tenant, user, client_id)
     }
 
+    /// Has the tenant's inputs with discovery check their announcements again.
+    pub fn notify_inputs(&self, tenant: &Tenant) {
+        self.state.lock().notify_inputs(tenant);
+    }
+
     /// Commits the rows of new users together with their permissions. The caller must hold the tenant's account lock.
     pub async fn add_users(
         &self,

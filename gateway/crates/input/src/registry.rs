@@ -23,6 +23,7 @@ use super::command::declarations::DeclarationRecorder;
 use super::command::served_devices::{Invalidation, ServedDevices};
 use super::context::InputContext;
 use super::discovery::budget::CatalogBudget;
+use super::discovery::declared_topics::TopicDeclarers;
 use super::discovery::shared::Discovery;
 use super::handle::Input;
 use super::queue::budget::InputBudget;
@@ -47,6 +48,7 @@ pub struct Inputs {
     pub(super) served: Arc<ServedDevices>,
     budget: Arc<InputBudget>,
     catalog_budget: Arc<CatalogBudget>,
+    declarers: Arc<TopicDeclarers>,
     evictor: Arc<InputEvictor>,
     by_tenant: RwLock<BTreeMap<Tenant, InputsByName>>,
     /// By the id of the input.
@@ -63,7 +65,8 @@ impl Inputs {
             let inputs = Self {
                 evictor: Arc::new(InputEvictor::new(budget.clone())),
                 budget,
-                catalog_budget: Arc::default(),
+                catalog_budget: Arc::new(CatalogBudget::new(context.app.config.limits.announcement_bytes)),
+                declarers: Arc::default(),
                 served: Arc::new(ServedDevices::load(&context.app.store).await?),
                 context: Arc::new(context),
                 by_tenant: RwLock::default(),
@@ -81,6 +84,7 @@ impl Inputs {
                 let queue = inputs.load_queue((id, tenant, name.into()), &active.spec, position).await?;
                 inputs.activate(inputs.build(queue, active, created_devices).await?, true);
             }
+            inputs.declarers.started.cancel();
             inputs.budget.keep_stored_messages();
             let (evictor, writer) = (inputs.evictor.clone(), app.writer.clone());
             let eviction = async move { evictor.run(&writer).await };
@@ -251,6 +255,8 @@ impl Inputs {
     async fn find_served_devices(&self, input: &Input) {
         let active = &input.active();
         if active.sends_commands() {
+            // An announcement may have one of its command topics.
+            self.context.app.broker.notify_inputs(&input.queue.tenant);
             let recorder =
                 DeclarationRecorder { app: &self.context.app, served: &self.served, queue: &input.queue, active };
             recorder.record_earlier_messages().await;
@@ -301,7 +307,8 @@ impl Inputs {
         let mut discovery = None;
         if let Some(format) = spec.discovery {
             let (id, tenant, _) = &identity;
-            let loaded = Discovery::load(&app.store, self.catalog_budget.clone(), (*id, tenant), format).await?;
+            let budget = self.catalog_budget.clone();
+            let loaded = Discovery::load(app, budget, self.declarers.clone(), (*id, tenant), format).await?;
             discovery = Some(Arc::new(loaded));
         }
         let (activate_fallback, activations) = mpsc::channel(1);
@@ -339,6 +346,9 @@ impl Inputs {
         self.context.app.deferred_data.register(&input.queue.tenant, &input);
         let InputQueue { tenant, name, .. } = &*input.queue;
         self.by_tenant.write().entry(tenant.clone()).or_default().insert(name.clone(), input.clone());
+        if input.queue.discovery.is_none() {
+            self.declarers.add(input.queue.id, tenant, Arc::downgrade(&input));
+        }
         self.update_subscription(&input.queue, None, input.active().spec.local_filter());
         self.start_source(&input);
         let queue = input.queue.clone();
@@ -357,6 +367,7 @@ impl Inputs {
 
     fn deactivate(&self, input: &Input) {
         input.deleted.cancel();
+        self.declarers.remove(input.queue.id);
         self.served.invalidate(input.queue.id, Invalidation::Devices);
         self.update_subscription(&input.queue, input.active().spec.local_filter(), None);
         if let Some(source) = self.source_tasks.lock().remove(&input.queue.id) {

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 43] = files![
+const FILES: [(&str, &str); 44] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -58,6 +58,7 @@ const FILES: [(&str, &str); 43] = files![
     "0042_allowed_destinations",
     "0043_sealed_history",
     "0044_pinned_charts",
+    "0045_device_claims",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -93,7 +94,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 43] = [
+    const RELEASED: [(i64, &str); 44] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -137,5 +138,6 @@ mod tests {
         (42, "24a316880bbd"),
         (43, "50dcae161e4e"),
         (44, "f8726f761e74"),
+        (45, "6d9ccae2c7ed"),
     ];
 }

@@ -105,6 +105,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("limits.subscriptions_per_tenant", ValueRule::Number(1..=1_000_000)),
     ("limits.inputs_per_tenant", ValueRule::Number(1..=100_000)),
     ("limits.input_messages", ValueRule::Number(100..=100_000_000)),
+    ("limits.announcement_bytes", ValueRule::Number(MIB..=GIB)),
     ("limits.topics_per_tenant", ValueRule::Number(1..=1_000_000)),
     ("limits.consumers_per_topic", ValueRule::Number(1..=10_000)),
     ("limits.clients_per_consumer", ValueRule::Number(1..=1_000)),

@@ -74,6 +74,7 @@ impl Default for LimitsConfig {
             subscriptions_per_tenant: 10_000,
             inputs_per_tenant: 2_000,
             input_messages: 500_000,
+            announcement_bytes: 64 * MIB,
             topics_per_tenant: 10_000,
             consumers_per_topic: 1_000,
             clients_per_consumer: 100,

@@ -50,6 +50,7 @@ impl Config {
         limits.links_per_tenant = 20_000;
         limits.subscriptions_per_tenant = 2_000;
         limits.input_messages = 60_000;
+        limits.announcement_bytes = 16 * MIB;
         limits.unsent_bytes = 4 * MIB;
         config.mqtt.memory_bytes = 32 * MIB;
         config.mqtt.retained_bytes = 4 * MIB;

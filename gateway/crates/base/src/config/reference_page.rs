@@ -28,6 +28,7 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
     ("limits.links_per_tenant", "530 MB → 11 MB (0.5 KB each)", "Fewer links between managed objects."),
     ("limits.subscriptions_per_tenant", "13 MB → 3 MB (1.3 KB each)", "Fewer subscriptions."),
     ("limits.input_messages", "75 MB → 9 MB (0.15 KB each)", "Inputs evict or refuse messages sooner."),
+    ("limits.announcement_bytes", "71 MB → 18 MB per tenant", "Fewer discovered values."),
     ("limits.unsent_bytes", "200 MB → 13 MB", "Fewer concurrent large responses and messages to slow clients."),
     ("mqtt.memory_bytes", "201 MB → 34 MB", "Fewer subscriptions, and fewer large messages at the same time."),
     ("mqtt.retained_bytes", "34 MB → 4 MB per tenant", "Fewer retained messages."),

@@ -293,6 +293,8 @@ pub struct LimitsConfig {
     pub inputs_per_tenant: usize,
     /// Maximum waiting and held messages of [all inputs together](inputs.md#the-limit-on-all-inputs).
     pub input_messages: u64,
+    /// Memory for a tenant's [announcements](discovery.md#limits). All tenants together get a quarter more.
+    pub announcement_bytes: usize,
     /// Maximum topics per tenant. A consumer that would create another topic gets 503. Storing settings for more topics
     /// returns 422.
     pub topics_per_tenant: usize,

@@ -3,6 +3,7 @@
 //! A user's permissions are compiled to a list of rules for each client. The first rule that matches a topic decides.
 
 pub(crate) mod acl;
+pub(crate) mod precision;
 pub(crate) mod refusing_session;
 pub(crate) mod reserved_topics;
 
@@ -181,7 +182,9 @@ impl TopicAccess {
         format!("allow it with: tidegate mqtt allow {user} {option} FILTER")
     }
 
-    pub(super) fn may_publish_anything(&self) -> bool {
+    /// Whether any rule allows the client to publish.
+    #[must_use]
+    pub fn may_publish_anything(&self) -> bool {
         self.is_admin || self.rules.iter().any(|rule| rule.grant.includes(Grant::Write))
     }
 

@@ -3,7 +3,7 @@
 //! An announcement chooses the topics that the gateway reads and writes. So its publisher must be able to act as the
 //! device: publish its states, and receive its commands. To change or remove an entity, or to add one to a device, it
 //! needs those rights for all that the device already has. Rights are compared instead of users, so that a device can
-//! get a new login.
+//! get a new login. A device without active entries in this catalog stays with the publishers of its stored claims.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use tidegate_broker::{TopicAccess, check_ordinary_topic};
 
 use super::catalog::Catalog;
+use super::claims::DeviceClaims;
 use super::entry::{CatalogEntry, EntryState};
 
 /// What the publisher of an announcement may do at the broker.
@@ -36,11 +37,12 @@ pub(super) enum Objection {
     Refusal(String),
 }
 
-/// `rights` is `None` if the publisher is unknown.
+/// `rights` is `None` if the publisher is unknown. `claims` are the stored ones of the entry's device.
 pub(super) fn authorize(
     catalog: &Catalog,
     entry: &CatalogEntry,
     rights: Option<&impl TopicRights>,
+    claims: Option<&DeviceClaims>,
 ) -> Result<(), Objection> {
     for topic in entry.state_topics().chain(entry.command_topics()) {
         check_ordinary_topic(topic).map_err(Objection::Refusal)?;
@@ -48,16 +50,59 @@ pub(super) fn authorize(
     let Some(rights) = rights else { return check_approval(catalog, entry) };
     let user = entry.user();
     if let Some(action) = missing_right(entry, rights) {
-        return Err(Objection::Refusal(format!("the user '{user}' may not {action}; see `tidegate mqtt allow`")));
+        return Err(refusal_for_right(user, &action));
     }
-    let affected = affected_entries(catalog, entry);
-    let mut of_others = affected.iter().filter(|other| other.publisher != entry.publisher);
-    match of_others.find_map(|other| missing_right(other, rights)) {
-        Some(action) => Err(Objection::Refusal(format!(
+    let owns_claims = claims.map(|claims| can_act_as(claims, user, rights));
+    let devices = affected_devices(catalog, entry, owns_claims == Some(true));
+    let mut of_others = devices.iter().flatten().filter(|other| other.publisher != entry.publisher);
+    if let Some(action) = of_others.find_map(|other| missing_right(other, rights)) {
+        return Err(Objection::Refusal(format!(
             "it would change a device that another client has announced, and the user '{user}' may not {action}"
-        ))),
-        None => Ok(()),
+        )));
     }
+    let is_own = |entries: &Vec<Arc<CatalogEntry>>| {
+        let has_proof = |other: &Arc<CatalogEntry>| {
+            other.user() == user || proves_ownership(other.state_topics(), other.command_topics(), rights)
+        };
+        entries.iter().any(has_proof)
+    };
+    let is_active = |identity| !catalog.of_device(EntryState::Active, identity).is_empty();
+    let takes_claims = owns_claims == Some(false) && !entry.identity().is_some_and(is_active);
+    if takes_claims || !devices.iter().all(is_own) {
+        return Err(Objection::NeedsApproval("it would take a device that another client has announced".to_owned()));
+    }
+    Ok(())
+}
+
+pub(super) fn refusal_for_right(user: &str, action: &str) -> Objection {
+    Objection::Refusal(format!("the user '{user}' may not {action}; see `tidegate mqtt allow`"))
+}
+
+/// Whether the user has announced the device, or has all rights of those who have.
+pub(super) fn can_act_as(device: &DeviceClaims, user: &str, rights: &impl TopicRights) -> bool {
+    let state_topics = || device.claims.iter().flat_map(|claim| &claim.state_topics).map(String::as_str);
+    let command_topics = || device.claims.iter().flat_map(|claim| &claim.command_topics).map(String::as_str);
+    device.has_user(Some(user))
+        || (state_topics().all(|topic| rights.may_publish(topic))
+            && command_topics().all(|topic| rights.may_receive(topic))
+            && proves_ownership(state_topics(), command_topics(), rights))
+}
+
+/// Whether the rights for these topics include one to publish. Any dashboard has the rights of a device that has only
+/// buttons, so for such a device the publisher must be able to send the commands itself.
+fn proves_ownership<'a>(
+    mut state_topics: impl Iterator<Item = &'a str>,
+    command_topics: impl Iterator<Item = &'a str>,
+    rights: &impl TopicRights,
+) -> bool {
+    if state_topics.next().is_some() {
+        return true;
+    }
+    let mut command_topics = command_topics.peekable();
+    if command_topics.peek().is_none() {
+        return rights.may_publish("#");
+    }
+    command_topics.all(|topic| rights.may_publish(topic))
 }
 
 fn missing_right(entry: &CatalogEntry, rights: &impl TopicRights) -> Option<String> {
@@ -68,8 +113,8 @@ fn missing_right(entry: &CatalogEntry, rights: &impl TopicRights) -> Option<Stri
 }
 
 /// The entries of the device that has this key now, and of the one that would get it. Waiting entries count only where
-/// nothing is active, so that they can neither be taken over nor lock out a device.
-fn affected_entries(catalog: &Catalog, entry: &CatalogEntry) -> Vec<Arc<CatalogEntry>> {
+/// nothing is active, and not against the device's owner, so that they can neither be taken over nor lock out a device.
+fn affected_devices(catalog: &Catalog, entry: &CatalogEntry, is_owner: bool) -> Vec<Vec<Arc<CatalogEntry>>> {
     let states = [EntryState::Active, EntryState::Waiting];
     let replaced = states.into_iter().find_map(|state| catalog.get(state, entry.key()));
     if replaced.is_some_and(|replaced| replaced.publisher == entry.publisher && keeps_device(replaced, entry)) {
@@ -77,9 +122,11 @@ fn affected_entries(catalog: &Catalog, entry: &CatalogEntry) -> Vec<Arc<CatalogE
     }
     let identities = replaced.and_then(|replaced| replaced.identity()).into_iter().chain(entry.identity());
     let entries_of = |identity| {
-        states.into_iter().map(|state| catalog.of_device(state, identity)).find(|entries| !entries.is_empty())
+        let ignores_waiting = is_owner && entry.identity() == Some(identity);
+        let counted = states.into_iter().filter(|state| *state == EntryState::Active || !ignores_waiting);
+        counted.map(|state| catalog.of_device(state, identity)).find(|entries| !entries.is_empty())
     };
-    identities.filter_map(entries_of).flatten().collect()
+    identities.filter_map(entries_of).collect()
 }
 
 /// Whether the entry stays with the device of an active one, or removes that entry.
@@ -94,6 +141,7 @@ fn check_approval(catalog: &Catalog, entry: &CatalogEntry) -> Result<(), Objecti
         None => entry.identity().is_none(),
         Some(active) => {
             (active.publisher.is_none() || active.announcement == entry.announcement)
+                && !active.is_suspended()
                 && keeps_device(active, entry)
                 && is_subset(entry.state_topics(), active.state_topics())
                 && is_subset(entry.command_topics(), active.command_topics())

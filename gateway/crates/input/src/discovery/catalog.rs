@@ -1,6 +1,7 @@
 //! The announcements that one input knows, with indexes by topic and device.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
@@ -11,11 +12,14 @@ use tidegate_core::devices::object_shares::is_within_share;
 use tidegate_plugin::{Announcement, Binding};
 use tidegate_store::{Statement, StoreError, Value};
 
+use super::budget::CatalogBytes;
 use super::entry::{CatalogEntry, EntryState};
 use crate::queue::rows::InputRows;
 
-/// Refused entries get at most this fraction of the memory, because they are only a report.
-const REFUSED_FRACTION: usize = 16;
+/// The memory of a name in an index, beyond its characters: a slot of the map, and the first node of its set.
+const INDEXED_NAME_BYTES: usize = 300;
+/// The limit on the refused announcements that are counted, although the list has no space for them.
+const MAX_UNLISTED: usize = 4_096;
 
 /// The number of discovered devices, and of entities in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,24 +39,41 @@ pub struct DiscoveryCounts {
 
 /// The keys of the entries that have a topic or device.
 #[derive(Default)]
-struct KeyIndex(HashMap<Box<str>, BTreeSet<Arc<str>>>);
+struct KeyIndex {
+    keys: HashMap<Box<str>, BTreeSet<Arc<str>>>,
+    bytes: usize,
+}
 
 impl KeyIndex {
     fn add<'a>(&mut self, names: impl IntoIterator<Item = &'a str>, key: &Arc<str>) {
         for name in names {
-            self.0.entry(name.into()).or_default().insert(key.clone());
+            let keys = self.keys.entry(name.into()).or_default();
+            if keys.is_empty() {
+                self.bytes += INDEXED_NAME_BYTES + name.len();
+            }
+            keys.insert(key.clone());
         }
     }
 
     fn remove<'a>(&mut self, names: impl IntoIterator<Item = &'a str>, key: &str) {
         for name in names {
-            let Some(keys) = self.0.get_mut(name) else { continue };
+            let Some(keys) = self.keys.get_mut(name) else { continue };
             keys.remove(key);
             if keys.is_empty() {
-                self.0.remove(name);
+                self.keys.remove(name);
+                self.bytes -= INDEXED_NAME_BYTES + name.len();
             }
         }
     }
+}
+
+/// The memory of an entry that shares no topic and no device with another.
+fn max_bytes_of(state: EntryState, entry: &CatalogEntry) -> usize {
+    let mut names: BTreeSet<_> = entry.identity().into_iter().collect();
+    if state == EntryState::Active {
+        names.extend(entry.state_topics().chain(entry.granted_topics()));
+    }
+    entry.memory_bytes() + names.iter().map(|name| INDEXED_NAME_BYTES + name.len()).sum::<usize>()
 }
 
 /// The entries in one state.
@@ -60,16 +81,27 @@ impl KeyIndex {
 struct EntryTable {
     by_key: BTreeMap<Arc<str>, Arc<CatalogEntry>>,
     by_identity: KeyIndex,
+    /// Only active entries are indexed by topic.
     by_state_topic: KeyIndex,
     by_command_topic: KeyIndex,
     listed: usize,
     unusable: usize,
-    bytes: usize,
+    entry_bytes: usize,
+    /// Without the indexes. A user without entries is absent.
+    bytes_by_user: HashMap<String, usize>,
 }
 
 impl EntryTable {
     fn find<'a>(&'a self, index: &'a KeyIndex, name: &str) -> impl Iterator<Item = &'a Arc<CatalogEntry>> + use<'a> {
-        index.0.get(name).into_iter().flatten().map(|key| &self.by_key[key])
+        index.keys.get(name).into_iter().flatten().map(|key| &self.by_key[key])
+    }
+
+    fn bytes(&self) -> usize {
+        self.entry_bytes + self.by_identity.bytes + self.by_state_topic.bytes + self.by_command_topic.bytes
+    }
+
+    fn bytes_of_user(&self, user: &str) -> usize {
+        self.bytes_by_user.get(user).copied().unwrap_or_default()
     }
 }
 
@@ -78,18 +110,28 @@ impl EntryTable {
 pub(super) struct Catalog {
     /// By [`EntryState`].
     tables: [EntryTable; 3],
-    bytes_by_user: HashMap<String, usize>,
+    /// The number of entities in each refused announcement that is not in its table, by the hash of its key.
+    unlisted: HashMap<u64, usize>,
 }
 
 impl Catalog {
-    /// Skips unreadable rows, which the next announcement replaces.
-    pub(super) async fn load(store: &SqlitePool, input: u64) -> Result<Self, StoreError> {
+    /// Skips unreadable rows, which the next announcement replaces. `upgrade` gets each active entry.
+    pub(super) async fn load(
+        store: &SqlitePool,
+        input: u64,
+        upgrade: impl Fn(&mut CatalogEntry),
+    ) -> Result<Self, StoreError> {
         let mut catalog = Self::default();
         let query = sqlx::query_as("SELECT is_waiting, body FROM announcement WHERE input = ?");
         let mut rows = query.bind(input.cast_signed()).fetch(store);
         while let Some(row) = rows.try_next().await? {
             let (is_waiting, body): (bool, String) = row;
-            let Ok(entry) = serde_json::from_str(&body) else { continue };
+            let Ok(parsed) = serde_json::from_str(&body) else { continue };
+            // Parsing leaves spare capacity in each list, and a copy has none.
+            let mut entry = CatalogEntry::clone(&parsed);
+            if !is_waiting {
+                upgrade(&mut entry);
+            }
             catalog.insert(if is_waiting { EntryState::Waiting } else { EntryState::Active }, Arc::new(entry));
         }
         Ok(catalog)
@@ -118,10 +160,36 @@ impl Catalog {
         self.table(state).by_key.get(key)
     }
 
-    /// Whether the announcement only repeats the one entry of its key.
-    pub(super) fn is_repetition(&self, announcement: &Announcement) -> bool {
+    /// Whether the announcement only repeats the one entry of its key. `user` has published it.
+    pub(super) fn is_repetition(&self, announcement: &Announcement, user: Option<&str>) -> bool {
         let [active, waiting, refused] = self.tables.each_ref().map(|table| table.by_key.get(&*announcement.key));
-        active.is_some_and(|active| active.announcement == *announcement) && waiting.is_none() && refused.is_none()
+        let Some(active) = active.filter(|active| active.announcement == *announcement) else { return false };
+        let has_new_login = active.publisher.is_some() && user.is_some_and(|user| user != active.user());
+        let is_refused = refused.is_some() || self.unlisted.contains_key(&self.hash(&announcement.key));
+        !has_new_login && !active.is_suspended() && waiting.is_none() && !is_refused
+    }
+
+    fn hash(&self, key: &str) -> u64 {
+        self.unlisted.hasher().hash_one(key)
+    }
+
+    /// Counts a refused entry for which the list has no space, until its key is removed from the refused ones.
+    pub(super) fn count_unlisted(&mut self, entry: &CatalogEntry) {
+        if self.unlisted.len() < MAX_UNLISTED {
+            self.unlisted.insert(self.hash(entry.key()), entry.listed_count(EntryState::Refused));
+        }
+    }
+
+    /// Whether an active or waiting entry has another publisher than this user.
+    pub(super) fn has_other_publisher(&self, user: &str) -> bool {
+        let [active, waiting, _] = &self.tables;
+        active.bytes_by_user.keys().chain(waiting.bytes_by_user.keys()).any(|other| other != user)
+    }
+
+    /// The active entries that may send commands to this topic.
+    pub(super) fn with_command_topic(&self, topic: &str) -> impl Iterator<Item = &Arc<CatalogEntry>> + use<'_> {
+        let table = self.table(EntryState::Active);
+        table.find(&table.by_command_topic, topic)
     }
 
     /// Sorted by key.
@@ -137,11 +205,11 @@ impl Catalog {
     /// One active entry of each device.
     pub(super) fn one_per_device(&self) -> Vec<Arc<CatalogEntry>> {
         let table = self.table(EntryState::Active);
-        table.by_identity.0.values().filter_map(|keys| table.by_key.get(keys.first()?).cloned()).collect()
+        table.by_identity.keys.values().filter_map(|keys| table.by_key.get(keys.first()?).cloned()).collect()
     }
 
     pub(super) fn has_state_topic(&self, topic: &str) -> bool {
-        self.table(EntryState::Active).by_state_topic.0.contains_key(topic)
+        self.table(EntryState::Active).by_state_topic.keys.contains_key(topic)
     }
 
     /// Whether the topic is read, but has the state of no entity.
@@ -152,7 +220,7 @@ impl Catalog {
     }
 
     pub(super) fn has_command_topic(&self, topic: &str) -> bool {
-        self.table(EntryState::Active).by_command_topic.0.contains_key(topic)
+        self.table(EntryState::Active).by_command_topic.keys.contains_key(topic)
     }
 
     /// A set, because all entities of a device usually name the same availability topic.
@@ -167,56 +235,68 @@ impl Catalog {
         let table = &mut self.tables[state as usize];
         let key = Arc::from(entry.key());
         table.by_identity.add(entry.identity(), &key);
-        table.by_state_topic.add(entry.state_topics(), &key);
-        table.by_command_topic.add(entry.command_topics(), &key);
+        if state == EntryState::Active {
+            table.by_state_topic.add(entry.state_topics(), &key);
+            table.by_command_topic.add(entry.granted_topics(), &key);
+        }
         table.listed += entry.listed_count(state);
         table.unusable += entry.announcement.unusable.len();
         let bytes = entry.memory_bytes();
-        table.bytes += bytes;
-        *self.bytes_by_user.entry(entry.user().to_owned()).or_default() += bytes;
+        table.entry_bytes += bytes;
+        *table.bytes_by_user.entry(entry.user().to_owned()).or_default() += bytes;
         table.by_key.insert(key, entry);
         replaced
     }
 
     pub(super) fn remove(&mut self, state: EntryState, key: &str) -> Option<Arc<CatalogEntry>> {
+        if state == EntryState::Refused {
+            self.unlisted.remove(&self.hash(key));
+        }
         let table = &mut self.tables[state as usize];
         let entry = table.by_key.remove(key)?;
         table.by_identity.remove(entry.identity(), key);
         table.by_state_topic.remove(entry.state_topics(), key);
-        table.by_command_topic.remove(entry.command_topics(), key);
+        table.by_command_topic.remove(entry.granted_topics(), key);
         table.listed -= entry.listed_count(state);
         table.unusable -= entry.announcement.unusable.len();
         let bytes = entry.memory_bytes();
-        table.bytes -= bytes;
-        *self.bytes_by_user.entry(entry.user().to_owned()).or_default() -= bytes;
+        table.entry_bytes -= bytes;
+        match table.bytes_by_user.get_mut(entry.user()) {
+            Some(of_user) if *of_user > bytes => *of_user -= bytes,
+            _ => {
+                table.bytes_by_user.remove(entry.user());
+            }
+        }
         Some(entry)
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.tables.iter().map(|table| table.bytes).sum()
+    pub(super) fn bytes(&self) -> CatalogBytes {
+        let [active, waiting, refused] = &self.tables;
+        CatalogBytes { stored: active.bytes() + waiting.bytes(), refused: refused.bytes() }
     }
 
     /// Whether the entry fits into `max_bytes` and into its user's share of them. One that does not grow always fits.
-    pub(super) fn has_capacity_for(&self, state: EntryState, entry: &CatalogEntry, max_bytes: usize) -> bool {
-        let replaced_bytes = self.get(state, entry.key()).map_or(0, |replaced| replaced.memory_bytes());
-        let growth = entry.memory_bytes().saturating_sub(replaced_bytes);
+    pub(super) fn has_capacity_for(&self, state: EntryState, entry: &CatalogEntry, max_bytes: CatalogBytes) -> bool {
+        let replaced_bytes = self.get(state, entry.key()).map_or(0, |replaced| max_bytes_of(state, replaced));
+        let growth = max_bytes_of(state, entry).saturating_sub(replaced_bytes);
         if growth == 0 {
             return true;
         }
-        if state == EntryState::Refused && self.table(state).bytes + growth > max_bytes / REFUSED_FRACTION {
-            return false;
+        let [of_active, of_waiting, of_refused] = self.tables.each_ref().map(|table| table.bytes_of_user(entry.user()));
+        let used = self.bytes();
+        if state == EntryState::Refused {
+            return is_within_share(of_refused, used.refused + growth, max_bytes.refused);
         }
-        let of_user = self.bytes_by_user.get(entry.user()).copied().unwrap_or_default();
-        is_within_share(of_user, self.bytes() + growth, max_bytes)
+        is_within_share(of_active + of_waiting, used.stored + growth, max_bytes.stored)
     }
 
     pub(super) fn counts(&self) -> DiscoveryCounts {
         let [active, waiting, refused] = &self.tables;
         DiscoveryCounts {
-            devices: active.by_identity.0.len(),
+            devices: active.by_identity.keys.len(),
             active: active.listed,
             waiting: waiting.listed,
-            refused: refused.listed,
+            refused: refused.listed + self.unlisted.values().sum::<usize>(),
             unusable: active.unusable,
         }
     }

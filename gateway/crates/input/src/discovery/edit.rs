@@ -7,23 +7,37 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_base::raw_message::RawMessage;
-use tidegate_broker::TopicAccess;
 use tidegate_core::App;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_plugin::Announcement;
-use tidegate_store::Statement;
+use tidegate_store::{Statement, StoreError};
 
 use super::authorization::{Objection, authorize};
-use super::budget::MAX_TENANT_BYTES;
+use super::budget::CatalogBytes;
+use super::command_topics::{Candidate, CommandTopics, active_claims};
 use super::devices::{DeviceChanges, unique_name};
-use super::entry::{Announcer, CatalogEntry, EntryState};
+use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState};
 use super::shared::Discovery;
 use crate::queue::InputQueue;
 use crate::worker::commit::BatchCommitter;
 use crate::worker::descriptions::describe;
 use crate::worker::devices::DevicePlan;
+
+const MEMORY_REFUSAL: &str =
+    "the memory for announcements is full; remove unused entities, or raise limits.announcement_bytes";
+
+/// What a committed edit leaves to be done.
+#[derive(Default)]
+pub(super) struct EditOutcome {
+    /// The active entries that are new or have changed.
+    pub(super) activated: Vec<Arc<CatalogEntry>>,
+    /// The topic and the payload of each of their state requests that may be sent.
+    pub(super) requests: Vec<(String, String)>,
+    /// Whether they may have displaced an entry of another publisher, in any input.
+    pub(super) has_rivals: bool,
+}
 
 /// Uncommitted changes of a catalog.
 pub(super) struct CatalogEdit<'a> {
@@ -31,8 +45,8 @@ pub(super) struct CatalogEdit<'a> {
     queue: &'a InputQueue,
     discovery: &'a Discovery,
     devices: DeviceChanges<'a>,
-    max_bytes: usize,
-    rights: HashMap<Announcer, TopicAccess>,
+    max_bytes: CatalogBytes,
+    topics: CommandTopics<'a>,
     /// What each changed entry was before the edit.
     originals: BTreeMap<(EntryState, String), Option<Arc<CatalogEntry>>>,
 }
@@ -46,41 +60,111 @@ impl<'a> CatalogEdit<'a> {
             discovery,
             devices: DeviceChanges::new(&context.app, caller, discovery.format),
             max_bytes: discovery.budget.max_bytes(queue.id, &queue.tenant),
-            rights: HashMap::new(),
+            topics: CommandTopics::new(&context.app, &queue.tenant, discovery),
             originals: BTreeMap::new(),
         }
     }
 
+    /// Call this first, with all that is going to be announced, reviewed or approved.
+    pub(super) async fn prepare(&mut self, candidates: &[Candidate<'_>]) -> Result<(), StoreError> {
+        self.topics.prepare(candidates).await
+    }
+
     pub(super) fn announce(&mut self, plan: &mut DevicePlan<'_>, announcement: &Announcement, message: &RawMessage) {
-        let key = &announcement.key;
-        self.remove(EntryState::Refused, key);
-        if self.discovery.catalog.read().is_repetition(announcement) {
-            return;
+        self.remove(EntryState::Refused, &announcement.key);
+        if !self.discovery.catalog.read().is_repetition(announcement, message.user.as_deref()) {
+            self.decide(plan, CatalogEntry::new(announcement.clone(), Announcer::of(message)));
         }
-        let is_unchanged = self.get(EntryState::Active, key).is_some_and(|active| active.announcement == *announcement);
-        let entry = CatalogEntry::new(announcement.clone(), Announcer::of(message));
-        match self.authorize(&entry) {
-            Ok(()) if is_unchanged => self.remove(EntryState::Waiting, key),
-            Ok(()) => self.accept(plan, entry, false),
-            Err(objection) => self.set_aside(entry, objection),
+    }
+
+    fn decide(&mut self, plan: &mut DevicePlan<'_>, mut entry: CatalogEntry) {
+        let repeated =
+            self.get(EntryState::Active, entry.key()).filter(|active| active.announcement == entry.announcement);
+        let decision = self.authorize(&entry).and_then(|()| self.topics.grant(&mut entry));
+        match (decision, repeated) {
+            (Ok(()), None) => self.accept(plan, entry, false),
+            (Ok(()), Some(active)) => {
+                self.remove(EntryState::Waiting, entry.key());
+                // The entry follows a device to its new login, so that the old one can be deleted.
+                if active.is_suspended() || (active.publisher.is_some() && entry.publisher.is_some()) {
+                    let CatalogEntry { publisher, grant, allows_timers, .. } = entry;
+                    let renewed = CatalogEntry { publisher, grant, allows_timers, ..CatalogEntry::clone(&active) };
+                    self.insert(EntryState::Active, renewed);
+                }
+            }
+            // Repeating what is in use needs no rights.
+            (Err(_), Some(active)) if !active.is_suspended() => {}
+            (Err(objection), _) => self.set_aside(entry, objection),
         }
     }
 
     fn authorize(&mut self, entry: &CatalogEntry) -> Result<(), Objection> {
-        let look_up =
-            |Announcer { user, client_id }: &Announcer| self.app.broker.access(&self.queue.tenant, user, client_id);
-        let rights =
-            entry.publisher.clone().map(|publisher| &*self.rights.entry(publisher).or_insert_with_key(look_up));
-        authorize(&self.discovery.catalog.read(), entry, rights)
+        let rights = entry.publisher.as_ref().map(|publisher| self.topics.access(publisher));
+        authorize(&self.discovery.catalog.read(), entry, rights.as_deref(), self.topics.stored_claims(entry))
+    }
+
+    /// Checks the entries of a key again, because permissions, inputs or claims may have changed.
+    pub(super) fn review(&mut self, plan: &mut DevicePlan<'_>, key: &str) {
+        if let Some(waiting) = self.get(EntryState::Waiting, key).filter(|waiting| waiting.publisher.is_some()) {
+            self.remove(EntryState::Waiting, key);
+            self.decide(plan, waiting.proposal());
+        }
+        if let Some(active) = self.get(EntryState::Active, key).filter(|active| active.has_commands()) {
+            self.review_commands(&active);
+        }
+    }
+
+    /// Suspends or resumes the commands of an active entry. Its values are read either way. While it is suspended, a
+    /// waiting or refused copy shows the reason.
+    fn review_commands(&mut self, active: &CatalogEntry) {
+        let key = active.key();
+        let is_copy = |other: &Arc<CatalogEntry>| other.announcement == active.announcement;
+        let mut reviewed = active.clone();
+        match self.topics.grant(&mut reviewed) {
+            Ok(()) if active.is_suspended() => {
+                for state in [EntryState::Waiting, EntryState::Refused] {
+                    if self.get(state, key).as_ref().is_some_and(is_copy) {
+                        self.remove(state, key);
+                    }
+                }
+            }
+            Ok(()) => {}
+            Err(objection) => {
+                reviewed.grant = CommandGrant::Withheld;
+                let needs_approval = matches!(objection, Objection::NeedsApproval(_));
+                if needs_approval && self.get(EntryState::Refused, key).as_ref().is_some_and(is_copy) {
+                    self.remove(EntryState::Refused, key);
+                }
+                // The copy must not replace a change that waits.
+                if !needs_approval || self.get(EntryState::Waiting, key).is_none() {
+                    self.set_aside(active.proposal(), objection);
+                }
+            }
+        }
+        if reviewed != *active {
+            self.insert(EntryState::Active, reviewed);
+        }
+    }
+
+    /// An approval does not replace rights. The publisher may have lost them, or the device's owner may have returned.
+    pub(super) fn approve(&mut self, plan: &mut DevicePlan<'_>, waiting: &CatalogEntry) {
+        let mut entry = waiting.proposal();
+        if entry.publisher.is_some()
+            && let Err(refusal @ Objection::Refusal(_)) = self.authorize(&entry)
+        {
+            self.remove(EntryState::Waiting, entry.key());
+            return self.set_aside(entry, refusal);
+        }
+        self.topics.set_grant(&mut entry, CommandGrant::Approved);
+        self.accept(plan, entry, true);
     }
 
     /// Activates an authorized or approved entry, unless it exceeds a limit or needs approval for its device.
-    pub(super) fn accept(&mut self, plan: &mut DevicePlan<'_>, mut entry: CatalogEntry, is_approved: bool) {
+    fn accept(&mut self, plan: &mut DevicePlan<'_>, mut entry: CatalogEntry, is_approved: bool) {
         self.remove(EntryState::Waiting, entry.key());
         if entry.announcement.is_removal() {
             return self.remove(EntryState::Active, entry.key());
         }
-        entry.reason = None;
         match self.assign_names(plan, &mut entry, is_approved) {
             Ok(()) => self.insert(EntryState::Active, entry),
             Err(objection) => self.set_aside(entry, objection),
@@ -95,7 +179,7 @@ impl<'a> CatalogEdit<'a> {
         is_approved: bool,
     ) -> Result<(), Objection> {
         if !self.has_capacity_for(EntryState::Active, entry) {
-            return Err(Objection::Refusal(memory_refusal()));
+            return Err(Objection::Refusal(MEMORY_REFUSAL.to_owned()));
         }
         let Some(device) = &entry.announcement.device else { return Ok(()) };
         let siblings = self.discovery.catalog.read().of_device(EntryState::Active, &device.id);
@@ -114,8 +198,10 @@ impl<'a> CatalogEdit<'a> {
         if self.has_capacity_for(state, &entry) {
             self.insert(state, entry);
         } else if state == EntryState::Waiting {
-            self.set_aside(entry, Objection::Refusal(memory_refusal()));
+            self.set_aside(entry, Objection::Refusal(MEMORY_REFUSAL.to_owned()));
         } else {
+            self.remove(EntryState::Refused, entry.key());
+            self.discovery.catalog.write().count_unlisted(&entry);
             self.report("discovery:limit", &format!("more announcements are refused than can be listed: {reason}"));
         }
     }
@@ -145,32 +231,69 @@ impl<'a> CatalogEdit<'a> {
         }
     }
 
-    /// Call this once the planned devices exist. Returns the active entries that are new or have changed.
-    pub(super) async fn commit(mut self) -> Result<Vec<Arc<CatalogEntry>>, ApiError> {
+    /// Call this once the planned devices exist.
+    pub(super) async fn commit(mut self) -> Result<EditOutcome, ApiError> {
         for error in self.devices.commit().await? {
             self.report("discovery:device", &format!("an announced device cannot be updated: {error}"));
         }
         let mut statements = Vec::new();
         let mut activated = Vec::new();
+        let mut by_device = BTreeMap::new();
+        let mut grows_store = false;
         for ((state, key), original) in &self.originals {
             let current = self.get(*state, key);
             if *state == EntryState::Refused || current == *original {
                 continue;
             }
             statements.push(self.discovery.catalog.read().save_statement(self.queue.rows(), *state, key));
-            if *state == EntryState::Active {
+            let active = self.get(EntryState::Active, key);
+            if *state == EntryState::Waiting {
+                grows_store |= current.is_some() && !active.is_some_and(|active| active.is_suspended());
+                continue;
+            }
+            by_device.extend(active.and_then(|entry| Some((self.device_of(&entry)?, entry))));
+            let keeps_values =
+                original.as_ref().zip(current.as_ref()).is_some_and(|(old, new)| old.has_same_values(new));
+            if !keeps_values {
                 statements.extend(original.iter().flat_map(|original| self.forget_values(original)));
+                grows_store |= current.is_some();
                 activated.extend(current);
             }
         }
+        statements.extend(by_device.iter().filter_map(|(device, entry)| self.save_claims(*device, entry)));
         // These come last, because a name may have moved from one entry to another.
         statements.extend(activated.iter().flat_map(|entry| self.describe_values(entry)));
-        if !statements.is_empty() {
+        if grows_store {
             self.app.writer.commit_rows(statements).await?;
+        } else if !statements.is_empty() {
+            // A full store must not keep commands from being suspended.
+            self.app.writer.commit_bookkeeping(statements).await?;
         }
         self.originals.clear();
         self.discovery.budget.set(self.queue.id, &self.queue.tenant, self.discovery.catalog.read().bytes());
-        Ok(activated)
+        Ok(self.outcome(activated))
+    }
+
+    fn outcome(&mut self, activated: Vec<Arc<CatalogEntry>>) -> EditOutcome {
+        let mut outcome = EditOutcome::default();
+        for entry in &activated {
+            outcome.has_rivals |= self.topics.has_weak_rival(entry);
+            let requests = entry.announcement.requests.iter();
+            let allowed = requests.filter(|request| self.topics.allows_optional(entry, &request.topic));
+            outcome.requests.extend(allowed.map(|request| (request.topic.clone(), request.payload.clone())));
+        }
+        EditOutcome { activated, ..outcome }
+    }
+
+    /// Returns `None` if the claims to the entry's device have not changed. A removal leaves them as they are.
+    fn save_claims(&self, device: u64, entry: &CatalogEntry) -> Option<Statement> {
+        let mut claims = active_claims(&self.discovery.catalog.read(), entry.identity()?);
+        let stored = self.topics.stored_claims(entry);
+        if let Some(stored) = stored {
+            claims.keep_approvals(stored);
+        }
+        claims.truncate();
+        (stored != Some(&claims)).then(|| claims.save_statement(device))
     }
 
     fn device_of(&self, entry: &CatalogEntry) -> Option<u64> {
@@ -198,10 +321,6 @@ impl Drop for CatalogEdit<'_> {
             };
         }
     }
-}
-
-fn memory_refusal() -> String {
-    format!("the memory for announcements is full ({} MiB per tenant); remove unused entities", MAX_TENANT_BYTES >> 20)
 }
 
 /// Names that are unique among the device's active entries. An entity keeps its name, because rules refer to it.

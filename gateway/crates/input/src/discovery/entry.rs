@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::raw_message::RawMessage;
-use tidegate_plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, TopicBinding};
+use tidegate_plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, SettableKind, TopicBinding};
 
-/// The memory of an entity, and of a topic that it reads, beyond their JSON.
-const ENTITY_BYTES: usize = 400;
-const TOPIC_BYTES: usize = 100;
+/// The memory of an entry's nodes in the catalog's maps.
+const NODE_BYTES: usize = 200;
+/// The memory of a text beyond its characters and its name in JSON: the `String`, and the allocator's overhead.
+const TEXT_BYTES: usize = 40;
 
 /// What has become of an announcement. A key can have an entry in each state, so that a change which is not accepted
 /// leaves the active entry alone.
@@ -18,6 +19,29 @@ pub enum EntryState {
     Waiting,
     /// It is kept only in memory, so that a client without rights cannot wear out the disk.
     Refused,
+}
+
+/// Why the gateway may use the command topics of an entry. See `command_topics.rs`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum CommandGrant {
+    /// It may not: the entry is not active, or its commands are suspended.
+    Withheld,
+    /// The publisher could send commands there itself.
+    Publisher,
+    /// The publisher may only subscribe, and was taken for the device.
+    Subscriber,
+    /// An administrator has approved the topics.
+    Approved,
+    /// An earlier version has accepted the entry. That counts as an approval.
+    #[default]
+    Inherited,
+}
+
+impl CommandGrant {
+    pub(super) fn is_approved(self) -> bool {
+        matches!(self, Self::Approved | Self::Inherited)
+    }
 }
 
 /// The client that published an announcement.
@@ -49,6 +73,11 @@ pub struct CatalogEntry {
     pub(super) names: Vec<String>,
     /// Why it is not active.
     pub reason: Option<String>,
+    #[serde(default)]
+    pub(super) grant: CommandGrant,
+    /// Whether the topics of its timers may be used. Its commands work without them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) allows_timers: bool,
 }
 
 impl CatalogEntry {
@@ -59,7 +88,19 @@ impl CatalogEntry {
             announcement,
             publisher,
             reason: None,
+            grant: CommandGrant::Withheld,
+            allows_timers: false,
         }
+    }
+
+    /// The entry as it was announced, before anything was decided.
+    pub(super) fn proposal(&self) -> Self {
+        Self::new(self.announcement.clone(), self.publisher.clone())
+    }
+
+    /// Whether the entries differ at most in their publisher and their grant.
+    pub(super) fn has_same_values(&self, other: &Self) -> bool {
+        self.announcement == other.announcement && self.external_id == other.external_id && self.names == other.names
     }
 
     pub(super) fn key(&self) -> &str {
@@ -104,13 +145,34 @@ impl CatalogEntry {
         })
     }
 
-    /// Each command with the name of its value.
-    pub(crate) fn commands(&self) -> impl Iterator<Item = (&str, &AnnouncedCommand)> {
-        self.entities().filter_map(|(name, entity)| Some((name, entity.command.as_ref()?)))
+    pub(super) fn has_commands(&self) -> bool {
+        self.command_topics().next().is_some()
     }
 
+    /// Whether an active entry is read, but cannot be set.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.grant == CommandGrant::Withheld
+    }
+
+    /// Each command that may be sent, with the name of its value.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (&str, &AnnouncedCommand)> {
+        let entities = self.entities().filter(|_| !self.is_suspended());
+        entities.filter_map(|(name, entity)| Some((name, entity.command.as_ref()?)))
+    }
+
+    /// The topics that the gateway may send commands to.
+    pub(super) fn granted_topics(&self) -> impl Iterator<Item = &str> {
+        let timer_topics = self.timer_topics().filter(|_| self.allows_timers);
+        self.command_topics().chain(timer_topics).filter(|_| !self.is_suspended())
+    }
+
+    /// The announced command topics, without those of timers.
     pub(super) fn command_topics(&self) -> impl Iterator<Item = &str> {
-        self.commands().map(|(_, command)| command.topic.as_str())
+        announced_commands(&self.announcement).map(|command| command.topic.as_str())
+    }
+
+    pub(super) fn timer_topics(&self) -> impl Iterator<Item = &str> {
+        announced_commands(&self.announcement).flat_map(|command| &command.timer_topics).map(String::as_str)
     }
 
     pub(super) fn request_topics(&self) -> impl Iterator<Item = &str> {
@@ -121,7 +183,28 @@ impl CatalogEntry {
         serde_json::to_string(self).expect("invariant: the entry has only string keys")
     }
 
+    /// An estimate, without the catalog's indexes.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.to_row().len() + ENTITY_BYTES * self.names.len().max(1) + TOPIC_BYTES * self.reads().count()
+        let Announcement { key, entities, requests, unusable, .. } = &self.announcement;
+        let count_choices = |command: &AnnouncedCommand| match &command.settable.kind {
+            SettableKind::Choice { choices } => choices.len(),
+            _ => 0,
+        };
+        let choices: usize = announced_commands(&self.announcement).map(count_choices).sum();
+        let pairs = self.reads().count() + requests.len() + unusable.len();
+        let texts = 2 * pairs + choices + self.names.len() + self.timer_topics().count();
+        let structures = size_of::<Self>() + size_of_val(entities.as_slice()) + NODE_BYTES;
+        // The catalog has a copy of the key.
+        self.to_row().len() + key.len() + structures + TEXT_BYTES * texts
     }
+}
+
+fn announced_commands(announcement: &Announcement) -> impl Iterator<Item = &AnnouncedCommand> {
+    announcement.entities.iter().filter_map(|entity| entity.command.as_ref())
+}
+
+/// The topics of all commands, timers and state requests.
+pub(super) fn outgoing_topics(announcement: &Announcement) -> impl Iterator<Item = &str> {
+    let of_commands = announced_commands(announcement).flat_map(AnnouncedCommand::topics);
+    of_commands.chain(announcement.requests.iter().map(|request| &request.topic)).map(String::as_str)
 }

@@ -1,7 +1,8 @@
 //! Discovery: an input learns its devices, values, commands and topics from what the devices announce.
 //!
 //! The decoder understands the formats, and returns announcements. The host decides whether to accept them
-//! (`authorization.rs`), keeps them (`catalog.rs`), and gives the decoder their bindings with each state message.
+//! (`authorization.rs`, `command_topics.rs`), keeps them (`catalog.rs`), remembers their publishers (`claims.rs`), and
+//! gives the decoder their bindings with each state message.
 //!
 //! # Invariants
 //!
@@ -15,6 +16,9 @@
 mod authorization;
 pub(super) mod budget;
 pub(crate) mod catalog;
+mod claims;
+mod command_topics;
+pub(crate) mod declared_topics;
 mod devices;
 mod edit;
 pub(crate) mod entry;

@@ -37,18 +37,24 @@ pub(super) struct RetainedScan {
     filters: Vec<(String, Option<String>)>,
     /// The keys of the entries whose states have not been read.
     pub(super) unread_entries: BTreeSet<String>,
+    /// The keys of the entries whose rights have to be checked again. That comes first.
+    pub(super) unreviewed_entries: BTreeSet<String>,
 }
 
 impl RetainedScan {
     pub(super) fn of_everything(discovery: &Discovery, decoder: &PluginInstance) -> Self {
+        let mut reviewed = discovery.entries(EntryState::Active);
+        reviewed.retain(|entry| entry.has_commands());
+        reviewed.extend(discovery.entries(EntryState::Waiting).into_iter().filter(|entry| entry.publisher.is_some()));
         Self {
+            unreviewed_entries: reviewed.iter().map(|entry| entry.key().to_owned()).collect(),
             filters: decoder.announcement_filters().iter().map(|filter| (filter.clone(), None)).collect(),
             unread_entries: discovery.entries(EntryState::Active).iter().map(|entry| entry.key().to_owned()).collect(),
         }
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.filters.is_empty() && self.unread_entries.is_empty()
+        self.filters.is_empty() && self.unread_entries.is_empty() && self.unreviewed_entries.is_empty()
     }
 
     pub(super) fn next_page(&mut self, input: &BatchCommitter, discovery: &Discovery) -> Vec<BoundMessage> {
@@ -93,6 +99,7 @@ fn read(input: &BatchCommitter, filter: &str, after: Option<&str>) -> (Vec<Arc<R
         transport: "mqtt".to_owned(),
         user: publisher.map(|publisher| publisher.user.to_string()),
         is_replay: true,
+        max_delay_ms: 0,
     };
     (page.into_iter().map(to_raw).map(Arc::new).collect(), next)
 }

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_core::App;
@@ -21,7 +20,8 @@ use tokio::time::Instant;
 
 use super::budget::CatalogBudget;
 use super::catalog::{Catalog, DiscoveryCounts};
-use super::entry::{CatalogEntry, EntryState};
+use super::declared_topics::TopicDeclarers;
+use super::entry::{CatalogEntry, CommandGrant, EntryState};
 use super::format::DiscoveryFormat;
 
 /// Ends the wait for an announcement that never reaches the decoder, because it was refused or evicted.
@@ -40,6 +40,7 @@ pub struct Discovery {
     pub format: DiscoveryFormat,
     pub(super) catalog: RwLock<Catalog>,
     pub(super) budget: Arc<CatalogBudget>,
+    pub(super) declarers: Arc<TopicDeclarers>,
     input: u64,
     /// The filters of announcements. Until the decoder is loaded, any message may be one.
     filters: RwLock<Vec<String>>,
@@ -50,17 +51,19 @@ pub struct Discovery {
 
 impl Discovery {
     pub(crate) async fn load(
-        store: &SqlitePool,
+        app: &App,
         budget: Arc<CatalogBudget>,
+        declarers: Arc<TopicDeclarers>,
         (input, tenant): (u64, &Tenant),
         format: DiscoveryFormat,
     ) -> Result<Self, StoreError> {
-        let catalog = Catalog::load(store, input).await?;
+        let catalog = Catalog::load(&app.store, input, |entry| forget_lapsed_publisher(app, tenant, entry)).await?;
         budget.set(input, tenant, catalog.bytes());
         Ok(Self {
             format,
             catalog: RwLock::new(catalog),
             budget,
+            declarers,
             input,
             filters: RwLock::new(vec!["#".to_owned()]),
             pending: Mutex::default(),
@@ -147,8 +150,27 @@ impl Discovery {
         self.catalog.read().of_device(EntryState::Active, &identity)
     }
 
+    /// Whether commands for this device may go to the topic. Another device may have it too.
+    pub(crate) fn grants_topic(&self, app: &App, tenant: &Tenant, device: u64, topic: &str) -> bool {
+        let Some(identity) = self.format.identity_of(app, tenant, device) else { return false };
+        self.catalog.read().with_command_topic(topic).any(|entry| entry.identity() == Some(&*identity))
+    }
+
     pub(crate) fn has_command_topic(&self, topic: &str) -> bool {
         self.catalog.read().has_command_topic(topic)
+    }
+}
+
+/// Earlier versions kept sending commands after the publisher had lost its rights. Such an entry keeps working, like an
+/// approved one of an unknown publisher.
+fn forget_lapsed_publisher(app: &App, tenant: &Tenant, entry: &mut CatalogEntry) {
+    let Some(publisher) = &entry.publisher else { return };
+    if entry.grant != CommandGrant::Inherited || !entry.has_commands() {
+        return;
+    }
+    let access = app.broker.access(tenant, &publisher.user, &publisher.client_id);
+    if !entry.command_topics().all(|topic| access.may_receive(topic)) {
+        entry.publisher = None;
     }
 }
 

@@ -4,11 +4,11 @@ use tidegate_core::devices::descriptions::MAX_DESCRIBED_VALUES;
 use tidegate_plugin::{AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, TopicBinding};
 
 use super::authorization::{Objection, TopicRights, authorize};
-use super::budget::{CatalogBudget, MAX_TENANT_BYTES, MAX_TOTAL_BYTES};
+use super::budget::{CatalogBudget, CatalogBytes};
 use super::catalog::{Catalog, DiscoveryCounts};
 use super::edit::value_names;
 use super::entry::EntryState::{Active, Refused, Waiting};
-use super::entry::{Announcer, CatalogEntry};
+use super::entry::{Announcer, CatalogEntry, CommandGrant};
 
 /// A user may use the topics that start with its name.
 impl TopicRights for Announcer {
@@ -49,7 +49,7 @@ fn sensor(user: &str, key: &str, device: &str, topic: &str) -> CatalogEntry {
         reads: vec![TopicBinding { topic: topic.to_owned(), data: String::new() }],
         command: None,
     });
-    CatalogEntry::new(announcement, publisher)
+    CatalogEntry { grant: CommandGrant::Publisher, ..CatalogEntry::new(announcement, publisher) }
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn change_needs_the_rights_of_the_whole_device_or_an_approval() {
         (sensor("?", "new", "new", "s/us"), "reserved"),
     ];
     for (index, (entry, expected)) in cases.iter().enumerate() {
-        let decision = match authorize(&catalog, entry, entry.publisher.as_ref()) {
+        let decision = match authorize(&catalog, entry, entry.publisher.as_ref(), None) {
             Ok(()) => "accepted".to_owned(),
             Err(Objection::NeedsApproval(_)) => "waits".to_owned(),
             Err(Objection::Refusal(reason)) => reason,
@@ -102,7 +102,7 @@ fn topic_is_read_until_its_last_entity_is_gone() {
     catalog.remove(Active, "b");
     assert!(!catalog.has_state_topic("shared"));
     catalog.remove(Active, "a");
-    assert_eq!((catalog.bytes(), catalog.counts()), (0, DiscoveryCounts::default()));
+    assert_eq!((catalog.bytes(), catalog.counts()), (CatalogBytes::default(), DiscoveryCounts::default()));
 }
 
 #[test]
@@ -119,27 +119,30 @@ fn value_names_are_unique_stable_and_limited() {
 
 #[test]
 fn flood_of_one_user_leaves_memory_to_others() {
-    const MAX_BYTES: usize = 100_000;
+    const MAX_BYTES: CatalogBytes = CatalogBytes { stored: 100_000, refused: 50_000 };
     let mut catalog = Catalog::default();
-    for (state, expected_bytes) in [(Refused, 5_000..6_250), (Active, 88_000..90_000)] {
+    for state in [Active, Refused] {
         for index in 0..200 {
             let entry = sensor("bob", &index.to_string(), "tank", "t");
             if catalog.has_capacity_for(state, &entry, MAX_BYTES) {
                 catalog.insert(state, entry.into());
             }
         }
-        assert!(expected_bytes.contains(&catalog.bytes()), "{state:?}: {}", catalog.bytes());
+        assert!(catalog.has_capacity_for(state, &sensor("ann", "a", "well", "t"), MAX_BYTES), "{state:?}");
     }
-    assert!(catalog.has_capacity_for(Active, &sensor("ann", "a", "well", "t"), MAX_BYTES));
-    assert!(catalog.has_capacity_for(Active, &sensor("bob", "0", "tank", "u"), 0), "a replacement needs no space");
+    let CatalogBytes { stored, refused } = catalog.bytes();
+    assert!((87_000..90_000).contains(&stored) && (42_000..45_000).contains(&refused), "{stored}, {refused}");
+    let replacement = sensor("bob", "0", "tank", "u");
+    assert!(catalog.has_capacity_for(Active, &replacement, CatalogBytes::default()), "a replacement needs no space");
 }
 
 #[test]
 fn memory_is_limited_per_tenant_and_in_sum() {
-    let budget = CatalogBudget::default();
-    budget.set(1, &"a".into(), MAX_TENANT_BYTES);
-    assert_eq!(budget.max_bytes(2, &"a".into()), 0);
-    assert_eq!(budget.max_bytes(2, &"b".into()), MAX_TOTAL_BYTES - MAX_TENANT_BYTES);
+    const LIMIT: CatalogBytes = CatalogBytes { stored: 6_400, refused: 400 };
+    let budget = CatalogBudget::new(LIMIT.stored);
+    budget.set(1, &"a".into(), LIMIT);
+    assert_eq!(budget.max_bytes(2, &"a".into()), CatalogBytes::default());
+    assert_eq!(budget.max_bytes(2, &"b".into()), CatalogBytes { stored: 1_600, refused: 100 });
     budget.release(1);
-    assert_eq!(budget.max_bytes(2, &"a".into()), MAX_TENANT_BYTES);
+    assert_eq!(budget.max_bytes(2, &"a".into()), LIMIT);
 }

@@ -1,4 +1,5 @@
-//! What an input's worker does for discovery: it follows announcements, retained messages, approvals and deletions.
+//! What an input's worker does for discovery: it follows announcements, retained messages, rights, approvals and
+//! deletions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +9,10 @@ use tidegate_broker::{Outbound, Transmission};
 use tidegate_core::error::ApiError;
 use tokio::time::{Instant, timeout_at};
 
+use super::command_topics::Candidate;
 use super::devices::has_device;
 use super::edit::CatalogEdit;
-use super::entry::{CatalogEntry, EntryState};
+use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState};
 use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
 use super::shared::Discovery;
 use crate::spec::ActiveInput;
@@ -64,8 +66,11 @@ impl CatalogUpdater {
 
     /// Whether the announcements of these messages may change the catalog.
     pub(crate) fn has_changes(&self, decoded: &[DecodedMessage]) -> bool {
-        let mut announcements = decoded.iter().flat_map(|(_, outcome)| &outcome.announcements);
-        announcements.any(|announcement| !self.discovery.catalog.read().is_repetition(announcement))
+        let catalog = self.discovery.catalog.read();
+        decoded.iter().any(|(message, outcome)| {
+            let user = message.user.as_deref();
+            outcome.announcements.iter().any(|announcement| !catalog.is_repetition(announcement, user))
+        })
     }
 
     /// Commits the announcements of decoded messages.
@@ -75,12 +80,39 @@ impl CatalogUpdater {
         created: &mut CreatedDevices,
         decoded: &[DecodedMessage],
     ) -> Result<(), ApiError> {
+        self.forget_deleted_devices().await?;
+        if !self.has_changes(decoded) {
+            return Ok(());
+        }
+        let mut candidates = Vec::new();
+        for (message, outcome) in decoded {
+            for announcement in &outcome.announcements {
+                let publisher = Announcer::of(message);
+                candidates.push(Candidate { announcement, publisher, grant: CommandGrant::Withheld });
+            }
+        }
         let announce_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
             for (message, outcome) in decoded {
                 outcome.announcements.iter().for_each(|announcement| edit.announce(plan, announcement, message));
             }
         };
-        self.edit(active, created, announce_all).await
+        self.edit(active, created, &candidates, announce_all).await
+    }
+
+    /// Checks the rights of the next page of entries again.
+    async fn review(&mut self, active: &ActiveInput, created: &mut CreatedDevices) -> Result<(), ApiError> {
+        self.forget_deleted_devices().await?;
+        let keys: Vec<_> = std::iter::from_fn(|| self.scan.unreviewed_entries.pop_first()).take(PAGE_SIZE).collect();
+        let mut entries = Vec::new();
+        for state in [EntryState::Active, EntryState::Waiting] {
+            let catalog = self.discovery.catalog.read();
+            entries.extend(keys.iter().filter_map(|key| catalog.get(state, key).cloned()));
+        }
+        let candidates: Vec<_> = entries.iter().map(|entry| Candidate::of(entry)).collect();
+        let review_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
+            keys.iter().for_each(|key| edit.review(plan, key));
+        };
+        self.edit(active, created, &candidates, review_all).await
     }
 
     /// Approves all waiting entries, and returns the number of their entities.
@@ -91,12 +123,14 @@ impl CatalogUpdater {
     ) -> Result<usize, ApiError> {
         // An approval that directly follows the input's creation is meant for all retained announcements.
         while self.read_retained(active, created).await? {}
+        self.forget_deleted_devices().await?;
         let count = self.discovery.counts().waiting;
         for page in self.discovery.entries(EntryState::Waiting).chunks(PAGE_SIZE) {
+            let candidates: Vec<_> = page.iter().map(|entry| Candidate::of(entry)).collect();
             let accept_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
-                page.iter().for_each(|entry| edit.accept(plan, CatalogEntry::clone(entry), true));
+                page.iter().for_each(|entry| edit.approve(plan, entry));
             };
-            self.edit(active, created, accept_all).await?;
+            self.edit(active, created, &candidates, accept_all).await?;
         }
         Ok(count)
     }
@@ -105,11 +139,12 @@ impl CatalogUpdater {
         &mut self,
         active: &ActiveInput,
         created: &mut CreatedDevices,
+        candidates: &[Candidate<'_>],
         change: impl FnOnce(&mut CatalogEdit<'_>, &mut DevicePlan<'_>),
     ) -> Result<(), ApiError> {
-        self.forget_deleted_devices().await?;
         let BatchCommitter { context, queue, caller, .. } = &*self.input;
         let mut edit = CatalogEdit::new(&self.input, &self.discovery);
+        edit.prepare(candidates).await?;
         let mut plan = DevicePlan::new(&context.app, &queue.tenant, &active.spec, created);
         change(&mut edit, &mut plan);
         if plan.new_count() > 0 {
@@ -117,29 +152,29 @@ impl CatalogUpdater {
             created.add(&creators);
             queue.update_statistics(|statistics| statistics.created_devices = created.total());
         }
-        let activated = edit.commit().await?;
-        self.scan.unread_entries.extend(activated.iter().map(|entry| entry.key().to_owned()));
-        self.request_states(active, &activated);
+        let outcome = edit.commit().await?;
+        for entry in &outcome.activated {
+            self.scan.unread_entries.insert(entry.key().to_owned());
+            self.scan.unreviewed_entries.extend(waiting_rivals(&self.discovery, entry));
+        }
+        if outcome.has_rivals {
+            context.app.broker.notify_inputs(&queue.tenant);
+        }
+        self.request_states(active, outcome.requests);
         Ok(())
     }
 
     /// Asks devices for the states that they would report only minutes later. It needs the rights of a command.
-    fn request_states(&self, active: &ActiveInput, entries: &[Arc<CatalogEntry>]) {
+    fn request_states(&self, active: &ActiveInput, requests: Vec<(String, String)>) {
         let app = &self.input.context.app;
         let tenant = &self.input.queue.tenant;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut transmissions = Vec::new();
-        for entry in entries {
-            for request in entry.announcement.requests.iter().cloned() {
-                let is_own_topic = entry.publisher.as_ref().is_none_or(|publisher| {
-                    app.broker.access(tenant, &publisher.user, &publisher.client_id).may_receive(&request.topic)
-                });
-                if is_own_topic && active.spec.check_announced_topic(app, tenant, &request.topic).is_ok() {
-                    let payload = request.payload.into();
-                    let message = Outbound { topic: request.topic, payload, deadline, at_most_once: true };
-                    // A device that is not connected reports its state when it connects.
-                    transmissions.extend(app.broker.publish(tenant, &message));
-                }
+        for (topic, payload) in requests {
+            if active.spec.check_announced_topic(app, tenant, &topic).is_ok() {
+                let message = Outbound { topic, payload: payload.into(), deadline, at_most_once: true };
+                // A device that is not connected reports its state when it connects.
+                transmissions.extend(app.broker.publish(tenant, &message));
             }
         }
         if !transmissions.is_empty() {
@@ -156,7 +191,7 @@ impl CatalogUpdater {
         Ok(self.described.update(&self.input, decoded).await?)
     }
 
-    /// Reads the next page of retained messages. Returns `false` if there is none.
+    /// Reviews the next page of entries, or reads the next page of retained messages. Returns `false` if there is none.
     pub(crate) async fn read_retained(
         &mut self,
         active: &ActiveInput,
@@ -167,6 +202,10 @@ impl CatalogUpdater {
         }
         if self.scan.is_done() {
             return Ok(false);
+        }
+        if !self.scan.unreviewed_entries.is_empty() {
+            self.review(active, created).await.inspect_err(|_| self.discovery.request_scan())?;
+            return Ok(true);
         }
         let page = self.scan.next_page(&self.input, &self.discovery);
         let stored = async {
@@ -179,4 +218,12 @@ impl CatalogUpdater {
         stored.await.inspect_err(|_| self.discovery.request_scan())?;
         Ok(true)
     }
+}
+
+/// The keys of the entries with which other users wait for the device of an entry that has become active.
+fn waiting_rivals(discovery: &Discovery, entry: &CatalogEntry) -> Vec<String> {
+    let Some(identity) = entry.identity() else { return Vec::new() };
+    let mut waiting = discovery.catalog.read().of_device(EntryState::Waiting, identity);
+    waiting.retain(|other| other.publisher.is_some() && other.user() != entry.user());
+    waiting.iter().map(|other| other.key().to_owned()).collect()
 }

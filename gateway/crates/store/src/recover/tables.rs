@@ -49,7 +49,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 66] = [
+pub(super) const TABLES: [TableSpec; 67] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -236,6 +236,12 @@ pub(super) const TABLES: [TableSpec; 66] = [
         recognizes: |values| starts_with(&values[3], "{\"announcement\":"),
         advice: "Lost announcements are read again if they are retained, and may need your approval.",
         ..table("announcement", "announcements of devices", JSON_BODY)
+    },
+    TableSpec {
+        // An earlier publisher must not get its device back.
+        grants_access: true,
+        recognizes: |values| starts_with(&values[2], "{\"claims\":"),
+        ..table("device_claim", "publishers of discovered devices", JSON_BODY)
     },
     TableSpec {
         // A record on a free page may be a command that was cancelled or already sent.
