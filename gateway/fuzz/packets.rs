@@ -75,6 +75,7 @@ fn check_encoding(decoded: &DecodedStream, client: ClientCapabilities, will: Opt
             qos: message.qos,
             packet_id: message.packet_id.unwrap_or(1),
             retain: message.retained,
+            is_duplicate: message.is_duplicate,
             expiry_seconds: *expiry_seconds,
             properties: encoded,
             ..Publish::default()

@@ -28,6 +28,10 @@ pub struct RawMessage {
     /// publication is a fresh report, even if it has the retain flag.
     #[prost(bool, tag = "8")]
     pub is_replay: bool,
+    /// How long it may have waited at its sender or at another broker before `time_ms`. 0 for a live message, and
+    /// `u32::MAX` if the time is unknown or longer.
+    #[prost(uint32, tag = "9")]
+    pub max_delay_ms: u32,
 }
 
 /// A property of a [`RawMessage`].

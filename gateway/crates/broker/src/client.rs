@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use super::commit::pending_writes::QueuedWrite;
 use super::commit::receipt::Receipt;
+use super::durable_subscribers::Reception;
 use super::limits::drops::DropReason;
 use super::permissions::reserved_topics::is_reserved;
 use super::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
@@ -256,12 +257,43 @@ impl BrokerSession {
         if is_oversized { Err(self.broker.state.lock().refuse_oversized(self.id, &message)) } else { Ok(message) }
     }
 
+    /// Like [`Session::publish`], for a message that may have waited at another broker for `max_delay_ms`.
+    pub(super) fn publish_delayed(
+        &mut self,
+        publication: IncomingPublication,
+        max_delay_ms: u32,
+    ) -> Result<(), Reason> {
+        let pending = if is_reserved(&publication.topic) || (self.uses_reserved && self.reports_refusals_as_device()) {
+            self.uses_reserved = true;
+            self.reserved.publish(publication).map(|()| PendingCompletion::Reserved)
+        } else {
+            let mut batch = self.batch.take().unwrap_or_else(|| PublicationBatch::new(&self.broker));
+            let pending = self.publish_ordinary(publication, max_delay_ms, &mut batch);
+            self.batch = Some(batch);
+            pending
+        };
+        self.pending.push_back(pending?);
+        Ok(())
+    }
+
+    /// See [`crate::DurableSubscriber::show_refused`].
+    pub(super) fn show_refused(&self, publication: IncomingPublication, max_delay_ms: u32) {
+        let reception = reception_of(&publication, max_delay_ms);
+        if !is_reserved(&publication.topic)
+            && let Ok(message) = self.to_message(publication, self.broker.now_ms())
+        {
+            self.broker.state.lock().show_refused(self.id, &message, reception);
+        }
+    }
+
     fn publish_ordinary(
         &mut self,
         publication: IncomingPublication,
+        max_delay_ms: u32,
         batch: &mut PublicationBatch,
     ) -> Result<PendingCompletion, Reason> {
         let (qos, packet_id) = (publication.qos, publication.packet_id);
+        let reception = reception_of(&publication, max_delay_ms);
         let message = match self.to_message(publication, batch.arrived_ms) {
             Ok(message) => message,
             Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
@@ -274,7 +306,7 @@ impl BrokerSession {
             let text = "too many publications await their PUBREL, and the broker's memory is full (mqtt.memory_bytes)";
             return Err(Reason::new(ReasonCode::QuotaExceeded, text));
         }
-        let mut routed = match state.route_publication(self.id, message) {
+        let mut routed = match state.route_publication(self.id, message, reception) {
             Ok(routed) => routed,
             // The message may fit later, so an MQTT 3 client should resend it instead of taking it for stored.
             Err(reason)
@@ -303,6 +335,14 @@ impl BrokerSession {
     fn has_ordinary_subscriptions(&self) -> bool {
         let state = self.broker.state.lock();
         state.sessions.get(&self.id).is_some_and(|session| session.has_ordinary_subscriptions())
+    }
+
+    /// A device that reconnects while the store fails must still get its commands, and the write is retried. A crash
+    /// then loses no subscription unnoticed: either they are unchanged, or the client finds no session.
+    fn may_subscribe_in_memory(&self, error: &WriteError) -> bool {
+        let is_new = || self.broker.state.lock().sessions.get(&self.id).is_some_and(|session| !session.has_row);
+        matches!(error, WriteError::StoreFull | WriteError::Unwritable | WriteError::Locked)
+            && (self.unconfirmed.is_empty() || is_new())
     }
 
     /// Whether the oldest pending publication has completed or failed.
@@ -399,6 +439,10 @@ async fn read_queue(broker: &Broker, id: SessionId) -> Result<usize, StoreError>
     Ok(bytes)
 }
 
+fn reception_of(publication: &IncomingPublication, max_delay_ms: u32) -> Reception {
+    Reception { packet_id: publication.packet_id.unwrap_or(0), is_duplicate: publication.is_duplicate, max_delay_ms }
+}
+
 fn success(has_receiver: bool) -> SessionEvent {
     if has_receiver { SessionEvent::Published } else { SessionEvent::Unmatched }
 }
@@ -447,17 +491,7 @@ impl Session for BrokerSession {
     }
 
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason> {
-        let pending = if is_reserved(&publication.topic) || (self.uses_reserved && self.reports_refusals_as_device()) {
-            self.uses_reserved = true;
-            self.reserved.publish(publication).map(|()| PendingCompletion::Reserved)
-        } else {
-            let mut batch = self.batch.take().unwrap_or_else(|| PublicationBatch::new(&self.broker));
-            let pending = self.publish_ordinary(publication, &mut batch);
-            self.batch = Some(batch);
-            pending
-        };
-        self.pending.push_back(pending?);
-        Ok(())
+        self.publish_delayed(publication, 0)
     }
 
     fn end_batch(&mut self) {
@@ -544,6 +578,7 @@ impl Session for BrokerSession {
             // A consumer of a reserved topic is stored on its own, and must be able to empty a full store.
             if let Err(error) = stored
                 && self.has_ordinary_subscriptions()
+                && !self.may_subscribe_in_memory(&error)
             {
                 // This closes the connection, which reverts the subscriptions.
                 return Err(write_failure(&error));

@@ -14,6 +14,17 @@ use tidegate_store::Statement;
 /// A retained message does not keep a longer client id, because ids do not count towards `mqtt.retained_bytes`.
 const MAX_RETAINED_ID_BYTES: usize = 128;
 
+/// How a message has reached the gateway over MQTT.
+#[derive(Clone, Copy, Default)]
+pub struct Reception {
+    /// 0 if the message needs no acknowledgement. A redelivery has the same id.
+    pub packet_id: u16,
+    /// Whether the message may have been received before.
+    pub is_duplicate: bool,
+    /// How long it may have waited at another broker. 0 for a live message, and `u32::MAX` if that is unknown.
+    pub max_delay_ms: u32,
+}
+
 /// The client that published a message.
 pub struct Publisher {
     /// The user that it logged in as.
@@ -27,6 +38,8 @@ pub struct Publisher {
     pub is_replaying: bool,
     /// Whether it passes on the messages of another broker, whose real publishers are unknown.
     pub is_bridge: bool,
+    /// How its message has arrived.
+    pub reception: Reception,
 }
 
 impl Publisher {
@@ -62,6 +75,10 @@ pub trait DurableSubscriber: Send + Sync {
 
     /// Returns the reason why a message must be refused, if it must. Called under the broker's lock.
     fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String>;
+
+    /// Shows a message that is neither offered nor staged, and is not acknowledged. While the store fails, the
+    /// subscriber can still use it for control. Called under the broker's lock.
+    fn show_refused(&self, message: &ApplicationMessage, publisher: &Publisher);
 
     /// Takes over a message, and calls [`Handover::on_done`] exactly once. May be called under the broker's lock.
     fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover);

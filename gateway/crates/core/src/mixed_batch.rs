@@ -14,7 +14,7 @@ use tidegate_store::{FeedEntry, FeedValues, WriteEffect};
 
 use super::App;
 use super::alarms::transaction::AlarmTransaction;
-use super::device_data::ingest::add_to_request;
+use super::device_data::ingest::{add_to_request, react_unstored};
 use super::device_data::object::NewObject;
 use super::devices::managed_object::ManagedObject;
 use super::devices::{retained_values, storage};
@@ -44,13 +44,29 @@ pub fn store_objects<'a: 'f, 'f>(
         let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
         let observed = observer.observe(tenant, &mut reported(&objects, reports));
         stage_retained(&mut objects, reports, &mut change);
-        let reporting =
-            with_history(reports).filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
-        app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
+        record_activity(app, &objects, reports);
         let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
         let reaction = react(app, tenant, observed, &mut request).await?;
         commit(app, caller, request, objects, reports, reaction, now_ms).await
     })
+}
+
+/// Lets commands and rules act on values that the store cannot take.
+pub async fn show_unstored(
+    app: &App,
+    tenant: &Tenant,
+    objects: &[(u64, ParsedObject)],
+    reports: &[(u64, DiscreteReport)],
+) {
+    let Some(observer) = app.value_observer.wait().await.upgrade() else { return };
+    record_activity(app, objects, reports);
+    let observed = observer.observe(tenant, &mut reported(objects, reports));
+    react_unstored(app, tenant, observed).await;
+}
+
+fn record_activity(app: &App, objects: &[(u64, ParsedObject)], reports: &[(u64, DiscreteReport)]) {
+    let reporting = with_history(reports).filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
+    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
 }
 
 /// Adds the values that skip the history to `change`, and removes their measurements from `objects`.

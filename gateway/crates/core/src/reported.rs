@@ -28,11 +28,17 @@ pub enum ReportedValues<'a> {
 }
 
 impl ReportedValues<'_> {
-    pub(super) fn skips_history(self) -> bool {
+    /// When and how their message reached the gateway.
+    #[must_use]
+    pub fn arrival(self) -> Arrival {
         match self {
-            Self::Measurement(measurement) => measurement.arrival.skips_history,
-            Self::Discrete(report) => report.arrival.skips_history,
+            Self::Measurement(measurement) => measurement.arrival,
+            Self::Discrete(report) => report.arrival,
         }
+    }
+
+    pub(super) fn skips_history(self) -> bool {
+        self.arrival().skips_history
     }
 
     /// Extracts the values whose displayed names `is_wanted` accepts. Returns `None` if there are none.
@@ -107,6 +113,10 @@ pub trait ValueObserver: Send + Sync {
         reports: Vec<ValueReport>,
         request: &'a mut PipelineRequest,
     ) -> BoxFuture<'a, Result<Reaction, ApiError>>;
+
+    /// Acts from memory on values that the store cannot take. Call it in the order of arrival. The same values may be
+    /// shown again, here or to [`ValueObserver::react`].
+    fn react_unstored<'a>(&'a self, tenant: &'a Tenant, reports: Vec<ValueReport>) -> BoxFuture<'a, ()>;
 
     /// Called after a client has acknowledged or cleared an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);

@@ -17,6 +17,8 @@
 //! - Unknown devices are created in an earlier commit. After a crash they are found by their external ids.
 //! - The messages of a source are decoded in order. Only one that has failed can be overtaken, and only with `onFault`
 //!   `set-aside`. Different sources are reordered only while the input is behind, or its decoder crashes.
+//! - While the store fails, rules and commands see each new message all the same (`worker/unstored.rs`). That changes
+//!   nothing in the queue or on disk, and acknowledges nothing.
 //! - Every message up to the position is done. A later one that is done has no row in `input_message`.
 //! - An input's definition changes only while no batch is open or committing.
 //!

@@ -2,18 +2,20 @@
 //!
 //! A failed commit ends the connection, and the other broker repeats the message on the next one. The backlog that
 //! fills the store would then never leave. So that next connection pauses: it ignores incoming messages with QoS 1
-//! and 2, sends the backlog, and then ends, so that the other broker repeats them once more.
+//! and 2, sends the backlog, and then ends, so that the other broker repeats them once more. While the store
+//! rejects writes, the pause goes on: commands still leave, and inputs see the ignored messages for their rules.
 
 use std::time::Duration;
 
 use tidegate_client::failure::PushFailure;
-use tidegate_client::mqtt::{AckKind, RemotePacket};
+use tidegate_client::mqtt::{AckKind, BacklogDetector, RemotePacket};
 use tidegate_server::mqtt::codec::Reason;
 use tidegate_server::mqtt::session::{SendQuota, Session as _, SessionEvent};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::catch_up::CatchUp;
+use super::checkpoint::BridgeCheckpoint;
 use super::incoming::IncomingMessages;
 use super::link::{BridgeLink, local_failure};
 use super::outgoing::OutgoingMessages;
@@ -26,6 +28,7 @@ const MAX_UNWRITTEN_ACK_BYTES: usize = 1 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Under steady traffic, or behind a refused message, the queue never becomes empty.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct IncomingPause {
     cause: Reason,
@@ -43,6 +46,8 @@ pub(super) struct BridgeConnection<'a> {
     pub(super) incoming: IncomingMessages,
     pub(super) outgoing: OutgoingMessages<'a>,
     pub(super) catch_up: CatchUp<'a>,
+    pub(super) backlog: &'a mut BacklogDetector,
+    pub(super) checkpoint: &'a BridgeCheckpoint,
     pub(super) pause: Option<IncomingPause>,
     /// Set if the gateway has ended the connection, so that no outgoing message is to blame.
     pub(super) local_error: Option<Reason>,
@@ -53,12 +58,17 @@ impl BridgeConnection<'_> {
     pub(super) async fn serve(&mut self, stop: &CancellationToken) -> Result<(), PushFailure> {
         while !stop.is_cancelled() {
             self.handle_packets()?;
-            self.incoming.forward(&mut self.link);
+            let backlog_check_at = self.backlog.update(&mut self.link.client, self.incoming.in_flight());
+            if self.backlog.take_checkpoint_request() {
+                self.checkpoint.save_deferred(self.backlog).await;
+            }
+            self.forward_incoming()?;
             self.outgoing.run_timers(&mut self.link)?;
             self.advance()?;
             self.update_status();
-            let pause_end = self.pause.as_ref().map(|pause| pause.until);
-            let deadline = self.incoming.retry_at().into_iter().chain(self.outgoing.deadline()).chain(pause_end).min();
+            let pause_check_at = self.pause.as_ref().map(|_| Instant::now() + PAUSE_CHECK_INTERVAL);
+            let deadlines = [self.incoming.retry_at(), self.outgoing.deadline(), pause_check_at, backlog_check_at];
+            let deadline = deadlines.into_iter().flatten().min();
             let interruption = async {
                 match deadline {
                     Some(deadline) => stop.run_until_cancelled(sleep_until(deadline)).await.unwrap_or_default(),
@@ -77,9 +87,24 @@ impl BridgeConnection<'_> {
         Ok(())
     }
 
+    fn forward_incoming(&mut self) -> Result<(), PushFailure> {
+        let was_blocked = self.incoming.refusal().is_some();
+        self.incoming.forward(&mut self.link);
+        match self.incoming.refusal().cloned() {
+            // A full input stays full while the store fails, and only a pause lets rules see the later messages.
+            Some(reason) if self.link.local.is_store_rejecting() => return Err(self.fail_locally(reason)),
+            Some(_) => self.backlog.stall(),
+            None if was_blocked => self.backlog.resume(true),
+            None => {}
+        }
+        Ok(())
+    }
+
     /// Continues to catch up, or fails at the end of a pause.
     fn advance(&mut self) -> Result<(), PushFailure> {
-        let Some(pause) = &self.pause else { return self.catch_up.advance(&mut self.link) };
+        let Some(pause) = self.pause.as_ref().filter(|_| !self.link.local.is_store_rejecting()) else {
+            return self.catch_up.advance(&mut self.link);
+        };
         if self.link.local.has_unacknowledged() && Instant::now() < pause.until {
             return Ok(());
         }
@@ -130,10 +155,13 @@ impl BridgeConnection<'_> {
     fn handle_packets(&mut self) -> Result<(), PushFailure> {
         let link = &mut self.link;
         while let Some(packet) = link.client.decoder.next_packet()? {
+            let max_delay_ms = self.backlog.record(&packet);
             match packet {
-                RemotePacket::Message(message) | RemotePacket::Unusable(message, _)
-                    if self.pause.is_some() && message.qos > 0 => {}
-                RemotePacket::Message(message) => self.incoming.add_message(&message, link),
+                RemotePacket::Message(message) if self.pause.is_some() && message.qos > 0 => {
+                    self.incoming.show_ignored(&message, max_delay_ms, link);
+                }
+                RemotePacket::Unusable(message, _) if self.pause.is_some() && message.qos > 0 => {}
+                RemotePacket::Message(message) => self.incoming.add_message(&message, max_delay_ms, link),
                 RemotePacket::Unusable(message, reason) => self.incoming.add_unusable(&message, &reason, link),
                 RemotePacket::Ack(ack, _) if ack.kind == AckKind::Released => self.incoming.add_release(ack.packet_id),
                 RemotePacket::Ack(ack, result) => self.outgoing.acknowledge(ack, result, link)?,

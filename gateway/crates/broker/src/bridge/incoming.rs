@@ -23,9 +23,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const ECHO_PERIOD: Duration = Duration::from_secs(5);
 
 enum Arrival {
-    Publication(IncomingPublication),
+    /// With the time that it may have waited at the other broker, in ms.
+    Publication(IncomingPublication, u32),
     /// A retained message that is skipped if the gateway has it already.
-    PossibleEcho(IncomingPublication),
+    PossibleEcho(IncomingPublication, u32),
     /// The end of a QoS 2 handshake.
     Release(u16),
     /// A message that only needs its acknowledgement.
@@ -34,7 +35,9 @@ enum Arrival {
 
 impl Arrival {
     fn memory_bytes(&self) -> usize {
-        let (Self::Publication(publication) | Self::PossibleEcho(publication)) = self else { return size_of::<Self>() };
+        let (Self::Publication(publication, _) | Self::PossibleEcho(publication, _)) = self else {
+            return size_of::<Self>();
+        };
         let IncomingPublication { topic, payload, properties, .. } = publication;
         size_of::<Self>() + topic.len() + payload.as_ref().map_or(0, Vec::len) + properties.encoded.len()
     }
@@ -54,6 +57,8 @@ pub(super) struct IncomingMessages {
     waiting: VecDeque<(Arrival, Option<RemoteAck>)>,
     waiting_bytes: usize,
     pending: VecDeque<PendingAck>,
+    /// The arrivals in both queues that need an acknowledgement.
+    in_flight: usize,
     awaiting_release: BTreeSet<u16>,
     /// When to offer the first waiting message again, and why the gateway did not take it.
     blocked: Option<(Instant, Reason)>,
@@ -84,12 +89,21 @@ impl IncomingMessages {
         !self.pending.is_empty()
     }
 
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// Why the gateway does not take the next message, if it does not.
+    pub(super) fn refusal(&self) -> Option<&Reason> {
+        self.blocked.as_ref().map(|(_, reason)| reason)
+    }
+
     pub(super) fn retry_at(&self) -> Option<Instant> {
         self.blocked.as_ref().map(|(retry_at, _)| *retry_at)
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        self.blocked.as_ref().map(|(_, reason)| format!("incoming messages wait at the other broker: {reason}"))
+        self.refusal().map(|reason| format!("incoming messages wait at the other broker: {reason}"))
     }
 
     /// A subscription returns the retained messages, even those that the subscriber has published.
@@ -100,10 +114,11 @@ impl IncomingMessages {
 
     fn push(&mut self, arrival: Arrival, ack: Option<RemoteAck>) {
         self.waiting_bytes += arrival.memory_bytes();
+        self.in_flight += usize::from(ack.is_some());
         self.waiting.push_back((arrival, ack));
     }
 
-    pub(super) fn add_message(&mut self, message: &RemoteMessage, link: &BridgeLink<'_>) {
+    pub(super) fn add_message(&mut self, message: &RemoteMessage, max_delay_ms: u32, link: &BridgeLink<'_>) {
         let is_known = message.qos == 2 && !self.awaiting_release.insert(message.packet_id);
         // A broker that has restarted from an old state can reuse an open id for a new message, which has no DUP flag.
         if is_known && message.is_duplicate {
@@ -115,9 +130,17 @@ impl IncomingMessages {
         };
         let may_be_echo = message.retain && self.echoes_until.is_some_and(|until| Instant::now() < until);
         if may_be_echo && link.routes.is_two_way_topic(&message.topic) {
-            return self.push(Arrival::PossibleEcho(publication), message.ack());
+            return self.push(Arrival::PossibleEcho(publication, max_delay_ms), message.ack());
         }
-        self.push(Arrival::Publication(publication), message.ack());
+        self.push(Arrival::Publication(publication, max_delay_ms), message.ack());
+    }
+
+    /// Shows a message to the inputs only. It gets no acknowledgement, so the other broker keeps it.
+    pub(super) fn show_ignored(&self, message: &RemoteMessage, max_delay_ms: u32, link: &BridgeLink<'_>) {
+        let is_stored = message.is_duplicate && self.awaiting_release.contains(&message.packet_id);
+        if !is_stored && let Ok(publication) = to_publication(message, link) {
+            link.session.show_refused(publication, max_delay_ms);
+        }
     }
 
     pub(super) fn add_unusable(&mut self, message: &RemoteMessage, reason: &str, link: &BridgeLink<'_>) {
@@ -137,7 +160,7 @@ impl IncomingMessages {
             && self.pending.len() < MAX_PENDING
             && !link.session.is_busy()
             && self.resolve_echo(link)
-            && let Some((arrival, ack)) = self.waiting.front()
+            && let Some((arrival, ack)) = self.waiting.front_mut()
         {
             match submit(arrival, *ack, link) {
                 Ok(pending) => {
@@ -155,7 +178,7 @@ impl IncomingMessages {
     /// Skips the next arrival if it is an echo. Returns `false` while an earlier message may still change the answer.
     fn resolve_echo(&mut self, link: &BridgeLink<'_>) -> bool {
         let Some((arrival, _)) = self.waiting.front_mut() else { return true };
-        let Arrival::PossibleEcho(IncomingPublication { topic, payload: Some(payload), .. }) = &*arrival else {
+        let Arrival::PossibleEcho(IncomingPublication { topic, payload: Some(payload), .. }, _) = &*arrival else {
             return true;
         };
         if self.pending.iter().any(|pending| pending.topic.as_ref() == Some(topic)) {
@@ -189,6 +212,7 @@ impl IncomingMessages {
     fn acknowledge_completed(&mut self, link: &mut BridgeLink<'_>) {
         while let Some(completed) = self.pending.pop_front_if(|oldest| oldest.is_complete) {
             if let Some(ack) = completed.ack {
+                self.in_flight -= 1;
                 link.client.encoder.acknowledge(ack);
             }
         }
@@ -208,24 +232,28 @@ fn to_publication(message: &RemoteMessage, link: &BridgeLink<'_>) -> Result<Inco
         packet_id: message.ack().map(|ack| ack.packet_id),
         qos: message.qos,
         retained: message.retain,
+        is_duplicate: message.is_duplicate,
         properties,
     })
 }
 
 /// Fails if the arrival must be offered again later.
-fn submit(arrival: &Arrival, ack: Option<RemoteAck>, link: &mut BridgeLink<'_>) -> Result<PendingAck, Reason> {
+fn submit(arrival: &mut Arrival, ack: Option<RemoteAck>, link: &mut BridgeLink<'_>) -> Result<PendingAck, Reason> {
     let complete = PendingAck { ack, topic: None, is_complete: true };
-    let publication = match arrival {
-        Arrival::Publication(publication) | Arrival::PossibleEcho(publication) => publication,
+    let (publication, max_delay_ms) = match arrival {
+        Arrival::Publication(publication, delay) | Arrival::PossibleEcho(publication, delay) => (publication, *delay),
         Arrival::Release(packet_id) => {
             return Ok(PendingAck { is_complete: !link.session.release(*packet_id), ..complete });
         }
         Arrival::Skipped => return Ok(complete),
     };
-    let mut published = link.session.publish(publication.clone());
+    let mut published = link.session.publish_delayed(publication.clone(), max_delay_ms);
+    // Any further attempt is a redelivery.
+    publication.is_duplicate = true;
     if published.is_err() && publication.retained {
         // The limit on retained messages would block the bridge until a person acts. The broker counts the refusal.
-        published = link.session.publish(IncomingPublication { retained: false, ..publication.clone() });
+        let unretained = IncomingPublication { retained: false, ..publication.clone() };
+        published = link.session.publish_delayed(unretained, max_delay_ms);
     }
     published.map(|()| PendingAck { ack, topic: Some(publication.topic.clone()), is_complete: false })
 }

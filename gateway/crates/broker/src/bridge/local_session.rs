@@ -101,6 +101,10 @@ impl LocalSession {
         });
     }
 
+    pub(super) fn is_store_rejecting(&self) -> bool {
+        self.broker.writer.is_rejecting()
+    }
+
     pub(super) fn has_unacknowledged(&self) -> bool {
         self.read(|session| session.queue.waiting_count() + session.queue.in_flight_count() > 0)
     }

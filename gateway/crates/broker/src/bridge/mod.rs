@@ -19,6 +19,7 @@
 //!   that overlap there are refused.
 
 mod catch_up;
+mod checkpoint;
 mod connection;
 mod definition;
 mod denials;

@@ -27,6 +27,7 @@ use crate::service::Broker;
 const MAX_BRIDGES: usize = 64;
 
 /// What is known about the session at the other broker. It is stored, so the names must never change.
+/// `checkpoint.rs` adds a field of its own.
 #[derive(Clone, Serialize, Deserialize)]
 struct RemoteSessionRecord {
     /// Not part of the definition, so that a site file can be applied to many gateways.
@@ -83,6 +84,7 @@ impl Bridges {
     pub async fn load(shared: &SharedState, broker: &Arc<Broker>) -> Result<Arc<Self>, StoreError> {
         let services = Arc::new(BridgeServices {
             connector: shared.push_manager.connector().clone(),
+            clock: shared.clock.clone(),
             settings: shared.config.push.clone(),
             max_payload_bytes: shared.config.mqtt.payload_bytes,
         });

@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidegate_base::clock::Clock;
 use tidegate_base::config::PushConfig;
 use tidegate_client::connector::PushConnector;
 use tidegate_client::failure::{PushFailure, PushFailureKind};
-use tidegate_client::mqtt::{BrokerRefusal, ClientOptions, MqttClient, Reconnection};
+use tidegate_client::mqtt::{BacklogDetector, BrokerRefusal, ClientOptions, MqttClient, Reconnection};
 use tidegate_server::mqtt::codec::Reason;
 use tidegate_server::mqtt::session::Session as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::catch_up::{CatchUp, MissingRetained};
+use super::checkpoint::BridgeCheckpoint;
 use super::connection::{BridgeConnection, IncomingPause};
 use super::definition::{BridgeDefinition, Dialect};
 use super::denials::ForbiddenTopics;
@@ -27,6 +29,7 @@ use super::suspects::Suspects;
 /// What the gateway provides to all bridges.
 pub(super) struct BridgeServices {
     pub(super) connector: PushConnector,
+    pub(super) clock: Clock,
     pub(super) settings: PushConfig,
     pub(super) max_payload_bytes: usize,
 }
@@ -50,6 +53,8 @@ struct ConnectionHistory {
     /// Why the next connection should only send the backlog.
     pause_cause: Option<Reason>,
     missing_retained: MissingRetained,
+    backlog: BacklogDetector,
+    checkpoint: BridgeCheckpoint,
     /// The dialect that has worked. An unreliable network must not make the bridge fall back further.
     dialect: Option<Dialect>,
 }
@@ -57,12 +62,16 @@ struct ConnectionHistory {
 impl BridgeTask {
     /// Runs until `stop` is cancelled.
     pub(super) async fn run(self) {
+        let missing_retained = MissingRetained::new(&self.local);
+        let checkpoint = BridgeCheckpoint::new(&self.local, &self.definition.name);
         let mut history = ConnectionHistory {
             reconnection: Reconnection::new(&self.services.settings),
             suspects: Suspects::default(),
             forbidden: ForbiddenTopics::default(),
             pause_cause: None,
-            missing_retained: MissingRetained::new(&self.local),
+            missing_retained,
+            backlog: BacklogDetector::new(self.services.clock.clone(), checkpoint.load().await),
+            checkpoint,
             dialect: None,
         };
         while let Some(connected) = self.stop.run_until_cancelled(self.connect(&mut history.dialect)).await {
@@ -71,7 +80,7 @@ impl BridgeTask {
                 Ok((client, has_session)) => self.serve(client, has_session, pause, &mut history).await,
                 Err(failure) => Err(failure),
             };
-            let Err(failure) = served else { return };
+            let Err(failure) = served else { break };
             if history.reconnection.is_new(&failure) {
                 tracing::warn!(
                     tenant = %self.local.tenant, bridge = self.definition.name, reason = failure.reason,
@@ -84,6 +93,14 @@ impl BridgeTask {
                 self.stop.run_until_cancelled(sleep(backoff)).await;
             }
         }
+        if self.needs_session() {
+            history.checkpoint.save(&history.backlog).await;
+        }
+    }
+
+    /// Whether the other broker keeps incoming messages while the bridge is away.
+    fn needs_session(&self) -> bool {
+        !self.definition.has_clean_session && !self.definition.routes.incoming.is_empty()
     }
 
     /// Also returns whether the other broker has resumed a session.
@@ -97,8 +114,7 @@ impl BridgeTask {
             client.close().await;
             return Err(PushFailure::new(PushFailureKind::Refused, reason));
         }
-        let needs_session = !self.definition.has_clean_session && !self.definition.routes.incoming.is_empty();
-        if known_dialect.is_some() && needs_session && !has_session {
+        if known_dialect.is_some() && self.needs_session() && !has_session {
             self.status.lock().record_lost_session();
         }
         *known_dialect = Some(dialect);
@@ -153,6 +169,12 @@ impl BridgeTask {
         let settings = &self.services.settings;
         let mut session = self.local.connect().await.map_err(local_failure)?;
         self.status.lock().set_state(BridgeState::Connected, None);
+        // A broker that keeps no session would not repeat the ignored messages, but a failing store loses them anyway.
+        let pause = pause.filter(|_| has_session || self.local.is_store_rejecting());
+        history.backlog.resume(has_session && self.needs_session());
+        if pause.is_some() {
+            history.backlog.stall();
+        }
         let mut connection = BridgeConnection {
             incoming: IncomingMessages::new(session.start().awaiting_pubrel, has_session),
             outgoing: OutgoingMessages::new(
@@ -161,8 +183,9 @@ impl BridgeTask {
                 Duration::from_secs(settings.retry_seconds),
             ),
             catch_up: CatchUp::new(&mut history.missing_retained, has_session, &self.local),
-            // A broker that keeps no session would not repeat the ignored messages.
-            pause: pause.filter(|_| has_session),
+            backlog: &mut history.backlog,
+            checkpoint: &history.checkpoint,
+            pause,
             local_error: None,
             link: BridgeLink {
                 client,
@@ -179,7 +202,8 @@ impl BridgeTask {
             Err(failure) if local_error.is_none() => outgoing.record_failure(failure, &mut link),
             _ => link.client.close().await,
         }
-        history.pause_cause = local_error.filter(|_| may_pause_next && self.local.has_unacknowledged());
+        let needs_pause = self.local.has_unacknowledged() || self.local.is_store_rejecting();
+        history.pause_cause = local_error.filter(|_| may_pause_next && needs_pause);
         history.reconnection.record_connection(opened_at);
         if outgoing.has_passed_suspect {
             // The broker is up, and the good messages should not wait for a bad one.

@@ -114,6 +114,10 @@ fn complete(
     }
     match planned.write {
         QueuedWrite::Publication(publication) => {
+            let routed = &publication.routed;
+            for subscriber in routed.durable_subscribers.iter().filter(|_| planned.is_discarded) {
+                subscriber.show_refused(&routed.message, &routed.publisher);
+            }
             let result = publication_result(&publication, planned.is_discarded, adding, outcome);
             complete_publication(state, publication, row, result);
         }

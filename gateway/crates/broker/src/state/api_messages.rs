@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::BrokerState;
 use super::own_messages::NO_SESSION;
 use crate::commit::receipt::Receipt;
+use crate::durable_subscribers::Reception;
 use crate::permissions::reserved_topics::check_ordinary_topic;
 use crate::session_state::{ClientSignals, SessionState};
 use crate::topics::retained::{RetainedGrowth, RetainedImport, RetainedOrigin};
@@ -38,7 +39,7 @@ impl BrokerState {
         let routed = if message.payload.len() > self.config.payload_bytes {
             Err(self.refuse_oversized(NO_SESSION, &message))
         } else {
-            self.route_publication(NO_SESSION, message)
+            self.route_publication(NO_SESSION, message, Reception::default())
         };
         self.sessions.remove(&NO_SESSION);
         let routed = routed?;

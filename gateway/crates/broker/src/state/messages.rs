@@ -13,10 +13,11 @@ use tokio::time::Instant;
 use super::{BrokerState, session_removed};
 use crate::commit::pending_writes::RoutedMessage;
 use crate::commit::released_rows::StoredMessage;
-use crate::durable_subscribers::Publisher;
+use crate::durable_subscribers::{Publisher, Reception};
 use crate::limits::drops::DropReason;
 use crate::permissions::acl::Grant;
 use crate::queue::{AckEffect, ENTRY_MEMORY_BYTES, RowOutcome, SessionQueue, message_memory_bytes};
+use crate::session_state::SessionState;
 use crate::topics::retained::{RetainedGrowth, RetainedMessage, RetainedOrigin};
 use crate::topics::subscriptions::{Receiver, SessionId};
 use crate::wakeups::Wakeups;
@@ -32,6 +33,7 @@ impl BrokerState {
         &mut self,
         id: SessionId,
         message: ApplicationMessage,
+        reception: Reception,
     ) -> Result<RoutedMessage, Reason> {
         let session = self.sessions.get(&id).ok_or_else(session_removed)?;
         if let Err(error) = check_name(&message.topic) {
@@ -52,13 +54,7 @@ impl BrokerState {
             tenant: session.tenant.clone(),
             receivers: Vec::new(),
             durable_subscribers: Vec::new(),
-            publisher: Publisher {
-                user: session.user.clone(),
-                client_id: session.client_id.clone(),
-                arrival_ms: 0,
-                is_replaying: false,
-                is_bridge: session.connection.as_ref().is_some_and(|connection| connection.replays.is_bridge),
-            },
+            publisher: publisher_of(session, reception),
             qos_2_id: None,
             match_count: 0,
             is_live: false,
@@ -111,7 +107,28 @@ impl BrokerState {
         });
         let refusal = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message, publisher));
         let Some(text) = refusal else { return Ok(()) };
+        for subscriber in durable_subscribers.iter() {
+            subscriber.show_refused(message, publisher);
+        }
         Err(self.refuse(id, message, RefusalReason::TopicFull, Reason::new(ReasonCode::QuotaExceeded, text)))
+    }
+
+    /// Shows a message to its inputs without routing it, because a bridge leaves it at the other broker.
+    pub(crate) fn show_refused(&self, id: SessionId, message: &ApplicationMessage, reception: Reception) {
+        let Some(session) = self.sessions.get(&id) else { return };
+        let Some((tenant, connection)) = self.tenants.get(&session.tenant).zip(session.connection.as_ref()) else {
+            return;
+        };
+        let publisher = Publisher {
+            arrival_ms: self.wall_clock.now_ms(),
+            is_replaying: message.retain && connection.replays.may_be_old(message),
+            ..publisher_of(session, reception)
+        };
+        tenant.durable_subscribers.for_each_match(&message.topic, &mut |subscribers| {
+            for subscriber in subscribers.iter().filter(|subscriber| subscriber.wants(message, &publisher)) {
+                subscriber.show_refused(message, &publisher);
+            }
+        });
     }
 
     /// Replaces the topic's retained message, and adds the inputs unless they already have it.
@@ -174,7 +191,8 @@ impl BrokerState {
     pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
         // Subscribers must learn that the client is gone, even if there is no space to retain that.
         let retain = will.retain && self.fits_retained_limits(publisher, &will);
-        if let Ok(routed) = self.route_publication(publisher, ApplicationMessage { time_ms: now_ms, retain, ..will }) {
+        let message = ApplicationMessage { time_ms: now_ms, retain, ..will };
+        if let Ok(routed) = self.route_publication(publisher, message, Reception::default()) {
             self.dispatch_will(RoutedMessage { is_status: true, ..routed });
         }
     }
@@ -344,6 +362,17 @@ impl BrokerState {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.count_drops(&mut self.drops, reason, count);
         }
+    }
+}
+
+fn publisher_of(session: &SessionState, reception: Reception) -> Publisher {
+    Publisher {
+        user: session.user.clone(),
+        client_id: session.client_id.clone(),
+        arrival_ms: 0,
+        is_replaying: false,
+        is_bridge: session.connection.as_ref().is_some_and(|connection| connection.replays.is_bridge),
+        reception,
     }
 }
 

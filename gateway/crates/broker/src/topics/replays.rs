@@ -40,6 +40,11 @@ impl ReplayDetector {
         Self { is_bridge, connected_ms: now_ms, replays_until_ms: now_ms + REPLAY_PERIOD_MS, changes_at_connect }
     }
 
+    /// See [`RetainedClassification::may_be_old`].
+    pub(crate) fn may_be_old(&self, message: &ApplicationMessage) -> bool {
+        self.is_bridge && message.time_ms <= self.replays_until_ms
+    }
+
     /// Classifies a retained publication of `user`, which replaces `previous`.
     pub(crate) fn classify(
         &mut self,
@@ -48,7 +53,7 @@ impl ReplayDetector {
         previous: Option<&RetainedMessage>,
     ) -> RetainedClassification {
         let is_long_connection = message.time_ms - self.connected_ms >= LONG_CONNECTION_MS;
-        let may_be_old = self.is_bridge && message.time_ms <= self.replays_until_ms;
+        let may_be_old = self.may_be_old(message);
         let Some(previous) = previous else {
             return RetainedClassification { is_replay: false, may_be_old, stays_connected: is_long_connection };
         };

@@ -39,6 +39,7 @@ pub struct MqttClient {
     error: Option<io::Error>,
     ping_interval: Duration,
     next_ping: Instant,
+    sent_pings: u64,
     /// When the first ping since the broker's last bytes was queued.
     pinged_at: Option<Instant>,
     /// The longest queue since the broker's last bytes. A ping may have to wait behind it.
@@ -93,6 +94,7 @@ impl MqttClient {
             error: None,
             ping_interval,
             next_ping: Instant::now() + ping_interval,
+            sent_pings: 0,
             pinged_at: None,
             max_queued_bytes: 0,
             timeout: options.timeout,
@@ -156,12 +158,19 @@ impl MqttClient {
     }
 
     fn ping_if_due(&mut self) {
-        let now = Instant::now();
-        if self.next_ping <= now {
-            self.next_ping = now + self.ping_interval;
-            self.pinged_at.get_or_insert(now);
-            self.encoder.buffer.extend_from_slice(&PINGREQ);
+        if self.next_ping <= Instant::now() {
+            self.ping();
         }
+    }
+
+    /// Queues a PINGREQ, and returns its number. The first is 1.
+    pub(super) fn ping(&mut self) -> u64 {
+        let now = Instant::now();
+        self.next_ping = now + self.ping_interval;
+        self.pinged_at.get_or_insert(now);
+        self.encoder.buffer.extend_from_slice(&PINGREQ);
+        self.sent_pings += 1;
+        self.sent_pings
     }
 
     /// Reads even while a write is blocked. Otherwise two busy brokers would wait for each other.

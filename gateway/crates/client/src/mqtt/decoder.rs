@@ -12,6 +12,7 @@ use super::refusals::{disconnect_refusal, invalid_packet, login_refusal, message
 use crate::failure::PushFailure;
 
 const PUBLISH_TYPE: u8 = 3;
+const PINGRESP: u8 = 0xd0;
 const RETAIN: u8 = 0x01;
 const DUP: u8 = 0x08;
 const FIRST_ERROR_CODE: u8 = 0x80;
@@ -24,11 +25,12 @@ pub struct RemotePacketDecoder {
     max_payload_bytes: usize,
     /// What remains of an oversized packet.
     skip_bytes: usize,
+    pub(super) answered_pings: u64,
 }
 
 impl RemotePacketDecoder {
     pub(super) fn new(version: BrokerProtocolVersion, max_payload_bytes: usize) -> Self {
-        Self { buffer: BytesMut::new(), version, max_payload_bytes, skip_bytes: 0 }
+        Self { buffer: BytesMut::new(), version, max_payload_bytes, skip_bytes: 0, answered_pings: 0 }
     }
 
     /// Returns `None` if more bytes are needed.
@@ -52,6 +54,7 @@ impl RemotePacketDecoder {
             return Ok(None);
         }
         let mut packet = self.buffer.split_to(packet_bytes);
+        self.answered_pings += u64::from(packet[0] == PINGRESP);
         let parsed = if is_publish {
             parse_publish_header(&packet, header_bytes).map(|header| self.parse_content(header, &mut packet))
         } else if let Some(kind) = ACK_KINDS.into_iter().find(|kind| *kind as u8 == packet[0]) {

@@ -6,6 +6,7 @@
 //! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, skip an
 //! oversized packet, set Mosquitto's bridge flag, or continue the handshakes of an earlier process.
 
+mod backlog;
 pub mod broker_uri;
 mod connection;
 mod decoder;
@@ -20,6 +21,7 @@ pub mod strings;
 
 pub use rumqttc::{PublishProperties, RetainForwardRule};
 
+pub use self::backlog::BacklogDetector;
 pub use self::connection::MqttClient;
 pub use self::packets::{
     AckKind, BrokerLimits, ClientOptions, RemoteAck, RemoteFilter, RemoteMessage, RemotePacket, random_client_id,

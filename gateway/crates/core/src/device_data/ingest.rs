@@ -3,7 +3,7 @@
 use std::{mem, slice};
 
 use bytes::Bytes;
-use tidegate_base::message::{Action, Message};
+use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::ObjectRow;
@@ -33,23 +33,21 @@ pub(super) async fn prepare_each<T: Ingestible>(
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
     let (mut requests, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
+    let mut unstored = Vec::new();
     for (index, mut object) in new.into_iter().enumerate() {
         let authorized = if all_valid { Ok(()) } else { authorize::<T>(app, caller, slice::from_ref(&object)).await };
         outcomes.push(authorized.and_then(|()| {
             let mut engine_request =
                 PipelineRequest { messages: Vec::with_capacity(1), ..mode.for_object(index).into_request() };
             let observed = observe(app, caller, slice::from_mut(&mut object), now_ms);
-            add_to_request::<T>(
-                app,
-                caller,
-                &mode,
-                (first_id.clone()? + index as u64, now_ms),
-                object,
-                &mut engine_request,
-            );
+            let first_id = first_id.clone().inspect_err(|_| unstored.extend_from_slice(&observed))?;
+            add_to_request::<T>(app, caller, &mode, (first_id + index as u64, now_ms), object, &mut engine_request);
             requests.push(IngestRequest { engine_request, observed });
             Ok(())
         }));
+    }
+    if !unstored.is_empty() {
+        react_unstored(app, &caller.principal.tenant, unstored).await;
     }
     (requests, outcomes)
 }
@@ -62,10 +60,18 @@ pub async fn prepare<T: Ingestible>(
     new: &mut [NewObject],
 ) -> Result<(IngestRequest, Vec<(u64, Bytes)>), ApiError> {
     authorize::<T>(app, caller, new).await?;
-    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
     let mut engine_request = PipelineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
     let observed = observe(app, caller, new, now_ms);
+    let first_id = match first_id {
+        Ok(first_id) => first_id,
+        // A failing store cannot reserve further ids.
+        Err(error) => {
+            react_unstored(app, &caller.principal.tenant, observed).await;
+            return Err(error.into());
+        }
+    };
     let created_objects = (first_id..).zip(new).map(|(id, object)| {
         let message = add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request);
         (id, message.body.clone())
@@ -83,6 +89,12 @@ fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Ve
         (object.source, ReportedValues::Measurement(object))
     });
     observer.observe(&caller.principal.tenant, &mut reported)
+}
+
+pub(crate) async fn react_unstored(app: &App, tenant: &Tenant, observed: Vec<ValueReport>) {
+    if let Some(observer) = app.observer().filter(|_| !observed.is_empty()) {
+        observer.react_unstored(tenant, observed).await;
+    }
 }
 
 /// Checks that the caller may create these objects and that their devices exist. If so, records activity for the

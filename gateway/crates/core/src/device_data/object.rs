@@ -56,6 +56,9 @@ pub struct Arrival {
     pub is_retained: bool,
     /// Whether it has been held or set aside.
     pub is_late: bool,
+    /// How long it may have waited at another broker before `received_ms`: the time for which the link to that broker
+    /// was down. 0 for a live message, and `u32::MAX` if the time is unknown or longer.
+    pub max_delay_ms: u32,
     /// Whether its values are only kept as retained values, and not stored as readings.
     pub skips_history: bool,
 }

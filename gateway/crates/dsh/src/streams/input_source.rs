@@ -76,5 +76,6 @@ fn to_message(record: &LogRecord, request: &StreamReadRequest<'_>) -> Option<Raw
         transport: "stream".to_owned(),
         user: None,
         is_replay: false,
+        max_delay_ms: 0,
     })
 }

@@ -72,9 +72,9 @@ impl WriterHealth {
         is_resolved && state.store_error.take().is_some()
     }
 
-    /// Whether the last commit failed because another process locks the database.
-    pub(super) fn is_locked(&self) -> bool {
-        self.state().store_error == Some(WriteError::Locked)
+    /// Why the store rejects writes, if it does.
+    pub(super) fn store_error(&self) -> Option<WriteError> {
+        self.state().store_error.clone()
     }
 
     /// Records a failed write, ignoring errors that a single command caused. Returns whether it was recorded.
@@ -134,9 +134,9 @@ mod tests {
         );
         assert!(
             health.record_failure(WriteError::Locked)
-                && health.is_locked()
+                && health.store_error() == Some(WriteError::Locked)
                 && health.record_success(false)
-                && !health.is_locked()
+                && health.store_error().is_none()
         );
     }
 }

@@ -173,6 +173,14 @@ impl Writer {
         self.health.accepts_growth()
     }
 
+    /// Whether the store is full, unwritable or locked: from a commit that has failed for one of these reasons, until
+    /// a commit or the writer's own check, once a second, shows that it has recovered. Cheap enough to call for every
+    /// message.
+    #[must_use]
+    pub fn is_rejecting(&self) -> bool {
+        !self.accepts_growth() && self.health.store_error().is_some()
+    }
+
     /// The next time at which the changes that nobody waits for are committed together. It is at most a second away,
     /// unless `store.max_commit_delay_ms` is longer. See [`Change::defer_until`] and [`DEFERRED_LEAD_TIME`].
     #[must_use]

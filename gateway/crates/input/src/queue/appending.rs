@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use tidegate_base::raw_message::{RawMessage, RawProperty};
-use tidegate_broker::{DurableSubscriber, Handover, Publisher};
+use tidegate_broker::{DurableSubscriber, Handover, Publisher, Reception};
 use tidegate_engine::writer::WriteError;
 use tidegate_server::mqtt::codec::readable_properties;
 use tidegate_server::mqtt::message::ApplicationMessage;
@@ -23,12 +23,24 @@ const URGENT_APPEND_MESSAGES: usize = 10;
 impl InputQueue {
     /// Makes messages durable in one commit with `statements`. Dropping the future does not cancel that.
     pub async fn append(&self, messages: Vec<RawMessage>, statements: Vec<Statement>) -> Result<(), AppendError> {
-        let Some(first) = messages.first() else { return Ok(self.writer.commit_rows(statements).await?) };
+        let received = messages.into_iter().map(|message| (message, Reception::default()));
+        self.append_received(received.collect(), statements).await
+    }
+
+    /// Like [`InputQueue::append`], for a source that repeats the messages after a failure.
+    pub(crate) async fn append_received(
+        &self,
+        messages: Vec<(RawMessage, Reception)>,
+        statements: Vec<Statement>,
+    ) -> Result<(), AppendError> {
+        let Some((first, _)) = messages.first() else { return Ok(self.writer.commit_rows(statements).await?) };
         if let Some(reason) = self.quota_refusal(first.encoded_len(), || first.clone()) {
+            self.show_unstored(messages);
             return Err(AppendError::Full(reason));
         }
         let is_urgent = messages.len() >= URGENT_APPEND_MESSAGES;
-        let entries: Vec<_> = messages.into_iter().map(|message| self.entry(message.into(), Storage::Memory)).collect();
+        let to_entry = |(message, reception)| self.entry(Arc::new(message), reception, Storage::Memory);
+        let entries: Vec<_> = messages.into_iter().map(to_entry).collect();
         let (reply, result) = oneshot::channel();
         let on_done = Box::new(move |result| {
             let _ = reply.send(result);
@@ -55,9 +67,10 @@ impl InputQueue {
             ..RawMessage::default()
         };
         if self.quota_refusal(message.encoded_len(), || message.clone()).is_some() {
-            return;
+            return self.show_unstored([(message, Reception::default())]);
         }
         if self.inspect(|state| state.handovers.is_congested(!self.budget.can_cache(0))) {
+            self.show_unstored([(message, Reception::default())]);
             return self.count_lost("the disk does not keep up");
         }
         let this = self.this.clone();
@@ -68,16 +81,29 @@ impl InputQueue {
                 queue.count_lost(&error.to_string());
             }
         });
-        self.accept(message, Handover { statements: Vec::new(), is_awaited: false, on_done });
+        self.accept(message, Reception::default(), Handover { statements: Vec::new(), is_awaited: false, on_done });
     }
 
-    fn count_lost(&self, reason: &str) {
+    /// Lets rules and commands see messages that do not enter the queue, if the store is to blame for that.
+    pub(crate) fn show_unstored(&self, messages: impl IntoIterator<Item = (RawMessage, Reception)>) {
+        if !self.is_store_failing() {
+            return;
+        }
+        let mut state = self.state.lock();
+        state.copy_to_unstored();
+        for (message, reception) in messages {
+            state.unstored.push(Arc::new(message), reception);
+        }
+        self.wakeup.notify_one();
+    }
+
+    pub(crate) fn count_lost(&self, reason: &str) {
         self.update_statistics(|statistics| statistics.refused += 1);
         self.notices.report("lost readings", &format!("readings were not stored: {reason}"), self.clock.now_ms());
     }
 
-    fn accept(&self, message: RawMessage, handover: Handover) {
-        let entry = self.entry(message.into(), Storage::Memory);
+    fn accept(&self, message: RawMessage, reception: Reception, handover: Handover) {
+        let entry = self.entry(message.into(), reception, Storage::Memory);
         let is_awaited = handover.is_awaited;
         self.update(|state| {
             state.take_over([entry], handover);
@@ -89,10 +115,10 @@ impl InputQueue {
         self.wakeup.notify_one();
     }
 
-    fn entry(&self, message: Arc<RawMessage>, storage: Storage) -> WaitingEntry {
+    fn entry(&self, message: Arc<RawMessage>, reception: Reception, storage: Storage) -> WaitingEntry {
         let bytes = quota_size(message.encoded_len());
         let origin = Origin::new(&message, &self.source_of(&message));
-        WaitingEntry { origin, bytes, storage, since_ms: self.clock.monotonic_ms(), message: Some(message) }
+        WaitingEntry { origin, bytes, storage, since_ms: self.clock.monotonic_ms(), message: Some(message), reception }
     }
 
     /// Returns why a message must be refused, if it must. `message` is only called if the input is full.
@@ -141,7 +167,20 @@ impl InputQueue {
             transport: "mqtt".to_owned(),
             user: self.user_of(publisher).map(str::to_owned),
             is_replay: publisher.is_replaying,
+            max_delay_ms: publisher.reception.max_delay_ms,
         }
+    }
+
+    /// A message that is resent after the store has failed is as old as its first attempt.
+    fn message_to_store(&self, message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
+        let mut message = self.raw_message(message, publisher);
+        if publisher.reception.is_duplicate
+            && let Some(first_ms) = self.inspect(|state| state.unstored.first_arrival_ms(&message, publisher.reception))
+        {
+            let delay_ms = u32::try_from(message.time_ms - first_ms).unwrap_or(u32::MAX);
+            message.max_delay_ms = message.max_delay_ms.max(delay_ms);
+        }
+        message
     }
 }
 
@@ -166,8 +205,12 @@ impl DurableSubscriber for InputQueue {
         self.quota_refusal(message.bytes(), || self.raw_message(message, publisher))
     }
 
+    fn show_refused(&self, message: &ApplicationMessage, publisher: &Publisher) {
+        self.show_unstored(std::iter::once_with(|| (self.raw_message(message, publisher), publisher.reception)));
+    }
+
     fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover) {
-        self.accept(self.raw_message(message, publisher), handover);
+        self.accept(self.message_to_store(message, publisher), publisher.reception, handover);
     }
 
     fn expedite(&self) {
@@ -176,8 +219,8 @@ impl DurableSubscriber for InputQueue {
     }
 
     fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
-        let message = Arc::new(self.raw_message(message, publisher));
-        let entry = self.entry(message.clone(), Storage::Writing);
+        let message = Arc::new(self.message_to_store(message, publisher));
+        let entry = self.entry(message.clone(), publisher.reception, Storage::Writing);
         let seq = self.update(|state| {
             let seq = state.last_seq + 1;
             state.insert_waiting(seq, entry);
@@ -191,7 +234,10 @@ impl DurableSubscriber for InputQueue {
         if is_stored {
             self.mark_stored([seq]);
         } else {
-            self.update(|state| state.remove_waiting(seq));
+            self.update(|state| {
+                state.copy_to_unstored();
+                state.remove_waiting(seq);
+            });
         }
         self.wakeup.notify_one();
     }

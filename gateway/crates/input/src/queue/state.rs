@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::raw_message::RawMessage;
+use tidegate_broker::Reception;
 use tidegate_engine::writer::WriteError;
 
 use super::budget::InputUsage;
 use super::fair_share::{Amount, MessageSummary, Origin, ShareTable};
 use super::handovers::{Handovers, Urgency};
 use super::held::{HeldEntry, HeldIndex};
+use super::unstored::UnstoredMessages;
 use crate::status::samples::Samples;
 use crate::status::statistics::InputStatistics;
 
@@ -48,6 +50,7 @@ pub(crate) struct WaitingEntry {
     pub(crate) since_ms: i64,
     /// `None` if it has to be read.
     pub(crate) message: Option<Arc<RawMessage>>,
+    pub(crate) reception: Reception,
 }
 
 #[derive(Default)]
@@ -71,6 +74,9 @@ pub(crate) struct QueueState {
     pub(crate) fallback_timer: FallbackTimer,
     /// Why the fallback last failed.
     pub(crate) last_write_error: Option<WriteError>,
+    pub(crate) unstored: UnstoredMessages,
+    /// The waiting messages up to this one have been considered for `unstored`.
+    copied_to: u64,
     pub(crate) samples: Samples,
     pub(crate) last_seq: u64,
     pub(crate) quota_bytes: u64,
@@ -169,6 +175,17 @@ impl QueueState {
             shares.subtract(&entry.origin, bytes);
         }
         Some(entry)
+    }
+
+    /// Copies each waiting message to `unstored` once. Call it when the store has failed, and before any is removed.
+    /// Those that are only on disk have waited too long to count as live.
+    pub(crate) fn copy_to_unstored(&mut self) {
+        for (_, entry) in self.waiting.range(self.copied_to + 1..) {
+            if let Some(message) = &entry.message {
+                self.unstored.push(message.clone(), entry.reception);
+            }
+        }
+        self.copied_to = self.last_seq;
     }
 
     /// Returns the message, which must be only in memory.

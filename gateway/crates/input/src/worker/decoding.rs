@@ -239,13 +239,7 @@ impl DecodedBatch<'_> {
                 is_overtaken: claimed.is_overtaken(),
             });
         }
-        let arrival = Arrival {
-            received_ms: message.time_ms,
-            sequence: claimed.seq,
-            is_retained: message.is_replay,
-            is_late: claimed.held.is_some(),
-            skips_history: false,
-        };
+        let arrival = Arrival { is_late: claimed.held.is_some(), ..arrival_of(message, claimed.seq) };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
         for reported in &outcome.values {
             match self.devices.add_values(reported, !outcome.objects.is_empty(), arrival, message) {
@@ -291,6 +285,16 @@ impl DecodedBatch<'_> {
         let growth = StateUsage { sources: after.sources - before.sources, bytes: after.bytes - before.bytes };
         self.state_shares.add(&claimed.origin, growth);
         Ok(())
+    }
+}
+
+pub(crate) fn arrival_of(message: &RawMessage, sequence: u64) -> Arrival {
+    Arrival {
+        received_ms: message.time_ms,
+        sequence,
+        is_retained: message.is_replay,
+        max_delay_ms: message.max_delay_ms,
+        ..Arrival::default()
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod results;
 pub(crate) mod scheduler;
 pub(crate) mod state_shares;
 pub(crate) mod uncommitted;
+mod unstored;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use self::late_results::DeviceUpdateTimes;
 use self::results::DecodedResults;
 use self::scheduler::{Scheduler, Selection};
 use self::uncommitted::UncommittedBatches;
+use self::unstored::UnstoredDecoder;
 use super::command::declarations::DeclarationRecorder;
 use super::command::served_devices::ServedDevices;
 use super::context::InputContext;
@@ -70,6 +72,7 @@ pub(super) struct InputWorker {
     queue: Arc<InputQueue>,
     committer: Arc<BatchCommitter>,
     uncommitted: UncommittedBatches,
+    unstored: UnstoredDecoder,
     /// Whether the last batch of new messages has failed. The next one then runs alone, to find and report the cause.
     has_failed: bool,
     created_devices: CreatedDevices,
@@ -101,6 +104,7 @@ impl InputWorker {
         queue.update_statistics(|statistics| statistics.created_devices = created_devices);
         Ok(Self {
             uncommitted: UncommittedBatches::new(committer.clone(), states),
+            unstored: UnstoredDecoder::default(),
             catalog: CatalogUpdater::new(&committer),
             described: StoredDescriptions::default(),
             committer,
@@ -121,6 +125,7 @@ impl InputWorker {
     pub(super) fn on_changed(&mut self, is_state_deleted: bool) {
         if is_state_deleted {
             self.uncommitted = UncommittedBatches::new(self.committer.clone(), StateTable::new(self.queue.id));
+            self.unstored = UnstoredDecoder::default();
         }
         self.retries.on_input_changed(Instant::now());
         self.retry_pass = None;
@@ -139,6 +144,11 @@ impl InputWorker {
             self.has_failed = true;
             Some(Instant::now())
         })
+    }
+
+    /// See [`UnstoredDecoder::step`].
+    pub(super) async fn show_unstored(&mut self, active: &ActiveInput) -> bool {
+        self.unstored.step(&self.committer, active, &self.uncommitted.states).await
     }
 
     /// Does the next piece of work. Returns the time of the next, or `None` if there is none until a message arrives.

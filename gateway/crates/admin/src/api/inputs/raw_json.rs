@@ -114,6 +114,7 @@ pub fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessage, Inv
         transport,
         user: text("user")?,
         is_replay: false,
+        max_delay_ms: 0,
     })
 }
 
@@ -166,6 +167,7 @@ mod tests {
                 transport: "webhook".to_owned(),
                 user: Some("u".to_owned()),
                 is_replay: false,
+                max_delay_ms: 0,
             };
             let mut rendered = json!(render_raw(&message));
             assert_eq!(rendered["payload"].is_string(), is_text, "{rendered}");

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use tidegate_base::process::{fault_points, memory};
-use tidegate_store::StoreError;
+use tidegate_store::{Statement, StoreError, Transaction, WriteEffect};
 use tokio::time::{Instant, timeout_at};
 
 use super::{CommitLoop, RETRY_INTERVAL};
 use crate::writer::WriterCommand;
+use crate::writer::change::WriteError;
 
 /// How long the writer must be idle before it warms up the WAL or vacuums.
 const MAINTENANCE_IDLE_TIME: Duration = Duration::from_millis(200);
@@ -44,6 +45,8 @@ pub(in crate::writer) struct MaintenanceState {
     next_run_at: Instant,
     /// Earliest retry of measurement indexing.
     next_indexing_at: Instant,
+    /// Earliest check whether a store that rejects writes has recovered.
+    next_probe_at: Instant,
     /// When to return memory to the OS, unless there is a write before then.
     release_memory_at: Option<Instant>,
 }
@@ -57,8 +60,13 @@ impl MaintenanceState {
             needs_checkpoint: true,
             next_run_at: now,
             next_indexing_at: now,
+            next_probe_at: now,
             release_memory_at: Some(now + MEMORY_RELEASE_DELAY),
         }
+    }
+
+    pub(super) fn postpone_probe(&mut self) {
+        self.next_probe_at = Instant::now() + RETRY_INTERVAL;
     }
 
     pub(super) fn record_commit(&mut self) {
@@ -66,6 +74,14 @@ impl MaintenanceState {
         self.release_memory_at = Some(Instant::now() + MEMORY_RELEASE_DELAY);
         memory::retain_freed();
     }
+}
+
+/// Writes a page, and changes nothing. SQLite would skip an update to the same value.
+fn probe_transaction() -> Transaction {
+    let updates =
+        ["UPDATE meta SET v = v + 1 WHERE k = 'object_id'", "UPDATE meta SET v = v - 1 WHERE k = 'object_id'"];
+    let statements = updates.map(|sql| Statement { sql, values: Vec::new() }).into();
+    Transaction { effect: WriteEffect::Bookkeeping, statements, ..Transaction::default() }
 }
 
 impl CommitLoop {
@@ -98,16 +114,14 @@ impl CommitLoop {
                 .next_cleanup_in()
                 .map(|until_cleanup| self.maintenance.next_run_at.max(now + until_cleanup.max(CLEANUP_IDLE_TIME)));
             let failed_acks = (!self.failed_acks.is_empty()).then_some(self.ack_retry_at);
-            // Poll the lock. A gateway that is not ready may get no requests, so no commit would reveal that the lock
-            // was released.
-            let lock_check = self.health.is_locked().then(|| now + RETRY_INTERVAL);
+            let probe = self.needs_probe().then_some(self.maintenance.next_probe_at);
             let memory_release = self.maintenance.release_memory_at;
             let checkpoint = self.write_connection.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
             let deadlines = [
                 maintenance,
                 cleanup,
                 failed_acks,
-                lock_check,
+                probe,
                 memory_release,
                 checkpoint,
                 self.write_connection.flush_due(),
@@ -125,10 +139,8 @@ impl CommitLoop {
                 self.commit(failed_acks).await;
             } else if self.write_connection.flush_due().is_some_and(|due| due <= now) {
                 self.flush().await;
-            } else if lock_check.is_some_and(|due| due <= now) {
-                if self.write_connection.can_lock().await {
-                    self.record_success(false);
-                }
+            } else if probe.is_some_and(|due| due <= now) {
+                self.probe_store().await;
             } else if cleanup.is_some_and(|due| due <= now) {
                 let deleted = self.try_commit(&[]).await;
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
@@ -139,6 +151,28 @@ impl CommitLoop {
                 self.run_idle_maintenance().await;
             }
         }
+    }
+
+    /// A gateway that is not ready may get no requests, and rules then act from memory. So no commit might reveal that
+    /// the store has recovered.
+    fn needs_probe(&self) -> bool {
+        !self.health.accepts_growth() && self.health.store_error().is_some()
+    }
+
+    async fn probe_store(&mut self) {
+        let error = self.health.store_error();
+        let is_writable = match error {
+            Some(WriteError::Locked) => self.write_connection.can_lock().await,
+            // `maintain_wal` notices the end of this cause, which refuses only writes that add data.
+            Some(WriteError::Unwritable) if self.write_connection.checkpoints_keep_failing() => false,
+            Some(WriteError::Unwritable) => self.write_connection.commit(&probe_transaction()).await.is_ok(),
+            _ => true,
+        };
+        if is_writable {
+            self.health.set_accepts_growth(self.write_connection.has_headroom());
+            self.record_success(false);
+        }
+        self.maintenance.postpone_probe();
     }
 
     async fn maintain_wal(&mut self) {

@@ -25,8 +25,8 @@ use crate::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
 
-/// Interval for retrying failed acknowledgements and checkpoints, and for checking whether another process still locks
-/// the database.
+/// Interval for retrying failed acknowledgements and checkpoints, and for checking whether the store still rejects
+/// writes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct CommitLoop {
@@ -262,6 +262,7 @@ impl CommitLoop {
 
     pub(super) fn record_failure(&mut self, error: &StoreError) {
         self.health.set_accepts_growth(false);
+        self.maintenance.postpone_probe();
         if self.health.record_failure(to_write_error(error))
             && let Some(suppressed) = self.outage_log.record_rejection(Instant::now().into_std())
         {

@@ -104,6 +104,7 @@ impl QueueState {
         clients: &HashSet<u64>,
         error: WriteError,
     ) -> Vec<PendingHandover> {
+        self.copy_to_unstored();
         let later = self.handovers.remove_clients(|client| clients.contains(&client));
         for seq in seqs.chain(later.iter().flat_map(|pending| pending.seqs.clone())) {
             self.remove_waiting(seq);

@@ -98,6 +98,7 @@ impl Model {
             storage: Storage::Memory,
             since_ms: self.now_ms,
             message: Some(Arc::default()),
+            reception: tidegate_broker::Reception::default(),
         });
         self.state.take_over(entries, Handover { statements: Vec::new(), is_awaited, on_done });
     }

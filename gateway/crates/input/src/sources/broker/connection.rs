@@ -74,6 +74,7 @@ impl RemoteConnection {
     async fn log_in(&mut self, spec: &RemoteBrokerSpec, session: &mut RemoteSession<'_>) -> Result<(), PushFailure> {
         let has_subscription = session.begin_login().await;
         let has_session = self.client.log_in().await.map_err(|refusal| with_advice(refusal.failure, spec))?;
+        session.backlog.resume(has_session);
         if !has_session {
             session.record_new_session();
         }

@@ -1,7 +1,8 @@
 //! Reads an input's messages from another MQTT broker.
 //!
 //! One task reads what has arrived, commits it, and only then acknowledges it. While the input is full, the task pings
-//! but does not read, so further messages stay in the broker's session.
+//! but does not read, so further messages stay in the broker's session. While the store fails, it reads on without
+//! acknowledging, so that rules see whatever the broker still sends.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,11 +10,15 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
 use tidegate_base::raw_message::{RawMessage, RawProperty};
-use tidegate_client::failure::PushFailure;
-use tidegate_client::mqtt::{AckKind, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket};
+use tidegate_broker::Reception;
+use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::mqtt::{
+    AckKind, BacklogDetector, PublishProperties, Reconnection, RemoteAck, RemoteMessage, RemotePacket,
+};
 use tidegate_server::mqtt::topics::filters_overlap;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::RemoteBrokerSpec;
@@ -26,6 +31,9 @@ use crate::status::statistics::InputFault;
 
 /// The delay before offering messages again to a full input or a failing store.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How much of what arrives while the store fails is kept in memory, to be stored afterwards.
+const MAX_READ_AHEAD_BYTES: usize = 256 << 10;
+const TRUNCATED: &str = "reconnecting, so that the broker repeats the messages that could not be stored";
 const UNMATCHED_TOPIC: &str = "the broker sent a topic that the input's filter does not match; if the broker rewrites \
                                topics, write the filter as they arrive";
 
@@ -42,12 +50,35 @@ pub(super) struct BrokerReader {
 /// The packets that have arrived together.
 #[derive(Default)]
 struct ReceivedBatch {
-    messages: Vec<RawMessage>,
+    messages: Vec<(RawMessage, Reception)>,
     /// Messages that are too large or malformed, or that the input's filter does not match.
     dropped: Vec<InputFault>,
     /// In order of arrival, as MQTT requires.
     acknowledgements: Vec<RemoteAck>,
     has_suback: bool,
+    /// Roughly the memory of what [`ReceivedBatch::append`] has added.
+    appended_bytes: usize,
+    /// Whether later packets have been left out. The broker repeats them only on a new connection.
+    is_truncated: bool,
+}
+
+impl ReceivedBatch {
+    /// Keeps the rules from taking the messages for new ones again.
+    fn mark_as_seen(&mut self) {
+        for (_, reception) in &mut self.messages {
+            reception.is_duplicate = true;
+        }
+    }
+
+    fn append(&mut self, mut later: Self) {
+        let dropped = later.dropped.iter().map(|fault| &*fault.message);
+        let messages = later.messages.iter().map(|(message, _)| message).chain(dropped);
+        self.appended_bytes += messages.map(|message| size_of::<RawMessage>() + message.encoded_len()).sum::<usize>();
+        self.appended_bytes += size_of_val(&later.acknowledgements[..]);
+        self.messages.append(&mut later.messages);
+        self.dropped.append(&mut later.dropped);
+        self.acknowledgements.append(&mut later.acknowledgements);
+    }
 }
 
 impl BrokerReader {
@@ -70,7 +101,7 @@ impl BrokerReader {
                     self.outbox.set_connected(false);
                     reconnection.record_connection(opened_at);
                     connection.client.close().await;
-                    let Some(failure) = failure else { return };
+                    let Some(failure) = failure else { break };
                     failure
                 }
                 Err(failure) => failure,
@@ -83,6 +114,7 @@ impl BrokerReader {
             self.set_error(Some(failure.reason));
             self.stop.run_until_cancelled(sleep(backoff)).await;
         }
+        session.save().await;
     }
 
     /// Returns `Ok` when `stop` is cancelled.
@@ -91,13 +123,19 @@ impl BrokerReader {
         connection: &mut RemoteConnection,
         session: &mut RemoteSession<'_>,
     ) -> Result<(), PushFailure> {
+        let mut read_ahead = None;
         loop {
-            let mut batch = ReceivedBatch::default();
-            let decoded = self.fill_batch(&mut batch, connection);
+            let mut batch: ReceivedBatch = read_ahead.take().unwrap_or_default();
+            let decoded = if batch.is_truncated {
+                Err(PushFailure::new(PushFailureKind::Unavailable, TRUNCATED))
+            } else {
+                self.fill_batch(&mut batch, connection, &mut session.backlog)
+            };
+            session.backlog.update(&mut connection.client, batch.acknowledgements.len());
             if batch.has_suback {
                 session.confirm().await;
             }
-            if !self.store(connection, &batch.messages).await? {
+            if !self.store(connection, &mut session.backlog, &mut batch, &mut read_ahead).await? {
                 return Ok(());
             }
             for fault in batch.dropped {
@@ -112,16 +150,28 @@ impl BrokerReader {
             }
             // A failure ends the connection only now that the messages before it are stored.
             decoded?;
-            let Some(received) = self.stop.run_until_cancelled(connection.exchange(true)).await else { return Ok(()) };
-            received?;
+            if session.backlog.take_checkpoint_request() {
+                session.save_deferred().await;
+            }
+            if read_ahead.is_none() {
+                let receiving = receive(connection, &mut session.backlog);
+                let Some(received) = self.stop.run_until_cancelled(receiving).await else { return Ok(()) };
+                received?;
+            }
         }
     }
 
-    fn fill_batch(&self, batch: &mut ReceivedBatch, connection: &mut RemoteConnection) -> Result<(), PushFailure> {
+    fn fill_batch(
+        &self,
+        batch: &mut ReceivedBatch,
+        connection: &mut RemoteConnection,
+        backlog: &mut BacklogDetector,
+    ) -> Result<(), PushFailure> {
         while let Some(packet) = connection.client.decoder.next_packet()? {
+            let max_delay_ms = backlog.record(&packet);
             match packet {
-                RemotePacket::Message(message) => self.add_message(batch, message, None),
-                RemotePacket::Unusable(message, reason) => self.add_message(batch, message, Some(reason)),
+                RemotePacket::Message(message) => self.add_message(batch, message, max_delay_ms, None),
+                RemotePacket::Unusable(message, reason) => self.add_message(batch, message, max_delay_ms, Some(reason)),
                 // A session that another client has used may still hold messages with QoS 2.
                 RemotePacket::Ack(ack @ RemoteAck { kind: AckKind::Released, .. }, _) => {
                     batch.acknowledgements.push(RemoteAck { kind: AckKind::Completed, ..ack });
@@ -139,13 +189,19 @@ impl BrokerReader {
         Ok(())
     }
 
-    fn add_message(&self, batch: &mut ReceivedBatch, received: RemoteMessage, mut fault: Option<String>) {
+    fn add_message(
+        &self,
+        batch: &mut ReceivedBatch,
+        received: RemoteMessage,
+        max_delay_ms: u32,
+        mut fault: Option<String>,
+    ) {
         batch.acknowledgements.extend(received.ack());
         // Each new subscription would repeat the retained messages.
         if received.retain {
             return;
         }
-        let RemoteMessage { mut topic, payload, properties, .. } = received;
+        let RemoteMessage { mut topic, payload, properties, packet_id, is_duplicate, .. } = received;
         if !filters_overlap(&self.filter, &topic) {
             let matches = |filter: &String| filters_overlap(filter, &topic) || restore_dots(filter, &topic).is_some();
             match restore_dots(&self.filter, &topic) {
@@ -157,22 +213,30 @@ impl BrokerReader {
         }
         let time_ms = self.context.app.clock.now_ms();
         let (client_id, transport) = (self.queue.name.to_string(), super::KIND.transport.to_owned());
-        let message = RawMessage { topic, client_id, time_ms, transport, ..RawMessage::default() };
+        let message = RawMessage { topic, client_id, time_ms, transport, max_delay_ms, ..RawMessage::default() };
         if let Some(reason) = fault {
             batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) });
         } else if !self.outbox.echoes.take(&message.topic, &payload) {
             let properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
-            batch.messages.push(RawMessage { payload: payload.to_vec(), properties, ..message });
+            let reception = Reception { packet_id, is_duplicate, max_delay_ms };
+            batch.messages.push((RawMessage { payload: payload.to_vec(), properties, ..message }, reception));
         }
     }
 
-    /// Appends the messages, however long that takes. Returns `false` if `stop` is cancelled first.
-    async fn store(&self, connection: &mut RemoteConnection, messages: &[RawMessage]) -> Result<bool, PushFailure> {
-        if messages.is_empty() {
+    /// Appends the messages, however long that takes. Returns `false` if `stop` is cancelled first. `read_ahead`
+    /// is set if an attempt has failed, and has what was read since.
+    async fn store(
+        &self,
+        connection: &mut RemoteConnection,
+        backlog: &mut BacklogDetector,
+        batch: &mut ReceivedBatch,
+        read_ahead: &mut Option<ReceivedBatch>,
+    ) -> Result<bool, PushFailure> {
+        if batch.messages.is_empty() {
             return Ok(true);
         }
         loop {
-            let mut append = pin!(self.queue.append(messages.to_vec(), Vec::new()));
+            let mut append = pin!(self.queue.append_received(batch.messages.clone(), Vec::new()));
             let appended = tokio::select! {
                 appended = &mut append => appended,
                 failure = connection.keep_alive() => {
@@ -186,18 +250,63 @@ impl BrokerReader {
                 Err(AppendError::Write(error)) => Some(format!("the messages cannot be stored: {error}")),
             });
             if appended.is_ok() {
+                if read_ahead.is_some() {
+                    backlog.resume(true);
+                }
                 return Ok(true);
             }
+            backlog.stall();
+            batch.mark_as_seen();
             tokio::select! {
                 () = self.stop.cancelled() => return Ok(false),
-                failure = connection.keep_alive() => return Err(failure),
+                failure = self.read_ahead(connection, backlog, read_ahead.get_or_insert_default()) => return Err(failure),
                 () = sleep(RETRY_DELAY) => {}
             }
         }
     }
 
+    /// Shows further messages to the rules while the store fails. Resolves when the connection has broken.
+    /// Cancel safe.
+    async fn read_ahead(
+        &self,
+        connection: &mut RemoteConnection,
+        backlog: &mut BacklogDetector,
+        kept: &mut ReceivedBatch,
+    ) -> PushFailure {
+        while self.queue.is_store_failing() {
+            let mut arrived = ReceivedBatch::default();
+            let decoded = self.fill_batch(&mut arrived, connection, backlog);
+            self.queue.show_unstored(arrived.messages.iter().cloned());
+            arrived.mark_as_seen();
+            kept.has_suback |= arrived.has_suback;
+            if kept.appended_bytes < MAX_READ_AHEAD_BYTES {
+                kept.append(arrived);
+            } else {
+                kept.is_truncated |= !arrived.acknowledgements.is_empty();
+                for _ in arrived.messages.iter().filter(|(_, reception)| reception.packet_id == 0) {
+                    self.queue.count_lost("the store rejects writes");
+                }
+            }
+            if let Err(failure) = decoded {
+                return failure;
+            }
+            if let Err(failure) = receive(connection, backlog).await {
+                return failure;
+            }
+        }
+        connection.keep_alive().await
+    }
+
     fn set_error(&self, error: Option<String>) {
         self.queue.update_statistics(|statistics| statistics.connection_error = error);
+    }
+}
+
+/// Waits for packets, or until the backlog must be checked.
+async fn receive(connection: &mut RemoteConnection, backlog: &mut BacklogDetector) -> Result<(), PushFailure> {
+    match backlog.update(&mut connection.client, 0) {
+        Some(check_at) => timeout_at(check_at, connection.exchange(true)).await.unwrap_or(Ok(())),
+        None => connection.exchange(true).await,
     }
 }
 

@@ -5,6 +5,10 @@
 //! counts as unconfirmed from each CONNECT until its answer, also across a crash.
 
 use serde::{Deserialize, Serialize};
+use tidegate_client::mqtt::BacklogDetector;
+use tidegate_engine::writer::Change;
+use tidegate_store::WriteEffect;
+use tokio::sync::oneshot;
 
 use crate::context::InputContext;
 use crate::queue::InputQueue;
@@ -15,6 +19,9 @@ struct StoredSession {
     /// The last filter that the broker has confirmed.
     filter: String,
     is_confirmed: bool,
+    /// See [`BacklogDetector::checkpoint_ms`].
+    #[serde(default)]
+    caught_up_ms: Option<i64>,
 }
 
 /// The session of one input.
@@ -24,6 +31,7 @@ pub(super) struct RemoteSession<'a> {
     filter: &'a str,
     /// `None` until the broker has confirmed a subscription.
     stored: Option<StoredSession>,
+    pub(super) backlog: BacklogDetector,
 }
 
 impl<'a> RemoteSession<'a> {
@@ -31,7 +39,9 @@ impl<'a> RemoteSession<'a> {
     pub(super) async fn load(context: &'a InputContext, queue: &'a InputQueue, filter: &'a str) -> Self {
         let query = sqlx::query_scalar("SELECT source_position FROM input WHERE id = ?").bind(queue.id.cast_signed());
         let text: Option<String> = query.fetch_one(&context.app.store).await.unwrap_or_default();
-        Self { context, queue, filter, stored: text.and_then(|text| serde_json::from_str(&text).ok()) }
+        let stored: Option<StoredSession> = text.and_then(|text| serde_json::from_str(&text).ok());
+        let backlog = BacklogDetector::new(queue.clock.clone(), stored.as_ref().and_then(|stored| stored.caught_up_ms));
+        Self { context, queue, filter, stored, backlog }
     }
 
     /// Call this before CONNECT. Returns whether a resumed session has the input's subscription.
@@ -58,14 +68,30 @@ impl<'a> RemoteSession<'a> {
 
     /// Records that the session has the input's subscription.
     pub(super) async fn confirm(&mut self) {
-        self.stored = Some(StoredSession { filter: self.filter.to_owned(), is_confirmed: true });
+        self.stored = Some(StoredSession { filter: self.filter.to_owned(), is_confirmed: true, caught_up_ms: None });
         self.save().await;
     }
 
-    async fn save(&self) {
-        let text = serde_json::to_string(&self.stored).expect("invariant: the state has only string keys");
-        let statement = self.queue.rows().source_position_statement(Some(text));
-        // A failing store is reported with the next message, and the state in memory applies until a restart.
-        let _ = self.context.app.writer.commit_bookkeeping(vec![statement]).await;
+    /// A failing store is reported with the next message, and the state in memory applies until a restart.
+    pub(super) async fn save(&mut self) {
+        if let Some(change) = self.change() {
+            let _ = self.context.app.writer.commit(change).await;
+        }
+    }
+
+    /// Like [`RemoteSession::save`], but shares the commit of other writes, and does not wait for it.
+    pub(super) async fn save_deferred(&mut self) {
+        let Some(change) = self.change() else { return };
+        let writer = &self.context.app.writer;
+        let change = Change { only_appends: true, defer_until: Some(writer.deferred_commit_at()), ..change };
+        writer.submit(vec![(change, oneshot::channel().0)], None).await;
+    }
+
+    fn change(&mut self) -> Option<Change> {
+        let stored = self.stored.as_mut()?;
+        stored.caught_up_ms = self.backlog.checkpoint_ms();
+        let text = serde_json::to_string(stored).expect("invariant: the state has only string keys");
+        let statements = vec![self.queue.rows().source_position_statement(Some(text))];
+        Some(Change { effect: WriteEffect::Bookkeeping, statements, ..Change::default() })
     }
 }

@@ -24,7 +24,7 @@ const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) async fn mark_devices_offline(context: &InputContext, queue: &InputQueue) -> Result<(), ApiError> {
     // The last messages may still create devices, or report them as online.
     queue.expedite();
-    while queue.inspect(|state| !state.waiting().is_empty()) {
+    while queue.inspect(|state| !state.waiting().is_empty() && state.statistics.store_error.is_none()) {
         sleep(QUEUE_CHECK_INTERVAL).await;
     }
     let app = context.app.clone();

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_broker::Reception;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::mqtt::topics::TopicTree;
 use tidegate_store::{Statement, StoreError};
@@ -76,7 +77,10 @@ impl StreamReader {
                 self.store_progress(progress).await?;
             }
         } else {
-            match self.queue.append(messages, vec![self.position_statement(end)]).await {
+            // Each attempt reads the same records, and a stream gets no new ones while the store fails.
+            let reception = Reception { is_duplicate: true, ..Reception::default() };
+            let messages = messages.into_iter().map(|message| (message, reception)).collect();
+            match self.queue.append_received(messages, vec![self.position_statement(end)]).await {
                 Ok(()) => *progress = StreamProgress { read: end, stored: end, stored_at: Instant::now() },
                 Err(AppendError::Write(error)) => return Err(error.into()),
                 Err(AppendError::Full(_)) => {

@@ -201,6 +201,7 @@ fn parse_will(flags: u8, is_v5: bool, fields: &mut FieldReader<'_>) -> Result<Op
         packet_id: None,
         qos: (flags & WILL_QOS) >> 3,
         retained: flags & WILL_RETAIN != 0,
+        is_duplicate: false,
         properties: properties.message,
     };
     Ok((!topic.is_empty()).then_some(LastWill { publication, delay_seconds: properties.will_delay_seconds }))

@@ -180,7 +180,7 @@ impl PacketDecoder {
         };
         let payload = (fields.unread.len() + missing_bytes <= self.max_payload_bytes).then(|| fields.unread.to_vec());
         let (retained, properties) = (first & RETAIN != 0, properties.message);
-        Ok(IncomingPublication { topic, payload, packet_id, qos, retained, properties })
+        Ok(IncomingPublication { topic, payload, packet_id, qos, retained, is_duplicate: first & DUP != 0, properties })
     }
 
     /// Returns the alias's topic, after setting it to `topic` unless that is empty.

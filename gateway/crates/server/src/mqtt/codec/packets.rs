@@ -33,6 +33,8 @@ pub struct IncomingPublication {
     pub qos: u8,
     /// The retain flag.
     pub retained: bool,
+    /// The DUP flag: the client may have sent the packet before.
+    pub is_duplicate: bool,
     /// Empty unless the client uses MQTT 5.
     pub properties: MessageProperties,
 }

@@ -153,6 +153,7 @@ fn expected_packet(packet: &MqttPacket, max_payload_bytes: usize) -> ClientPacke
             packet_id: packet.packet_id,
             qos: packet.qos,
             retained: packet.retain,
+            is_duplicate: packet.dup,
             properties: expected_properties(&packet.properties),
         }),
         Publish3(packet) => ClientPacket::Publish(IncomingPublication {
@@ -161,6 +162,7 @@ fn expected_packet(packet: &MqttPacket, max_payload_bytes: usize) -> ClientPacke
             packet_id: packet.message_id,
             qos: packet.qos,
             retained: packet.retain,
+            is_duplicate: packet.dup,
             properties: MessageProperties::default(),
         }),
         PubAck5(packet) => ack(AckType::PubAck, packet.packet_id, packet.reason_code),
@@ -477,6 +479,7 @@ proptest! {
                 packet_id: None,
                 qos: will.will_qos,
                 retained: will.will_retain,
+                is_duplicate: false,
                 properties: expected_properties(&forwarded),
             };
             LastWill { publication, delay_seconds: properties.will_delay_interval.unwrap_or(0) }

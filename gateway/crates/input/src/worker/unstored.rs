@@ -1,0 +1,106 @@
+//! Decodes new messages for rules and commands while the store fails, so that control does not depend on the disk.
+//!
+//! Nothing is committed or acknowledged, no device is created, and the decoder's state changes only in a scratch copy.
+//! A message that is stored after all is decoded again as usual, and the rules then ignore the repetition.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use tidegate_base::raw_message::RawMessage;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
+use tidegate_core::discrete::cache::DiscreteReport;
+use tidegate_core::mixed_batch::{ObjectLimits, show_unstored};
+use tidegate_core::reported::Arrival;
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
+use tidegate_engine::stateful_calls::call_and_parse;
+use tidegate_plugin::{PluginFault, StatefulInput, StatefulOutcome};
+
+use super::commit::BatchCommitter;
+use super::decoding::arrival_of;
+use super::devices::parse_objects;
+use crate::command::declarations::DeclarationRecorder;
+use crate::spec::ActiveInput;
+
+const MAX_BATCH_MESSAGES: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct UnstoredDecoder {
+    /// What the outage so far has changed in the decoder's state.
+    scratch_states: StateChanges,
+    /// Messages that have been taken from the queue, but that the decoder has left to a later call.
+    pending: Vec<Arc<RawMessage>>,
+    /// From the real arrival of the last message to the one that the rules were given.
+    last_arrival_ms: Option<RangeInclusive<i64>>,
+}
+
+impl UnstoredDecoder {
+    /// Shows the next batch to the observer. Returns whether more messages wait.
+    pub(crate) async fn step(&mut self, input: &BatchCommitter, active: &ActiveInput, states: &StateTable) -> bool {
+        let queue = &input.queue;
+        if self.pending.is_empty() {
+            self.pending = queue.take_unstored(MAX_BATCH_MESSAGES);
+        }
+        if self.pending.is_empty() {
+            if self.last_arrival_ms.is_some() && !queue.is_store_failing() {
+                *self = Self::default();
+            }
+            return false;
+        }
+        Box::pin(self.show_pending(input, active, states)).await;
+        !self.pending.is_empty() || queue.inspect(|state| !state.unstored.is_empty())
+    }
+
+    async fn show_pending(&mut self, input: &BatchCommitter, active: &ActiveInput, states: &StateTable) {
+        let BatchCommitter { context, queue, served, .. } = input;
+        let app = &context.app;
+        self.pending.retain(|message| !queue.is_blocked(&queue.source_of(message)));
+        let to_input = |message: &Arc<RawMessage>| {
+            let source = queue.source_of(message);
+            let state = states.get_staged(&self.scratch_states, &(0, source.clone()));
+            StatefulInput { source, state, now_ms: message.time_ms, event: queue.event_for(message.clone(), active) }
+        };
+        let inputs = self.pending.iter().map(to_input).collect();
+        let limits = ObjectLimits::from(&app.config);
+        let parse = move |outcome: &StatefulOutcome, time_ms| parse_objects(outcome, time_ms, limits);
+        let results = call_and_parse(&app.plugins, &active.decoder, None, inputs, parse).await;
+        let evaluated = results.iter().take_while(|result| !matches!(result, Err(PluginFault::Stopped))).count();
+        // A decoder that evaluates nothing is stopping.
+        let done = if evaluated == 0 { self.pending.len() } else { evaluated };
+        let messages: Vec<_> = self.pending.drain(..done).collect();
+
+        let find = |kind: &str, value: &str| app.inventory.find_external_id(&queue.tenant, kind, value);
+        let previous_arrival_ms = self.last_arrival_ms.clone();
+        let mut objects = Vec::new();
+        let mut reports = Vec::new();
+        let mut outcomes = Vec::new();
+        for (sequence, (message, result)) in (0..).zip(messages.into_iter().zip(results)) {
+            // A fault is reported if the message is ever stored.
+            let Ok((outcome, Ok(parsed))) = result else { continue };
+            let key = (0, queue.source_of(&message));
+            let state = SourceState { bytes: outcome.state.clone(), wake_ms: None };
+            if states.stage(&mut self.scratch_states, key, state, Some(StateLimits::from(&app.config))).is_err() {
+                continue;
+            }
+            // The rules would take a message of the same millisecond as the previous batch for a repetition.
+            let received_ms = match &previous_arrival_ms {
+                Some(previous) if previous.contains(&message.time_ms) => previous.end() + 1,
+                _ => message.time_ms,
+            };
+            self.last_arrival_ms = Some(message.time_ms..=received_ms);
+            let arrival = Arrival { received_ms, ..arrival_of(&message, sequence) };
+            for (id, object) in parsed {
+                objects.extend(find(&id.kind, &id.value).map(|device| (device, object.with_arrival(arrival))));
+            }
+            for reported in &outcome.values {
+                let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
+                let Some(device) = find(kind, &reported.external_id) else { continue };
+                let values = reported.values.clone();
+                let has_objects = !outcome.objects.is_empty();
+                reports.push((device, DiscreteReport { time_ms: reported.time_ms, values, has_objects, arrival }));
+            }
+            outcomes.push((message, outcome));
+        }
+        DeclarationRecorder { app, served, queue, active }.record_decoded(&outcomes);
+        show_unstored(app, &queue.tenant, &objects, &reports).await;
+    }
+}
