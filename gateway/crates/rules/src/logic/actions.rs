@@ -263,7 +263,9 @@ impl InstanceStep<'_> {
     pub(super) fn acknowledge(&mut self) {
         let state = &mut self.instance.state;
         if !state.alarms.is_empty() {
+            let has_repetition = self.rule.actions.iter().any(|action| is_repeated(action, true));
             state.is_acknowledged = state.repeated_ms.is_some();
+            state.repeated_ms = state.repeated_ms.filter(|_| has_repetition);
             state.delayed.retain(|delayed| !matches!(delayed.effect, Effect::Alarm { .. }));
         }
     }
@@ -278,6 +280,13 @@ impl InstanceStep<'_> {
         state.alarms.retain(|alarm| &*alarm.device != device);
         state.totals.retain(|total| &*total.address.device != device);
     }
+}
+
+/// Whether `repeat` runs the action again.
+pub(super) fn is_repeated(action: &Action, is_acknowledged: bool) -> bool {
+    let is_immediate = action.branch == Branch::Then && action.after_ms.is_none() && !action.is_in_sequence;
+    let keeps_equipment = action.set_target().is_some() || action.is_safe();
+    is_immediate && (keeps_equipment || !is_acknowledged)
 }
 
 /// Whether a new firing's action cancels one that still waits.

@@ -172,6 +172,7 @@ fn an_alarm_escalates_until_it_is_acknowledged_and_the_cooldown_spares_the_clear
     site.expect(40, &["30 CRITICAL Freezer still warm", "40 CRITICAL Freezer at -5 °C"]);
     site.read("freezer/temperature", &[(41, -20), (42, -6)]);
     site.send(65, Event::Acknowledged { rule: "freezer".into(), instance: "".into() });
+    assert!(site.status(65, "freezer")["nextTimer"].is_null(), "nothing is left to repeat");
     site.expect(DAY, &["41 clear rule:freezer", "60 MAJOR Freezer at -6 °C"]);
 }
 
