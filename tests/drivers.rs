@@ -2,16 +2,20 @@
 
 mod connections;
 mod definitions;
+mod failsafe;
 mod guide;
 mod javascript;
 mod modbus;
 mod modbus_mock;
 mod polling;
+mod power_limit;
 mod pseudo_terminal;
 mod writes;
 
 use serde_json::{Value, json};
 
+#[cfg(debug_assertions)]
+pub(crate) use self::guide::example;
 pub(crate) use self::modbus_mock::ModbusMock;
 pub(crate) use self::pseudo_terminal::PseudoTerminal;
 use crate::harness::{Gateway, eventually};

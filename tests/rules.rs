@@ -1,13 +1,20 @@
 //! Rules in a running gateway.
 
 mod administration;
+mod bad_days;
+mod failing_store;
 mod failures;
 mod firing_times;
 mod greenhouse;
+mod guide;
 mod instances;
+mod leases;
+mod plug_site;
 mod plugins;
 mod random_week;
+mod repetition;
 mod restarts;
+mod safety_checks;
 mod trials;
 
 use std::fs;
@@ -17,30 +24,32 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+#[cfg(debug_assertions)]
+pub(crate) use self::plug_site::PlugSite;
 use crate::harness::{Gateway, GatewayBuilder, Mqtt5Client, TEST_TIMEOUT, TestRequest, eventually};
 use crate::inputs::{connect, create_input, has_fields, publish};
 
 const RULES: &str = "/tidegate/v1/rules";
-const MINUTE_MS: i64 = 60_000;
+pub(crate) const MINUTE_MS: i64 = 60_000;
 
 /// A gateway's clock that moves only when the test says so. Only debug builds obey it.
-struct StoppedClock {
+pub(crate) struct StoppedClock {
     directory: TempDir,
     now_ms: i64,
 }
 
 impl StoppedClock {
-    fn at(time: &str) -> Self {
+    pub(crate) fn at(time: &str) -> Self {
         let mut clock = Self { directory: tempfile::tempdir().unwrap(), now_ms: parse_ms(&json!(time)) };
         clock.advance(0);
         clock
     }
 
-    fn gateway(&self) -> GatewayBuilder {
+    pub(crate) fn gateway(&self) -> GatewayBuilder {
         Gateway::builder().env("TIDEGATE_FAULT_STOPPED_CLOCK", self.directory.path().join("now").to_str().unwrap())
     }
 
-    fn advance(&mut self, ms: i64) {
+    pub(crate) fn advance(&mut self, ms: i64) {
         self.now_ms += ms;
         let next = self.directory.path().join("next");
         fs::write(&next, self.now_ms.to_string()).unwrap();
@@ -56,11 +65,11 @@ fn parse_ms(time: &Value) -> i64 {
     time.as_str().unwrap().parse::<Timestamp>().unwrap().as_millisecond()
 }
 
-fn put_rule(gateway: &Gateway, name: &str, rule: &Value) -> TestRequest {
+pub(crate) fn put_rule(gateway: &Gateway, name: &str, rule: &Value) -> TestRequest {
     gateway.put(&format!("{RULES}/{name}"), rule)
 }
 
-async fn rule_status(gateway: &Gateway, name: &str) -> Value {
+pub(crate) async fn rule_status(gateway: &Gateway, name: &str) -> Value {
     gateway.get(&format!("{RULES}/{name}")).await.expect(200).json()["status"].take()
 }
 
@@ -78,12 +87,12 @@ pub(crate) async fn wait_for_json(gateway: &Gateway, path: &str, pointer: &str, 
 }
 
 /// Like [`wait_for_json`], within the status of a rule.
-async fn wait_for_rule(gateway: &Gateway, name: &str, pointer: &str, expected: &Value) -> Value {
+pub(crate) async fn wait_for_rule(gateway: &Gateway, name: &str, pointer: &str, expected: &Value) -> Value {
     wait_for_json(gateway, &format!("{RULES}/{name}"), &format!("/status{pointer}"), expected).await
 }
 
 /// Waits until the newest alarm of a type has all fields of `expected`.
-async fn wait_for_alarm(gateway: &Gateway, kind: &str, expected: &Value) -> Value {
+pub(crate) async fn wait_for_alarm(gateway: &Gateway, kind: &str, expected: &Value) -> Value {
     wait_for_json(gateway, &format!("/alarm/alarms?type={kind}"), "/alarms/0", expected).await
 }
 

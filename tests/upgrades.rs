@@ -1,5 +1,7 @@
 //! Upgrading the databases of earlier releases.
 
+mod rules;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -125,6 +127,13 @@ async fn install_old_database(gateway: &mut Gateway, endpoint: &MockEndpoint, fo
 
 /// Replaces the database of a stopped gateway with one of `format`, whose push consumer sends to `push_url`.
 pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format: i64) {
+    let mut rows = FIRST_RELEASE_ROWS.replace("URI", push_url);
+    LATER_ROWS.iter().filter(|(since, ..)| *since <= format).for_each(|(_, sql, ..)| rows.push_str(sql));
+    write_database(gateway, format, &rows).await;
+}
+
+/// Replaces the database of a stopped gateway. In `rows`, `HASH` stands for the hash of the administrator's password.
+async fn write_database(gateway: &Gateway, format: i64, rows: &str) {
     let mut database = gateway.database().await;
     let hash: String =
         sqlx::query_scalar("SELECT hash FROM user WHERE name = 'admin'").fetch_one(&mut database).await.unwrap();
@@ -137,9 +146,7 @@ pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format
     let mut all = migrations().await;
     all.migrations.to_mut().retain(|one| one.version <= format);
     all.run(&mut database).await.unwrap();
-    let mut rows = FIRST_RELEASE_ROWS.replace("HASH", &hash).replace("URI", push_url);
-    LATER_ROWS.iter().filter(|(since, ..)| *since <= format).for_each(|(_, sql, ..)| rows.push_str(sql));
-    sqlx::raw_sql(AssertSqlSafe(rows)).execute(&mut database).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(rows.replace("HASH", &hash))).execute(&mut database).await.unwrap();
     database.close().await.unwrap();
 }
 

@@ -12,11 +12,11 @@ use crate::rules::wait_for_json;
 const GUIDE: &str = include_str!("../../docs/guide/equipment.md");
 const RATED_WATTS: u16 = 5000;
 const POWER_REGISTER: u16 = 40016;
-const LIMIT_REGISTER: u16 = 40059;
-const LIMIT_ENABLED_REGISTER: u16 = 40063;
+pub(super) const LIMIT_REGISTER: u16 = 40059;
+pub(super) const LIMIT_ENABLED_REGISTER: u16 = 40063;
 
 /// The code block of a page that contains `part`.
-pub(super) fn example<'a>(page: &'a str, part: &str) -> &'a str {
+pub(crate) fn example<'a>(page: &'a str, part: &str) -> &'a str {
     let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(part)).unwrap();
     block.split_once('\n').unwrap().1
 }
@@ -29,7 +29,7 @@ fn run(gateway: &Gateway, command: &str) -> String {
     stdout
 }
 
-fn apply(gateway: &Gateway, tables: &[&str], replacements: &[(&str, &str)]) {
+pub(super) fn apply(gateway: &Gateway, tables: &[&str], replacements: &[(&str, &str)]) {
     let mut site: String = tables.iter().map(|table| example(GUIDE, table)).collect();
     for (from, to) in replacements {
         assert!(site.contains(from), "{from}");
@@ -58,20 +58,20 @@ fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte), shift))
 }
 
-fn telegram(watts: i32) -> String {
+pub(super) fn telegram(watts: i32) -> String {
     let [import, export] = [watts, -watts].map(|watts| f64::from(watts.max(0)) / 1000.0);
     let text = format!("/TST5\r\n\r\n1-0:1.7.0({import:06.3}*kW)\r\n1-0:2.7.0({export:06.3}*kW)\r\n!");
     format!("{text}{:04X}\r\n", crc16(text.as_bytes()))
 }
 
 /// A house whose inverter obeys its limit, and whose meter shows the difference from the consumption.
-struct House {
-    inverter: ModbusMock,
-    meter: PseudoTerminal,
+pub(super) struct House {
+    pub(super) inverter: ModbusMock,
+    pub(super) meter: PseudoTerminal,
 }
 
 impl House {
-    async fn new() -> Self {
+    pub(super) async fn new() -> Self {
         let inverter = ModbusMock::start().await;
         inverter.set(1, 40000, &[0; 82]);
         // "SunS", the inverter model, the controls model, and the end marker.
@@ -82,18 +82,18 @@ impl House {
         Self { inverter, meter: PseudoTerminal::open() }
     }
 
-    fn written(&self, register: u16) -> Vec<u16> {
+    pub(super) fn written(&self, register: u16) -> Vec<u16> {
         let writes = self.inverter.writes().into_iter();
         writes.filter(|(_, address, _)| *address == register).map(|(_, _, values)| values[0]).collect()
     }
 
-    fn limit(&self) -> u16 {
+    pub(super) fn limit(&self) -> u16 {
         let is_enabled = self.written(LIMIT_ENABLED_REGISTER).last() == Some(&1);
         self.written(LIMIT_REGISTER).pop().filter(|_| is_enabled).unwrap_or(100)
     }
 
     /// Lets the inverter settle, and then sends a telegram. Returns the power from the grid.
-    async fn step(&self, gateway: &Gateway, sun: u16, consumption: i32) -> i32 {
+    pub(super) async fn step(&self, gateway: &Gateway, sun: u16, consumption: i32) -> i32 {
         let solar = sun.min(self.limit() * (RATED_WATTS / 100));
         self.inverter.set(1, POWER_REGISTER, &[solar]);
         let values = json!({"power": {"value": solar}, "power_limit": {"value": self.limit()}});
@@ -117,6 +117,9 @@ async fn rule_limits_the_inverter_while_the_meter_shows_export() {
         ("seconds = 5", "timeoutSeconds = 600"),
         ("seconds = 2", "seconds = 0.1, writeSeconds = 0, timeoutMs = 20000"),
         (r#"cooldown = "30s""#, r#"cooldown = "1ms""#),
+        // `failsafe.rs` tests these two with a stopped clock.
+        (r#"refresh = "30s""#, r#"refresh = "1h""#),
+        (r#"silent = "1m""#, r#"silent = "1h""#),
     ];
     apply(&gateway, &["[rules.limit-export]"], &replacements);
     wait_for_connections(&gateway, "grid", 1).await;

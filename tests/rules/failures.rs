@@ -1,5 +1,7 @@
 //! Rules with offline devices, faulty rules, and a failing or full store.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -103,14 +105,32 @@ async fn a_rule_without_readings_switches_off_in_a_full_store() {
     let gateway = clock.gateway().config("[store]\nmax_bytes = 1048576").start().await;
     let (room, mut heater) =
         start_heating(&gateway, json!([{"set": "heater/power", "to": false, "timeout": "1d"}])).await;
+    let switch = |payload| json!([{"publish": "down/valve", "payload": payload}]);
+    let rule = json!({"values": {"t": "room/t"}, "when": "t < 18", "then": switch("ON"), "else": switch("OFF")});
+    put_rule(&gateway, "valve", &rule).await.expect(201);
+    post_number(&gateway, &room, "t", 15, Timestamp::now()).await.expect(201);
+    expect_message(&mut heater, "down/valve", "ON").await;
+
     fill_store(&gateway, &room, 0).await;
-    eventually("the rule shows the full store", async || {
-        clock.advance(MINUTE_MS / 10);
-        fill_store(&gateway, &room, 0).await;
-        rule_status(&gateway, "heat").await["problem"].as_str()?.contains("the store is full").then_some(())
-    })
-    .await;
-    expect_message(&mut heater, "down/heater", "OFF").await;
+    for rule in ["heat", "valve"] {
+        eventually(&format!("the rule {rule} shows the full store"), async || {
+            if rule_status(&gateway, rule).await["problem"].as_str().is_some_and(|it| it.contains("the store is full"))
+            {
+                return Some(());
+            }
+            clock.advance(MINUTE_MS / 10);
+            fill_store(&gateway, &room, 0).await;
+            None
+        })
+        .await;
+    }
+    // The unconfirmed command may be repeated.
+    let mut running = BTreeSet::from(["down/heater", "down/valve"]);
+    while !running.is_empty() {
+        let message = heater.receive().await;
+        assert_eq!(message.payload, b"OFF");
+        running.remove(message.topic_name.as_str());
+    }
 }
 
 #[tokio::test]
@@ -147,7 +167,7 @@ async fn loops_and_faulty_expressions_affect_only_their_rules() {
 
 #[tokio::test]
 #[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
-async fn decisions_share_commits_and_fail_with_their_readings() {
+async fn decisions_share_commits_and_only_states_outlast_a_failed_one() {
     const SENSORS: usize = 12;
     let switches = FaultSwitches::new();
     let gateway = switches.gateway().config("[limits]\nframe_bytes = 65536").start().await;
@@ -158,6 +178,8 @@ async fn decisions_share_commits_and_fail_with_their_readings() {
         "else": [{"publish": "down/cool", "payload": "{t}"}],
     });
     put_rule(&gateway, "hot", &rule).await.expect(201);
+    let stateless = json!({"values": {"t": "*/t"}, "on": "t", "when": "t > 30", "then": [{"publish": "down/each", "payload": "{t}"}]});
+    put_rule(&gateway, "each", &stateless).await.expect(201);
     let mut sensors = Vec::new();
     for _ in 0..SENSORS {
         sensors.push(gateway.device("sensor").await);
@@ -167,15 +189,22 @@ async fn decisions_share_commits_and_fail_with_their_readings() {
     // All readings are decided while the first commit is still running, and all fail with it.
     switches.hold("before-commit");
     let (statuses, ()) = tokio::join!(join_all(sensors.iter().map(|sensor| post(sensor, 31))), async {
-        let all_decided = async || gateway.metric("tidegate_rule_firings_total").await == SENSORS as f64;
+        let all_decided = async || gateway.metric("tidegate_rule_firings_total").await == (2 * SENSORS) as f64;
         eventually("all readings are decided", async || all_decided().await.then_some(())).await;
         switches.fail_commits();
         switches.release("before-commit");
     });
     assert!(statuses.iter().all(|status| *status >= 500), "{statuses:?}");
+
+    // The rule with a state decides again from memory, once. The other rule's decisions are gone with their readings.
+    for _ in 0..SENSORS {
+        expect_message(&mut receiver, "down/hot", "31").await;
+    }
     switches.allow_commits();
+    wait_for_alarm(&gateway, &format!("rule:hot:id:{}", sensors[0]), &json!({"status": "ACTIVE"})).await;
+    assert_eq!(gateway.get("/measurement/measurements").await.json()["measurements"], json!([]));
     assert_eq!(post(&sensors[0], 32).await, 201);
-    expect_message(&mut receiver, "down/hot", "32").await;
+    expect_message(&mut receiver, "down/each", "32").await;
 
     // This reading fails before it reaches the writer.
     gateway.subscribe(&measurement_subscription("readings", &sensors[0])).await;
@@ -183,9 +212,10 @@ async fn decisions_share_commits_and_fail_with_their_readings() {
     assert_eq!(gateway.post_measurement(&large_reading(&sensors[0], 20)).await.status, 413);
     assert_eq!(post(&sensors[0], 21).await, 201);
     expect_message(&mut receiver, "down/cool", "21").await;
-    assert_eq!(rule_status(&gateway, "hot").await["firings"].as_array().unwrap().len(), 2);
-    let alarms = gateway.get("/alarm/alarms").await.json();
-    assert_eq!(alarms["alarms"].as_array().unwrap().len(), 1, "{alarms}");
+    assert_eq!(rule_status(&gateway, "hot").await["firings"].as_array().unwrap().len(), SENSORS + 1);
+    let alarms = gateway.get("/alarm/alarms?pageSize=100").await.json();
+    let counts: Vec<_> = alarms["alarms"].as_array().unwrap().iter().map(|alarm| &alarm["count"]).collect();
+    assert_eq!(counts, [1; SENSORS], "{alarms}");
 }
 
 fn large_reading(device: &str, t: u64) -> Value {

@@ -1,11 +1,11 @@
 //! Instances follow their devices and alarms, within the limits of their tenant.
 
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Map, json};
 
 use super::{post_number, put_rule, rule_status, wait_for_alarm, wait_for_json, wait_for_rule};
 use crate::harness::{Gateway, MqttClient, PASSWORD, USER};
-use crate::inputs::register_device;
+use crate::inputs::{connect, create_input, json_input, publish, register_device};
 
 #[tokio::test]
 async fn instances_follow_devices_alarms_and_tenants() {
@@ -14,6 +14,29 @@ async fn instances_follow_devices_alarms_and_tenants() {
     an_alarm_escalates_until_it_is_acknowledged(&gateway).await;
     smartrest_values_arrive_in_order(&gateway).await;
     a_tenant_has_a_share_until_it_is_removed(&gateway).await;
+}
+
+#[tokio::test]
+async fn instances_with_many_rates_count_as_several() {
+    let gateway = Gateway::with_config("[rules]\nmax_instances = 40").await;
+    create_input(&gateway, "meters", &json_input("up/+")).await;
+    let rate = |index| (format!("v{index}"), json!({"value": format!("*/v{index}"), "rate": "10m"}));
+    let values: Map<_, _> = (0..16).map(rate).collect();
+    put_rule(&gateway, "rates", &json!({"values": values, "when": "v0 > 1", "then": [{"alarm": "Fast"}]}))
+        .await
+        .expect(201);
+    let last = json!({"values": {"v": "meter9/v0"}, "when": "v > 0", "then": [{"alarm": "Seen"}]});
+    put_rule(&gateway, "last", &last).await.expect(201);
+    let mut meters = connect(&gateway, "meters").await;
+    for meter in 0..10 {
+        publish(&mut meters, &format!("up/meter{meter}"), r#"{"v0":1}"#).await;
+    }
+    wait_for_alarm(&gateway, "rule:last", &json!({"status": "ACTIVE"})).await;
+
+    // Each counts as ten, and the other rule has one.
+    assert_eq!(rule_status(&gateway, "rates").await["instanceCount"], 3);
+    let status = gateway.get("/tidegate/v1/status").await.text();
+    assert!(status.contains("rates: ignores some devices, because there are too many instances"), "{status}");
 }
 
 async fn wildcards_cover_old_new_and_deleted_devices(gateway: &Gateway) {
