@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidegate_base::raw_message::RawMessage;
 use wasmtime::Store;
 
-use crate::host::control::ControlCall;
+use crate::host::control_call::ControlCall;
 use crate::host::functions::HostState;
 use crate::sandbox::bindings::decoder::Decoder;
 use crate::sandbox::bindings::decoder::exports::tidegate::plugin::decoding;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
-use crate::host::control::ControlCall;
+use crate::host::control_call::ControlCall;
 use crate::host::functions::truncate;
 use crate::sandbox::bindings::script::exports::tidegate::plugin::driving;
 pub use crate::sandbox::bindings::script::exports::tidegate::plugin::driving::{

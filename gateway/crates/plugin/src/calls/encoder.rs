@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::SourceId;
 
-use crate::host::control::ControlCall;
+use crate::host::control_call::ControlCall;
 use crate::host::functions::{CallBatch, SourcedInput};
 use crate::sandbox::bindings::script::exports::tidegate::plugin::encoding;
 use crate::sandbox::guest::{CallResult, Guest, LiveInstance, PluginCall, call_each, fault_from_error, refusal_fault};

@@ -6,7 +6,7 @@
 use tidegate_base::json::is_too_long;
 use wasmtime::Result;
 
-use super::control::TraitsByName;
+use super::control_call::TraitsByName;
 use super::functions::{HostState, truncate};
 use crate::model::settable::{
     CommandAcknowledgement, CommandSupport, Confirmation, Settable, SettableDeclaration, SettableKind,

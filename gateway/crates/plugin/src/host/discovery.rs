@@ -5,7 +5,7 @@
 use wasmtime::Result;
 
 use super::command_declarations::{self, add_filter};
-use super::control::TraitsByName;
+use super::control_call::TraitsByName;
 use super::functions::HostState;
 use crate::model::announcement::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, MAX_TOPIC_BYTES,

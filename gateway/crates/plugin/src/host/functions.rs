@@ -13,7 +13,7 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::telemetry::LogThrottle;
 use wasmtime::Result;
 
-use super::control::ControlCall;
+use super::control_call::ControlCall;
 use super::json_pointer as pointer;
 use super::json_pointer::PointerValue;
 use crate::model::announcement::DiscoveryCall;
