@@ -56,10 +56,11 @@ pub use tidegate_server::mqtt::transmission::{Outbound, Transmission};
 
 pub use self::administration::{RetainedSummary, SessionSummary, TenantStatistics};
 pub use self::client::BrokerSession;
-pub use self::durable_subscribers::{DurableSubscriber, Handover, Publisher};
+pub use self::durable_subscribers::{DurableSubscriber, Handover, Publisher, Reception};
 pub use self::limits::drops::{DropReason, DropSummary};
 pub use self::limits::statistics::LimitSummary;
-pub use self::permissions::acl::check_acl_line;
+pub use self::permissions::acl::{check_acl_line, denied_filter};
+pub use self::permissions::precision::PermissionPrecision;
 pub use self::permissions::refusing_session::RefusingSession;
 pub use self::permissions::reserved_topics::{check_ordinary_topic, is_reserved};
 pub use self::permissions::{TopicAccess, TopicPermissions};

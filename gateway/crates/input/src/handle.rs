@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::command::remote_outbox::RemoteOutbox;
 use super::context::InputContext;
+use super::discovery::declared_topics::{DeclaredTopic, TopicDeclarer};
 use super::queue::held::HeldMessage;
 use super::queue::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::queue::state::QueueState;
@@ -177,26 +178,38 @@ impl Input {
     /// Decodes messages until the input is deleted.
     pub(super) async fn run(&self) {
         let mut has_failed = false;
+        let mut retry_at = None;
         loop {
             let mut worker = self.worker.lock().await;
             if self.deleted.is_cancelled() {
                 return;
             }
-            let stepped = worker.step(&self.active()).await;
-            drop(worker);
+            let active = self.active();
+            let has_more_unstored = worker.show_unstored(&active).await;
+            if has_more_unstored {
+                self.queue.wakeup.notify_one();
+            }
+            retry_at.take_if(|retry_at| *retry_at <= Instant::now());
+            if retry_at.is_some() {
+                drop((worker, active));
+                self.wait_for_work(retry_at).await;
+                continue;
+            }
+            let stepped = worker.step(&active).await;
+            drop((worker, active));
             if stepped.is_err() || has_failed {
                 let error = stepped.as_ref().err().map(ToString::to_string);
                 if !has_failed {
                     tracing::warn!(tenant = %self.queue.tenant, input = %self.queue.name, error, "an input cannot store its results, and keeps trying");
                 }
                 has_failed = error.is_some();
-                self.queue.update_statistics(|statistics| statistics.store_error = error);
+                self.queue.update(|state| state.statistics.store_error = error);
             }
             match stepped {
                 // `yield_now` would leave the plugin threads idle until this thread has run all its other tasks.
                 Ok(Some(due)) if due <= Instant::now() => consume_budget().await,
                 Ok(due) => self.wait_for_work(due).await,
-                Err(_) => sleep(RETRY_DELAY).await,
+                Err(_) => retry_at = Some(Instant::now() + RETRY_DELAY),
             }
         }
     }
@@ -207,6 +220,23 @@ impl Input {
             Some(due) => drop(timeout_at(due, woken).await),
             None => drop(woken.await),
         }
+    }
+}
+
+impl TopicDeclarer for Input {
+    fn wait_for_decoder(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async {
+            if self.active().spec.source.reads_own_broker() { self.wait_until_loaded().await } else { Ok(()) }
+        })
+    }
+
+    fn declared_topics(&self) -> Vec<DeclaredTopic> {
+        let active = self.active();
+        if !active.spec.source.reads_own_broker() {
+            return Vec::new();
+        }
+        let to_declared = |filter: &String| DeclaredTopic { input: self.queue.name.clone(), filter: filter.clone() };
+        active.decoder.command_topics().iter().map(to_declared).collect()
     }
 }
 

@@ -15,6 +15,7 @@ mod reading;
 pub(crate) mod retries;
 pub(crate) mod rows;
 pub(crate) mod state;
+mod unstored;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,6 +27,8 @@ use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::{SourceId, Tenant};
 use tidegate_base::raw_message::RawMessage;
+use tidegate_broker::Reception;
+use tidegate_client::failure::without_response_body;
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_plugin::{SourceKey, StatefulEvent};
 use tidegate_server::http::shared_state::SharedState;
@@ -126,6 +129,7 @@ impl InputQueue {
                         storage: Storage::Stored,
                         since_ms,
                         message: None,
+                        reception: Reception::default(),
                     },
                 );
             }
@@ -209,7 +213,7 @@ impl InputQueue {
         read(&self.state.lock())
     }
 
-    /// Changes the state, and wakes the eviction or the fallback if they are then needed.
+    /// Changes the state, and wakes the eviction, the fallback or the worker if they are then needed.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut QueueState) -> T) -> T {
         let mut state = self.state.lock();
         let before = state.usage();
@@ -219,7 +223,25 @@ impl InputQueue {
             self.budget.overflow.notify_one();
         }
         self.schedule_fallback(&mut state);
+        if self.writer.is_rejecting() || state.statistics.store_error.is_some() {
+            state.copy_to_unstored();
+            if !state.unstored.is_empty() {
+                self.wakeup.notify_one();
+            }
+        }
         result
+    }
+
+    /// Whether the results of a new message would probably not be stored. A nearly full store accepts a small write now
+    /// and then, so this is true more often than [`Writer::is_rejecting`].
+    pub(crate) fn is_store_failing(&self) -> bool {
+        !self.writer.accepts_growth() || self.inspect(|state| state.statistics.store_error.is_some())
+    }
+
+    /// Takes the oldest messages that only rules and commands are to see.
+    pub(crate) fn take_unstored(&self, max_messages: usize) -> Vec<Arc<RawMessage>> {
+        let unstored = &mut self.state.lock().unstored;
+        std::iter::from_fn(|| unstored.pop()).take(max_messages).collect()
     }
 
     /// Wakes the fallback's task if it would otherwise be late, or keep an idle queue alive.
@@ -245,7 +267,7 @@ impl InputQueue {
         self.update(|state| state.handovers.close());
     }
 
-    fn source_of(&self, message: &RawMessage) -> SourceId {
+    pub(crate) fn source_of(&self, message: &RawMessage) -> SourceId {
         let (key, filter) = &*self.source_key.read();
         key.source_of(message, filter)
     }
@@ -325,6 +347,7 @@ impl InputQueue {
             state.outage_logged_ms = Some(now_ms);
             drop(state);
             let Self { tenant, name, .. } = self;
+            let reason = without_response_body(&reason);
             tracing::warn!(%tenant, input = %name, reason, "an input cannot read its source, and keeps trying");
         }
     }
