@@ -101,7 +101,8 @@ function operandField(model, action) {
     action.to = ["choice", "text"].includes(kind) ? value : kind === "number" ? Number(value) : parseLiteral(value);
     model.store();
   });
-  return field("To", valueControl({ ...settable, kind }, text, attributes));
+  // The gateway knows whether the step is binding.
+  return field("To", valueControl({ ...settable, kind, step: undefined }, text, attributes));
 }
 
 /**

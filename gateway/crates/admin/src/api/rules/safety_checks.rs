@@ -55,13 +55,13 @@ fn at_most_once_reason(action: &Action, settable: &Settable) -> Option<String> {
 
 /// The warning for a rule that has no safe action, but switches something. `buttons` are the paths of its presses.
 pub(super) fn missing_safe_state(rule: &Rule, buttons: &[&str]) -> Option<String> {
-    if rule.safe_state().is_some_and(|state| !state.actions.is_empty()) {
+    if rule.declares_safety() || rule.safe_state().is_some_and(|state| !state.actions.is_empty()) {
         return None;
     }
     let switches = |action: &Action| match action.set_target() {
         Some(_) => !buttons.contains(&&*action.path),
         None => rule.publishes_switch(action),
     };
-    let warning = "the rule switches something, but has no safe state; if one state is safer, declare it with `safe`";
+    let warning = "the rule switches something, but has no safe state; declare it with `safe`, or write `safe = false` on an action if no state is safer";
     rule.actions.iter().any(switches).then(|| warning.to_owned())
 }
