@@ -1,0 +1,87 @@
+//! A seeded simulation of bad nights, which checks that equipment ends in a safe state.
+//!
+//! The [`RuleEngine`](super::RuleEngine), the lifecycle of commands, the translation of their results and the course of
+//! a store's outage are the real ones. The runtime around them, the store, the clock and the devices are models; keep
+//! `gateway.rs`, `live_rules.rs` and `outbox.rs` in step with the code that they mirror. `scenario.rs` injects the
+//! faults, and `oracle/` has the invariants with their exceptions.
+//!
+//! | Variable | Meaning |
+//! |---|---|
+//! | `SIMULATION_SEED` | The first seed. The default is 0. |
+//! | `SIMULATION_RUNS` | The number of seeds. Use 1 to repeat a failure. |
+//! | `SIMULATION_SECONDS` | Runs for this long instead, and prints its progress if the test has `--nocapture`. |
+
+#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
+
+mod circuit;
+mod clock;
+mod device;
+mod gateway;
+mod journal;
+mod live_rules;
+mod oracle;
+mod outbox;
+mod random;
+mod scenario;
+mod sensor;
+mod site;
+mod store;
+mod world;
+
+use std::time::{Duration, Instant};
+
+use self::journal::Coverage;
+
+const DEFAULT_RUNS: u64 = 60;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+/// What a run must have exercised, besides each fault.
+const REQUIRED: [&str; 16] = [
+    "ordinary night",
+    "night that skips an hour",
+    "night that repeats an hour",
+    "boot with a saved time",
+    "live reading",
+    "reading from a backlog",
+    "failed step",
+    "refused command",
+    "rate_limit",
+    "timer_limit",
+    "missed_time",
+    "check: the safe state is reached in time",
+    "check: an unsafe device is announced",
+    "check: a press is the first, and in time",
+    "check: a change by hand is watched",
+    "check: a rule may undo a person's change",
+];
+
+fn setting(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a whole number")))
+}
+
+#[test]
+fn equipment_ends_in_a_safe_state() {
+    let first_seed = setting("SIMULATION_SEED").unwrap_or(0);
+    let duration = setting("SIMULATION_SECONDS").map(Duration::from_secs);
+    let max_runs = setting("SIMULATION_RUNS").unwrap_or(if duration.is_some() { u64::MAX } else { DEFAULT_RUNS });
+    let start = Instant::now();
+    let mut next_progress = PROGRESS_INTERVAL;
+    let mut coverage = Coverage::default();
+    let mut runs = 0;
+    while runs < max_runs && duration.is_none_or(|duration| start.elapsed() < duration) {
+        if let Err(failure) = scenario::run(first_seed + runs, &mut coverage) {
+            panic!("{failure}");
+        }
+        runs += 1;
+        if start.elapsed() >= next_progress {
+            eprintln!("{runs} nights in {} s", start.elapsed().as_secs());
+            next_progress += PROGRESS_INTERVAL;
+        }
+    }
+    eprintln!("{runs} nights from seed {first_seed} have kept all invariants: {:#?}", coverage.0);
+    if runs >= DEFAULT_RUNS {
+        let missing: Vec<_> =
+            scenario::fault_names().chain(REQUIRED).filter(|name| !coverage.0.contains_key(name)).collect();
+        assert!(missing.is_empty(), "the simulation has not exercised {missing:?}");
+    }
+}

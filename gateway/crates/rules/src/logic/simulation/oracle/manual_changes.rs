@@ -1,0 +1,197 @@
+//! Invariant 3: a person's change is undone only where the rule says so.
+//!
+//! A rule says so with `enforce`, with `refresh` for a change at the device, and when it decides anew. A request counts
+//! as a new decision only if something has given occasion for it. Any other request is a repetition.
+
+use tidegate_input::command::CommandState;
+
+use super::situation::{Situation, Violation};
+use crate::logic::simulation::circuit::{HIGH, LOW, Purpose, UpkeepOption};
+use crate::logic::simulation::journal::{ChangeCause, Issuer, Observation};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PersonsChange {
+    is_on: bool,
+    is_by_hand: bool,
+    /// Exception: a command can cross the report of a change by hand.
+    is_known: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct ManualChangeCheck {
+    has_rules: bool,
+    /// Whether a rule has occasion to ask for "off", and for "on".
+    occasions: [bool; 2],
+    /// The value that a rule has decided on, until it is confirmed.
+    decision: Option<bool>,
+    /// Whether the device has carried out that decision.
+    is_executed: bool,
+    /// Whether a rule has set the target, and whether the device has reported since then and since the last load.
+    is_target: bool,
+    has_reported: bool,
+    /// The value of a rule's last request, until it is confirmed.
+    unconfirmed: Option<bool>,
+    /// Whether a rule with a state may enter its safe state without having asked for the other one: it is new, or a
+    /// backlog has changed its state. The repetitions of an earlier request do not use up that occasion.
+    may_secure: bool,
+    change: Option<PersonsChange>,
+    is_connected: bool,
+    /// Whether the store has missed that the device is online.
+    seems_offline: bool,
+    last_command: u64,
+    /// Whether a safe request that did not go against a person's change still lacks a confirmed command.
+    is_safe_pending: bool,
+}
+
+impl ManualChangeCheck {
+    /// Exception: what the store has lost can be decided again, and a change that it has lost is unknown. After a
+    /// restore, anything may have happened since the backup.
+    pub(super) fn go_back_to(&mut self, stored: &Self, is_restore: bool, situation: &mut Situation<'_>) {
+        if is_restore
+            || (self.occasions, self.decision, self.change) != (stored.occasions, stored.decision, stored.change)
+        {
+            if self.change.is_some() {
+                situation.coverage.count("exception: the record of a person's change is lost");
+            }
+            let may_secure = situation.circuit.has_state();
+            *self = Self { occasions: [true; 2], may_secure, change: None, is_connected: self.is_connected, ..*stored };
+        }
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        observation: &Observation,
+        situation: &mut Situation<'_>,
+    ) -> Result<(), Violation> {
+        let circuit = situation.circuit;
+        let safe = circuit.safe_value();
+        match *observation {
+            Observation::RulesCreated => {
+                self.has_rules = true;
+                self.may_secure = circuit.has_state();
+                self.occasions = [true; 2];
+            }
+            Observation::RulesRemoved => {
+                self.has_rules = false;
+                self.is_target = false;
+                self.has_reported = false;
+            }
+            Observation::Started(_) | Observation::Reloaded => {
+                self.has_reported = false;
+                self.decision = self.decision.or(self.unconfirmed);
+            }
+            Observation::Reading { .. } if circuit.purpose == Purpose::OffDelay => self.occasions = [true; 2],
+            Observation::Reading { value, is_backlog } if value == if safe { HIGH } else { LOW } => {
+                self.may_secure |= is_backlog;
+                self.occasions[usize::from(safe)] = true;
+            }
+            Observation::TimeCame { is_on } if !circuit.has_state() => self.occasions[usize::from(is_on)] = true,
+            // Another rule takes the target from a thermostat, which may take it back.
+            Observation::RuleRequested { ref rule, is_on, .. } if circuit.has_state() && *rule != circuit.rule => {
+                self.occasions = [true; 2];
+                self.note_request(is_on, situation);
+                self.occasions = [true; 2];
+            }
+            Observation::RuleRequested { is_on, .. } => self.note_request(is_on, situation),
+            Observation::PersonRequested { is_on, .. } => {
+                self.decision.take_if(|decided| *decided != is_on);
+                self.unconfirmed.take_if(|requested| *requested != is_on);
+                self.is_safe_pending &= is_on == safe;
+                self.change = None;
+            }
+            Observation::Finished { issuer: Issuer::Rule, is_on, state: CommandState::Confirmed } => {
+                self.is_safe_pending &= is_on != safe;
+                self.confirm(is_on);
+            }
+            Observation::Executed { issuer: Issuer::Person, is_on, .. } => {
+                self.change = Some(PersonsChange { is_on, is_by_hand: false, is_known: true });
+            }
+            Observation::Executed { issuer: Issuer::Rule, is_on, command } => {
+                let is_retransmission = std::mem::replace(&mut self.last_command, command) == command;
+                // Exception: a command for a device that seems offline counts as lost, and is sent again until it ends.
+                if is_retransmission && self.seems_offline && self.change.take().is_some() {
+                    situation.coverage.count("exception: a retransmission to a device that seems offline");
+                }
+                self.check_command(is_on, situation)?;
+                self.is_executed = self.decision == Some(is_on);
+            }
+            Observation::Changed { is_on, cause: ChangeCause::Hand } => {
+                // An unconfirmed safe command is always repeated. Exception: so is another one, if the device has not
+                // reported to the rules that it had the value. Its report then looks like that of a lost command.
+                self.decision.take_if(|decided| *decided != safe && self.is_executed && self.has_reported);
+                self.change = Some(PersonsChange { is_on, is_by_hand: true, is_known: false });
+                self.forget_unseen_change(situation);
+            }
+            Observation::Changed { cause: ChangeCause::Restart | ChangeCause::Timer, .. } => self.change = None,
+            Observation::Reported { is_on } => {
+                self.has_reported = self.is_target;
+                if let Some(change) = self.change.as_mut().filter(|change| change.is_on == is_on && !change.is_known) {
+                    situation.coverage.count("check: a change by hand is watched");
+                    change.is_known = true;
+                }
+                // Without a rule, nothing watches the device. An inverter's "off" can be a limit that is only disabled.
+                if self.has_rules && circuit.purpose != Purpose::ExportLimit {
+                    self.confirm(is_on);
+                }
+            }
+            Observation::ReportedOnline { is_stored } => self.seems_offline = !is_stored,
+            Observation::Connected => self.is_connected = true,
+            Observation::Disconnected => {
+                self.is_connected = false;
+                self.forget_unseen_change(situation);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn confirm(&mut self, is_on: bool) {
+        self.decision.take_if(|decided| *decided == is_on);
+        self.unconfirmed.take_if(|requested| *requested == is_on);
+    }
+
+    fn note_request(&mut self, is_on: bool, situation: &Situation<'_>) {
+        // An inverter that has disabled its limit has neither value, so its correction is pending like a decision.
+        // So is a repetition for a device whose value the rules do not know.
+        let is_unknown = situation.circuit.purpose == Purpose::ExportLimit || !self.has_reported;
+        let is_correction = is_unknown && self.change.is_none_or(|change| change.is_on == is_on);
+        if std::mem::take(&mut self.occasions[usize::from(is_on)]) || is_correction {
+            self.decision = Some(is_on);
+            self.is_executed = false;
+            self.change = None;
+        }
+        self.unconfirmed = Some(is_on);
+        self.is_safe_pending |=
+            is_on == situation.circuit.safe_value() && self.change.is_none_or(|it| it.is_on == is_on);
+        // A rule with a state alternates, and an off delay follows its "on".
+        let circuit = situation.circuit;
+        if circuit.has_state() || (circuit.purpose == Purpose::OffDelay && is_on) {
+            self.occasions[usize::from(!is_on)] = true;
+        }
+        self.may_secure &= is_on == circuit.safe_value();
+        self.is_target = self.has_rules && !self.may_secure;
+        self.occasions[usize::from(circuit.safe_value())] |= self.may_secure;
+    }
+
+    /// Exception: a change by hand while the device or the gateway was away looks like a restart of the device.
+    fn forget_unseen_change(&mut self, situation: &mut Situation<'_>) {
+        if self.change.take_if(|change| !self.is_connected && !change.is_known).is_some() {
+            situation.coverage.count("exception: a change by hand is unseen");
+        }
+    }
+
+    fn check_command(&mut self, is_on: bool, situation: &mut Situation<'_>) -> Result<(), Violation> {
+        let Some(change) = self.change.take_if(|change| change.is_on != is_on) else { return Ok(()) };
+        situation.coverage.count("check: a rule may undo a person's change");
+        let is_kept = match situation.circuit.upkeep {
+            UpkeepOption::Enforce => true,
+            UpkeepOption::Refresh => change.is_by_hand && is_on,
+            UpkeepOption::None | UpkeepOption::Lease => false,
+        };
+        let is_pending = self.is_safe_pending && is_on == situation.circuit.safe_value();
+        if is_kept || is_pending || !change.is_known || self.decision == Some(is_on) {
+            return Ok(());
+        }
+        Err("invariant 3: a person's change was undone")
+    }
+}

@@ -1,0 +1,85 @@
+//! Checks the invariants for one circuit. It sees what an observer of the site sees, and no state of the engine.
+//!
+//! The oracle expects the gateway to remember only what it could store. So it keeps its own memory as of the last
+//! flush and the last backup, and goes back to that when the gateway does.
+
+mod manual_changes;
+mod presses;
+mod safe_state;
+mod situation;
+mod timetable;
+
+use tidegate_store::PreviousRun;
+
+use self::manual_changes::ManualChangeCheck;
+use self::presses::PressCheck;
+use self::safe_state::SafeStateCheck;
+pub(super) use self::situation::{Situation, Violation};
+use self::timetable::Timetable;
+use super::journal::Observation;
+
+#[derive(Clone, Copy, Default)]
+struct Memory {
+    timetable: Timetable,
+    safe_state: SafeStateCheck,
+    manual_changes: ManualChangeCheck,
+}
+
+#[derive(Default)]
+pub(super) struct Oracle {
+    current: Memory,
+    flushed: Memory,
+    backed_up: Memory,
+    presses: PressCheck,
+}
+
+impl Oracle {
+    /// The disk has everything that has happened so far.
+    pub(super) fn note_flush(&mut self) {
+        self.flushed = self.current;
+    }
+
+    pub(super) fn note_backup(&mut self) {
+        self.backed_up = self.current;
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        observation: &Observation,
+        situation: &mut Situation<'_>,
+    ) -> Result<(), Violation> {
+        if let Observation::Started(previous_run @ (PreviousRun::Unclean | PreviousRun::Copy)) = observation {
+            let is_restore = *previous_run == PreviousRun::Copy;
+            let stored = if is_restore { self.backed_up } else { self.flushed };
+            self.presses.forget_lost_records(&stored.timetable, is_restore, situation);
+            self.current.timetable = stored.timetable;
+            self.current.safe_state.go_back_to(&stored.safe_state, is_restore, situation);
+            self.current.manual_changes.go_back_to(&stored.manual_changes, is_restore, situation);
+        }
+        self.current.timetable.observe(observation, situation);
+        if matches!(observation, Observation::RulesCreated | Observation::RulesEdited) {
+            self.presses.forget_reopened_times(&self.current.timetable, situation);
+        }
+        if situation.circuit.is_button() {
+            return self.presses.observe(observation, situation);
+        }
+        self.current.safe_state.observe(observation, situation);
+        self.current.manual_changes.observe(observation, situation)
+    }
+
+    /// The values of the daily rules whose times have come since the last call, in the order of those times.
+    pub(super) fn take_due_times(&mut self, situation: &mut Situation<'_>) -> Vec<bool> {
+        let due = self.current.timetable.take_due(situation);
+        self.presses.forget_reopened_times(&self.current.timetable, situation);
+        due
+    }
+
+    /// Call this after each second in which the gateway has run. `is_announced` says whether users see a problem.
+    pub(super) fn check_second(
+        &mut self,
+        situation: &mut Situation<'_>,
+        is_announced: impl FnOnce() -> bool,
+    ) -> Result<(), Violation> {
+        self.current.safe_state.check_second(situation, is_announced)
+    }
+}

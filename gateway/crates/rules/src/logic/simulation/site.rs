@@ -1,0 +1,236 @@
+//! Moves the world and the gateway on by one second at a time, and shows the oracle what happens.
+
+use tidegate_core::discrete::ONLINE;
+use tidegate_core::reported::Arrival;
+use tidegate_plugin::DeviceValue;
+use tidegate_store::PreviousRun;
+
+use super::circuit::Circuit;
+use super::clock::{MINUTE_MS, SECOND_MS};
+use super::device::reported_state;
+use super::gateway::{Gateway, Source};
+use super::journal::{Entry, Observation};
+use super::oracle::{Oracle, Situation, Violation};
+use super::sensor::WaitingReading;
+use super::store::Disk;
+use super::world::World;
+use crate::logic::MAX_CURRENT_DELAY_MS;
+
+/// How many unacknowledged messages the other broker sends.
+const BRIDGE_WINDOW: usize = 5;
+
+pub(super) struct Site {
+    pub(super) world: World,
+    pub(super) gateway: Option<Gateway>,
+    pub(super) oracles: Vec<Oracle>,
+    /// The first violation, with its circuit.
+    pub(super) violation: Option<(usize, Violation)>,
+    /// The minute of the gateway's clock in which the oracle has last looked for daily rules that are due.
+    timetable_minute: Option<i64>,
+    /// Unlike `gateway`, it includes the start.
+    is_running: bool,
+}
+
+fn situation(world: &mut World, circuit: usize) -> Situation<'_> {
+    Situation {
+        circuit: &world.circuits[circuit],
+        device: world.devices[circuit].model,
+        zone: world.calendar.zone(),
+        true_ms: world.clock.true_ms,
+        wall_ms: world.clock.wall_ms(),
+        coverage: &mut world.coverage,
+    }
+}
+
+impl Site {
+    pub(super) fn new(world: World) -> Self {
+        let oracles = world.circuits.iter().map(|_| Oracle::default()).collect();
+        Self { world, gateway: None, oracles, violation: None, timetable_minute: None, is_running: false }
+    }
+
+    pub(super) fn start_gateway(&mut self, previous_run: PreviousRun) {
+        self.world.record(None, Observation::Started(previous_run));
+        self.timetable_minute = None;
+        self.is_running = true;
+        self.note_due_times();
+        self.gateway = Some(Gateway::start(&mut self.world, previous_run));
+        self.review();
+    }
+
+    pub(super) fn stop_gateway(&mut self) {
+        self.gateway = None;
+        self.is_running = false;
+        self.world.clock.stop();
+        self.world.record(None, Observation::Stopped);
+        for circuit in 0..self.oracles.len() {
+            self.world.with_device(circuit, |device| device.disconnect(0));
+            self.world.devices[circuit].in_flight.clear();
+            self.world.sensors[circuit].waiting.iter_mut().for_each(|reading| reading.refused_ms = None);
+        }
+        self.review();
+    }
+
+    /// Lets the gateway do something, and then what follows from it.
+    pub(super) fn with_gateway(&mut self, act: impl FnOnce(&mut Gateway, &mut World)) {
+        self.world.clock.true_ms += 1;
+        self.note_due_times();
+        if let Some(gateway) = &mut self.gateway {
+            // What is due goes first, so that the journal has the order in which the rules see things.
+            gateway.work(&mut self.world);
+            act(gateway, &mut self.world);
+            gateway.work(&mut self.world);
+        }
+        self.review();
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.world.store.flush();
+        if self.world.store.disk != Disk::ReadOnly && self.gateway.as_ref().is_some_and(Gateway::is_saved) {
+            self.oracles.iter_mut().for_each(Oracle::note_flush);
+        }
+    }
+
+    /// Moves on to the next full second, or further while the gateway does not run.
+    pub(super) fn advance(&mut self, seconds: i64) {
+        self.flush();
+        let clock = &mut self.world.clock;
+        clock.true_ms += seconds * SECOND_MS - clock.true_ms % SECOND_MS;
+        self.note_due_times();
+        if let Some(gateway) = &mut self.gateway {
+            gateway.work(&mut self.world);
+        }
+        for circuit in 0..self.oracles.len() {
+            self.run_device(circuit);
+            self.run_sensor(circuit);
+        }
+        self.review();
+    }
+
+    fn run_device(&mut self, circuit: usize) {
+        if !self.world.devices[circuit].in_flight.is_empty() {
+            for values in std::mem::take(&mut self.world.devices[circuit].in_flight) {
+                self.with_gateway(|gateway, world| {
+                    if let Some(is_on) = reported_state(&values) {
+                        world.record(Some(circuit), Observation::Reported { is_on });
+                    }
+                    let arrival = Arrival { received_ms: world.clock.wall_ms(), ..Arrival::default() };
+                    let is_online = values.iter().any(|(name, value)| &**name == ONLINE && Circuit::is_on(value));
+                    let is_stored = gateway.receive(world, Source::Device(circuit), values, arrival);
+                    if is_online {
+                        world.record(Some(circuit), Observation::ReportedOnline { is_stored });
+                    }
+                });
+            }
+        }
+        let (is_gateway_running, now_ms) = (self.gateway.is_some(), self.world.clock.true_ms);
+        self.world.with_device(circuit, |device| device.tick(is_gateway_running, now_ms));
+    }
+
+    fn run_sensor(&mut self, circuit: usize) {
+        let world = &mut self.world;
+        let now_ms = world.clock.true_ms;
+        if let Some(value) = world.sensors[circuit].tick(&mut world.random, now_ms) {
+            world.record(Some(circuit), Observation::Measured);
+            world.sensors[circuit].waiting.push_back(WaitingReading { value, refused_ms: None });
+        }
+        let is_connected = self.gateway.is_some() && now_ms >= world.sensors[circuit].away_until_ms;
+        if is_connected && !world.sensors[circuit].waiting.is_empty() {
+            self.with_gateway(|gateway, world| deliver_readings(gateway, world, circuit));
+        }
+        let sensor = &mut self.world.sensors[circuit];
+        if !sensor.is_bridged {
+            sensor.waiting.clear();
+        }
+        if is_connected && sensor.waiting.is_empty() {
+            sensor.caught_up_ms = now_ms;
+        }
+    }
+
+    fn note_due_times(&mut self) {
+        let minute = Some(self.world.clock.wall_ms() / MINUTE_MS);
+        if !self.is_running || std::mem::replace(&mut self.timetable_minute, minute) == minute {
+            return;
+        }
+        self.review();
+        for circuit in 0..self.oracles.len() {
+            for is_on in self.oracles[circuit].take_due_times(&mut situation(&mut self.world, circuit)) {
+                self.world.record(Some(circuit), Observation::TimeCame { is_on });
+            }
+        }
+    }
+
+    /// Shows the new entries of the journal to the oracle.
+    pub(super) fn review(&mut self) {
+        while self.violation.is_none()
+            && let Some(entry) = self.world.journal.unread.pop_front()
+        {
+            let Entry { true_ms, wall_ms, .. } = entry;
+            for circuit in entry.circuit.map_or(0..self.oracles.len(), |circuit| circuit..circuit + 1) {
+                let mut situation = Situation { true_ms, wall_ms, ..situation(&mut self.world, circuit) };
+                if let Err(violation) = self.oracles[circuit].observe(&entry.observation, &mut situation) {
+                    self.violation = Some((circuit, violation));
+                }
+            }
+            self.world.journal.archive(entry);
+        }
+    }
+
+    /// Checks the invariants that depend on time.
+    pub(super) fn check_second(&mut self) {
+        let Some(gateway) = &self.gateway else { return };
+        let world = &mut self.world;
+        for (index, oracle) in self.oracles.iter_mut().enumerate() {
+            let (circuit, tables) = (&world.circuits[index], &world.store.tables);
+            let wall_ms = world.clock.wall_ms();
+            let is_announced = || {
+                let has_alarm = |name| tables.open_alarms.contains(&format!("rule-command:{name}"));
+                circuit.rule_names().any(has_alarm) || gateway.shows_problem(wall_ms, circuit.rule_names())
+            };
+            let mut situation = Situation {
+                circuit,
+                device: world.devices[index].model,
+                zone: world.calendar.zone(),
+                true_ms: world.clock.true_ms,
+                wall_ms,
+                coverage: &mut world.coverage,
+            };
+            if let Err(violation) = oracle.check_second(&mut situation, is_announced) {
+                self.violation.get_or_insert((index, violation));
+            }
+        }
+    }
+}
+
+/// A bridged reading waits until it is stored. The gateway knows for how long it has been behind, if it has a clock.
+fn deliver_readings(gateway: &mut Gateway, world: &mut World, circuit: usize) {
+    let sensor = &world.sensors[circuit];
+    let absence_ms = world.clock.true_ms - sensor.caught_up_ms;
+    let max_delay_ms = match u32::try_from(absence_ms) {
+        _ if !sensor.is_bridged || absence_ms < 2 * SECOND_MS => 0,
+        Ok(absence_ms) if world.clock.is_trusted => absence_ms,
+        _ => u32::MAX,
+    };
+    let is_backlog = i64::from(max_delay_ms) > MAX_CURRENT_DELAY_MS;
+    let mut position = 0;
+    while let Some(&WaitingReading { value, refused_ms }) = world.sensors[circuit].waiting.get(position)
+        && position < BRIDGE_WINDOW
+    {
+        if refused_ms.is_some() && world.store.is_rejecting {
+            position += 1;
+            continue;
+        }
+        world.clock.true_ms += 1;
+        gateway.work(world);
+        if refused_ms.is_none() {
+            world.coverage.count(if is_backlog { "reading from a backlog" } else { "live reading" });
+            world.record(Some(circuit), Observation::Reading { value, is_backlog });
+        }
+        let received_ms = refused_ms.unwrap_or(world.clock.wall_ms());
+        let arrival = Arrival { received_ms, max_delay_ms, ..Arrival::default() };
+        if gateway.receive(world, Source::Sensor(circuit), vec![("x".into(), DeviceValue::Number(value))], arrival) {
+            world.sensors[circuit].waiting.remove(position);
+        } else {
+            world.sensors[circuit].waiting[position].refused_ms = Some(received_ms);
+        }
+    }
+}
