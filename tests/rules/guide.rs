@@ -21,13 +21,13 @@ async fn expect_at(site: &mut PlugSite, device: &str, values: Value, expected: &
 #[tokio::test]
 async fn recipes_do_what_the_guide_says() {
     let mut site = PlugSite::start("2027-01-10T20:00:00Z", &["ceiling", "heater", "pipes"]).await;
-    lamp_stays_on_while_the_room_is_occupied(&mut site).await;
+    lamp_stays_on_while_the_office_is_occupied(&mut site).await;
     washing_is_done_once_despite_a_pause(&mut site).await;
     thermostat_keeps_its_minimum_times_and_ends_off(&mut site).await;
     frost_guard_insists_and_ends_on(&mut site).await;
 }
 
-async fn lamp_stays_on_while_the_room_is_occupied(site: &mut PlugSite) {
+async fn lamp_stays_on_while_the_office_is_occupied(site: &mut PlugSite) {
     site.apply(recipe("presence"));
     expect_at(site, "office", json!({"occupancy": true}), &["ceiling ON"]).await;
     site.expect_after(20 * MINUTE_MS, &[]).await;
@@ -41,7 +41,7 @@ async fn lamp_stays_on_while_the_room_is_occupied(site: &mut PlugSite) {
 
 async fn washing_is_done_once_despite_a_pause(site: &mut PlugSite) {
     site.apply(recipe("washing"));
-    for (phase, watts, minutes, events) in [
+    for (phase, watts, minutes, alarms) in [
         ("standby", 1, 10, 0),
         ("heating", 2000, 20, 0),
         ("a pause", 2, 4, 0),
@@ -51,8 +51,8 @@ async fn washing_is_done_once_despite_a_pause(site: &mut PlugSite) {
     ] {
         expect_at(site, "washer", json!({"power": watts}), &[]).await;
         site.expect_after(minutes * MINUTE_MS, &[]).await;
-        let found = site.gateway.get("/event/events?type=rule:washing").await.expect(200).json();
-        assert_eq!(found["events"].as_array().unwrap().len(), events, "{phase}: {found}");
+        let found = site.gateway.get("/alarm/alarms?type=rule:washing").await.expect(200).json();
+        assert_eq!(found["alarms"].as_array().unwrap().len(), alarms, "{phase}: {found}");
     }
 }
 

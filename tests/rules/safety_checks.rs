@@ -1,4 +1,4 @@
-//! What users are told about safe states and desired values: refusals, warnings, `show` and `status`.
+//! What users see of safe states and desired values: refusals, warnings, `show` and `status`.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

@@ -56,17 +56,19 @@ fn describe(device: &Device) -> Vec<String> {
         lines.extend(table(&["CAN SET", "TO"], 2, rows));
     }
     if !device.desired.is_empty() {
-        let rows = device.desired.iter().map(|(name, desired)| desired_row(name, desired));
+        let rows =
+            device.desired.iter().map(|(name, desired)| desired_row(name, desired, device.online == Some(false)));
         lines.push(String::new());
         lines.extend(table(&["DESIRED", "VALUE", "BY", "SINCE", "STATE"], 5, rows));
     }
     lines
 }
 
-fn desired_row(name: &str, desired: &DesiredValue) -> Vec<String> {
+fn desired_row(name: &str, desired: &DesiredValue, is_offline: bool) -> Vec<String> {
     let value = cell(&json!(desired.value)) + if desired.safe { " (safe)" } else { "" };
     let authors: Vec<_> = desired.by.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
     let mut state = match &desired.differs_since {
+        None if is_offline => "unknown; the device is offline".to_owned(),
         None => "reached".to_owned(),
         Some(since) if desired.pending => format!("differs since {since}; still trying"),
         Some(since) => format!("differs since {since}; a manual change"),

@@ -48,9 +48,9 @@ enum RuleCommand {
     },
     /// Start a disabled rule
     Enable(RuleName),
-    /// Stop a rule and run its actions that switch devices off, but keep its definition
+    /// Stop a rule as `delete` does, but keep its definition
     Disable(RuleName),
-    /// Delete a rule, and run its actions that switch devices off
+    /// Delete a rule, finish its safe commands, and switch off what it has switched on, unless "on" is its safe state
     Delete(RuleName),
     /// Show when a rule would have fired, on stored history or a CSV file; nothing is sent or stored
     Try(Box<TrialArgs>),

@@ -16,6 +16,8 @@ pub(super) struct DeviceMemory {
     histories: FastHashMap<(u64, String), ValueHistory>,
     /// The time of each device's last unreliable report.
     unreliable_ms: FastHashMap<u64, i64>,
+    /// Whether each device was online, and when, by its last report that could not be stored.
+    unstored_availability: FastHashMap<u64, (bool, i64)>,
     /// No device's report up to this time counts as live.
     forgotten_ms: i64,
     /// Until when the timer of a forgotten value may be running.
@@ -55,6 +57,19 @@ impl DeviceMemory {
         if self.unreliable_ms.len() > MAX_DEVICES {
             self.forgotten_ms = self.unreliable_ms.drain().map(|(_, ms)| ms).fold(self.forgotten_ms, i64::max);
         }
+    }
+
+    pub(super) fn note_unstored_availability(&mut self, device: u64, is_online: bool, received_ms: i64) {
+        if self.unstored_availability.len() >= MAX_DEVICES {
+            self.unstored_availability.clear();
+        }
+        self.unstored_availability.insert(device, (is_online, received_ms));
+    }
+
+    /// Whether the device is online, if it has said so after `stored_ms` while the store was failing.
+    pub(super) fn availability_after(&self, device: u64, stored_ms: i64) -> Option<bool> {
+        let (is_online, received_ms) = *self.unstored_availability.get(&device)?;
+        (received_ms > stored_ms).then_some(is_online)
     }
 
     /// The time up to which the device's reports do not count as live.

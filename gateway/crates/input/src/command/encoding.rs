@@ -112,8 +112,10 @@ fn device_state(values: &[CurrentValue], name: &str, now_ms: i64) -> DeviceState
         let is_replay = current.is_retained || current.time_ms > now_ms;
         Some(LastReport { value, time_ms: current.time_ms.min(now_ms), is_replay })
     };
+    let availability = last_report(ONLINE);
     DeviceState {
-        is_online: last_report(ONLINE).and_then(|report| report.value.as_on_off()),
+        is_online: availability.as_ref().and_then(|report| report.value.as_on_off()),
+        availability_ms: availability.map_or(i64::MIN, |report| report.time_ms),
         report: last_report(name),
     }
 }

@@ -139,6 +139,11 @@ impl Commands {
         self.outbox.state.lock().note_unreliable_report(device, received_ms);
     }
 
+    /// Call this for a report of `online` that cannot be stored. A device says that only once for each connection.
+    pub fn note_unstored_availability(&self, device: u64, is_online: bool, received_ms: i64) {
+        self.outbox.state.lock().note_unstored_availability(device, is_online, received_ms);
+    }
+
     /// Cancels the pending commands of a rule that switch something on, and are not safe.
     pub fn cancel_of_rule(&self, tenant: &Tenant, rule: &str) {
         self.outbox.update(|outbox| {

@@ -54,7 +54,8 @@ impl PendingCommand {
                 Encoding::Done(CommandMessage::Mqtt(message))
             }
         };
-        let lifecycle = Lifecycle::new(command.body.policy, now, now_ms).with_value(command.body.value.clone());
+        let lifecycle = Lifecycle::new(command.body.policy, now, now_ms);
+        let lifecycle = lifecycle.with_value(command.body.value.clone()).with_step(command.body.step);
         let command = Arc::new(command);
         Self { command, lifecycle, encoding, transmission: None, position: 0, next_step: now, _permit: permit }
     }
@@ -290,8 +291,13 @@ impl Outbox {
         let Some((device, name)) = pending.command.target() else { return };
         let unreliable_ms = self.memory.unreliable_ms(device);
         state.report.take_if(|report| is_store_failing && report.time_ms <= unreliable_ms);
+        state.is_online = self.memory.availability_after(device, state.availability_ms).or(state.is_online);
         pending.lifecycle.note_unreliable_report(unreliable_ms);
         pending.lifecycle.record_device(state, self.memory.history(device, name));
+    }
+
+    pub(super) fn note_unstored_availability(&mut self, device: u64, is_online: bool, received_ms: i64) {
+        self.memory.note_unstored_availability(device, is_online, received_ms);
     }
 
     pub(super) fn note_unreliable_report(&mut self, device: u64, received_ms: i64) {

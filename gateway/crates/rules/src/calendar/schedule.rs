@@ -57,6 +57,10 @@ impl Schedule {
         matches!(self.time, TimeOfDay::Sun { .. })
     }
 
+    pub(crate) fn clock_time(&self) -> Option<Time> {
+        if let TimeOfDay::Clock(time) = self.time { Some(time) } else { None }
+    }
+
     /// The first occurrence after `time_ms`.
     pub(crate) fn next_after(&self, calendar: &Calendar, time_ms: i64) -> Option<i64> {
         let start = calendar.date_at(time_ms)?.saturating_sub(MAX_DAYS_FROM_DATE.days());

@@ -46,7 +46,7 @@ impl RuleEngine {
             }
             remaining = rest;
         }
-        batch.run_timers(until_ms).await;
+        batch.run_timers(until_ms, true).await;
         let mut outcome = std::mem::take(&mut self.environment.outcome);
         drop_superseded_commands(&mut outcome.firings);
         outcome
@@ -208,9 +208,12 @@ impl<E: Evaluator> EventBatch<'_, E> {
     }
 
     async fn handle(&mut self, input: &TimedEvent) {
-        // Timers that are overdue after a start need the stored values.
-        if !matches!(&input.event, Event::Report(Report { origin: Freshness::Stored, .. }) | Event::Started { .. }) {
-            self.run_timers(input.at_ms).await;
+        match &input.event {
+            // Timers that are overdue after a start need the stored values.
+            Event::Report(Report { origin: Freshness::Stored, .. }) | Event::Started { .. } => {}
+            // The person's command is already on its way, and a repetition that is due would replace it.
+            Event::ManualSet(_) => self.run_timers(input.at_ms, false).await,
+            _ => self.run_timers(input.at_ms, true).await,
         }
         self.engine.advance_time(input.at_ms);
         let mut chained = VecDeque::new();
@@ -240,14 +243,15 @@ impl<E: Evaluator> EventBatch<'_, E> {
     }
 
     /// The timers of instances go first, because what a rule decides now replaces what it has desired before.
-    async fn run_timers(&mut self, until_ms: i64) {
+    async fn run_timers(&mut self, until_ms: i64, may_resend: bool) {
         loop {
             let engine = &mut *self.engine;
             let resend_ms = engine.environment.reconciler.table.next_timer().map(|(time_ms, _)| *time_ms);
             let resend_ms = resend_ms.map(|time_ms| time_ms.max(engine.environment.now_ms));
-            let resend_ms = resend_ms.filter(|time_ms| *time_ms <= until_ms.max(engine.environment.now_ms));
+            let resend_ms =
+                resend_ms.filter(|time_ms| may_resend && *time_ms <= until_ms.max(engine.environment.now_ms));
             let limit_ms = resend_ms.unwrap_or(until_ms);
-            if let Some((time_ms, key)) = engine.timers.first().filter(|timer| timer.0 <= limit_ms).cloned() {
+            if let Some((time_ms, _, key)) = engine.timers.first().filter(|timer| timer.0 <= limit_ms).cloned() {
                 engine.advance_time(time_ms);
                 self.evaluate(&key, Stimulus::Timer).await;
             } else if let Some(time_ms) = resend_ms {

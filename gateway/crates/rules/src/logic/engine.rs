@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jiff::civil::Time;
 use tidegate_base::fast_hash::FastHashMap;
 
 use super::evaluator::Evaluated;
-use super::failing_store::StoreCondition;
 use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, RuleIndex};
 use super::instance::Instance;
 use super::reconciler::{Intervention, Reconciler};
 use super::state::{DailyTotal, InstanceState};
-use super::step::{Environment, InstanceStep, Limits, SharedUsage};
+use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
 use super::values::LatestValues;
 use crate::calendar::Calendar;
 use crate::spec::{Name, Rule, ValueRef};
@@ -43,7 +43,8 @@ pub(crate) struct RuleEngine {
     pub(super) environment: Environment,
     pub(super) rules: FastHashMap<Name, RunningRule>,
     pub(super) index: RuleIndex,
-    pub(super) timers: BTreeSet<(i64, InstanceKey)>,
+    /// The times that daylight saving skips all come at the end of the gap, so each rule's time of day orders them.
+    pub(super) timers: BTreeSet<(i64, Option<Time>, InstanceKey)>,
     /// A large instance counts as several.
     pub(super) instance_count: usize,
     /// The instances whose state may have changed.
@@ -98,7 +99,7 @@ impl RuleEngine {
         if !self.environment.outcome.firings.is_empty() {
             return Some(self.environment.now_ms);
         }
-        let of_instances = self.timers.first().map(|(time_ms, _)| *time_ms);
+        let of_instances = self.timers.first().map(|(time_ms, ..)| *time_ms);
         let of_reconciler = self.environment.reconciler.table.next_timer().map(|(time_ms, _)| *time_ms);
         of_instances.into_iter().chain(of_reconciler).min()
     }
@@ -238,9 +239,9 @@ impl RuleEngine {
         let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
         if wake_ms != instance.wake_ms {
             if let Some(old_ms) = std::mem::replace(&mut instance.wake_ms, wake_ms) {
-                self.timers.remove(&(old_ms, key.clone()));
+                self.timers.remove(&(old_ms, rule.trigger.clock_time(), key.clone()));
             }
-            self.timers.extend(wake_ms.map(|wake_ms| (wake_ms, key.clone())));
+            self.timers.extend(wake_ms.map(|wake_ms| (wake_ms, rule.trigger.clock_time(), key.clone())));
         }
         if !instance.is_dirty {
             instance.is_dirty = true;
@@ -290,7 +291,7 @@ impl RuleEngine {
         if is_edited {
             instance.adapt_to_edit(&running.rule);
         }
-        instance.must_secure = running.is_restored;
+        instance.state.must_secure |= running.is_restored && instance.is_unfired(&running.rule);
         self.instance_count += running.rule.instance_weight();
         self.environment.usage.add(&instance.state);
         running.instances.insert(key.instance.clone(), Box::new(instance));
@@ -315,7 +316,7 @@ impl RuleEngine {
         self.instance_count -= running.rule.instance_weight();
         self.environment.usage.subtract(&instance.state);
         if let Some(wake_ms) = instance.wake_ms {
-            self.timers.remove(&(wake_ms, key.clone()));
+            self.timers.remove(&(wake_ms, running.rule.trigger.clock_time(), key.clone()));
         }
         if !instance.saved.is_empty() {
             self.removed.insert(key.clone(), instance.saved);

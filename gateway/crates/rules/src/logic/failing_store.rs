@@ -8,21 +8,12 @@ use super::engine::RuleEngine;
 use super::firing::Cause;
 use super::instance::Instance;
 use super::state::DelayedAction;
-use super::step::{Environment, InstanceStep};
+use super::step::{Environment, InstanceStep, StoreCondition};
 use super::triggers::Reach;
 use crate::spec::{Branch, Rule, Trigger};
 
 const PROBLEM: &str = "gets no readings while the store is full or failing, and stays in its safe state; see the \
                        store's problem in 'tidegate status'";
-
-/// Whether the store takes the decisions of rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StoreCondition {
-    Working,
-    Failing,
-    /// For so long that missing readings are probably a consequence.
-    LongFailing,
-}
 
 impl RuleEngine {
     pub(crate) fn set_store_condition(&mut self, condition: StoreCondition) {
@@ -70,7 +61,8 @@ impl Environment {
 impl InstanceStep<'_> {
     pub(super) fn enter_safe_state(&mut self) {
         let safe = self.rule.preferred_branch();
-        if self.instance.branch() != safe {
+        let lacks_first_state = self.rule.on_unknown.is_some() && self.instance.is_unfired(self.rule);
+        if self.instance.branch() != safe || lacks_first_state {
             self.transition(safe == Branch::Then, Cause::Unknown, Reach::All);
         }
         self.resume();

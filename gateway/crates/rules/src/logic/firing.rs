@@ -5,7 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
-use super::state::is_default;
 use crate::spec::{Branch, Name, Rule, Severity, Upkeep, ValueRef, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
@@ -227,6 +226,11 @@ impl Effect {
             Self::Publish { .. } => None,
         }
     }
+}
+
+/// Keeps stored forms short.
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Instances can raise alarms on the same device, so each has its own type.

@@ -56,6 +56,8 @@ pub(crate) enum CommandResult {
     Failed(CommandFailure),
     /// The request has not become a command.
     Refused(CommandFailure),
+    /// Like `Refused`, because the target's device does not exist.
+    NoDevice(CommandFailure),
     /// A person has changed the value at the device.
     Overridden,
     Cancelled,

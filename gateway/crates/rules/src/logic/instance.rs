@@ -4,17 +4,26 @@
 //! must wait, such as `for` after a restart, therefore cannot make the engine spin.
 
 use bytes::Bytes;
+use tidegate_plugin::DeviceValue;
 
-use super::manual_override::WatchedTarget;
 use super::state::{DelayedAction, InstanceState};
 use super::values::{LatestValues, MINUTE_MS};
 use crate::calendar::Calendar;
-use crate::spec::{Branch, Name, Rule, Trigger};
+use crate::spec::{Branch, Name, Rule, Trigger, ValueRef};
 
 /// A backlog has ended if none of its messages has arrived for this long.
 pub(super) const BACKLOG_GAP_MS: i64 = 2_000;
 /// If the clock goes back by more than this, it was wrong, and times of day that have run may run again.
 const MAX_CLOCK_CORRECTION_MS: i64 = 3 * 60 * MINUTE_MS;
+
+/// A target of a rule with `manualOverride`.
+#[derive(Debug)]
+pub(super) struct WatchedTarget {
+    pub(crate) target: ValueRef,
+    pub(crate) reported: Option<DeviceValue>,
+    /// The commands of all rules that the device has not confirmed yet, oldest first, with their deadlines.
+    pub(crate) expected: Vec<(DeviceValue, i64)>,
+}
 
 #[derive(Debug)]
 pub(super) struct Instance {
@@ -31,8 +40,6 @@ pub(super) struct Instance {
     pub(crate) last_arrival_ms: i64,
     pub(crate) last_step_ms: Option<i64>,
     pub(crate) backlog_end_ms: i64,
-    /// After a restore, the targets may be in any state although the rule seems never to have fired.
-    pub(crate) must_secure: bool,
     /// The instance's entry in the engine's timers.
     pub(crate) wake_ms: Option<i64>,
     /// The next time of `at` or `every`.
@@ -68,7 +75,6 @@ impl Instance {
             last_arrival_ms: now_ms,
             last_step_ms: None,
             backlog_end_ms: now_ms + BACKLOG_GAP_MS,
-            must_secure: false,
             wake_ms: None,
             occurrence_ms: None,
             restored_ms: None,
@@ -183,6 +189,11 @@ impl Instance {
     pub(super) fn grace_end_ms(&self, rule: &Rule) -> Option<i64> {
         let max_age_ms = rule.on_unknown.and(rule.sources.iter().filter_map(|source| source.max_age_ms).min())?;
         Some(self.started_ms + max_age_ms + 1)
+    }
+
+    /// Whether it has a state, and has been cleared from the start without running `else`.
+    pub(super) fn is_unfired(&self, rule: &Rule) -> bool {
+        rule.trigger.has_state() && self.state.since_ms.is_none()
     }
 
     pub(super) fn branch(&self) -> Branch {

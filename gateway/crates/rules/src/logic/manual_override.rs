@@ -4,6 +4,7 @@ use tidegate_plugin::DeviceValue;
 
 use super::firing::Target;
 use super::input::{Freshness, Report};
+use super::instance::WatchedTarget;
 use super::reconciler::DesiredValue;
 use super::step::InstanceStep;
 use super::values::MINUTE_MS;
@@ -11,15 +12,6 @@ use crate::spec::ValueRef;
 
 /// Limit on the unconfirmed commands that are remembered for a target.
 const MAX_EXPECTED: usize = 16;
-
-/// A target of a rule with `manualOverride`.
-#[derive(Debug)]
-pub(super) struct WatchedTarget {
-    pub(crate) target: ValueRef,
-    pub(crate) reported: Option<DeviceValue>,
-    /// The commands of all rules that the device has not confirmed yet, oldest first, with their deadlines.
-    pub(crate) expected: Vec<(DeviceValue, i64)>,
-}
 
 impl WatchedTarget {
     /// Takes a live report, and returns whether it is a change that no command of a rule explains.
@@ -74,7 +66,9 @@ impl InstanceStep<'_> {
             }
             // A slow confirmation is no manual change, and neither is the state in which a device comes back.
             let target = watched.target.clone();
-            if !self.own_desired(&target).is_some_and(|desired| desired.matches(value) || desired.explains_difference())
+            if !self
+                .own_desired(&target)
+                .is_some_and(|desired| desired.matches(value) || desired.explains_difference(self.now_ms))
             {
                 self.start_override(&target);
             }

@@ -25,6 +25,8 @@ mod manual_override;
 mod plugin;
 mod reconciler;
 mod removal;
+#[cfg(test)]
+mod simulation;
 mod startup;
 mod state;
 mod status;
@@ -36,7 +38,6 @@ mod values;
 
 pub(crate) use self::engine::{RuleEngine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
-pub(crate) use self::failing_store::StoreCondition;
 pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owner};
 pub(crate) use self::index::InstanceKey;
 pub(crate) use self::input::{
@@ -47,4 +48,4 @@ pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::Doubt;
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
-pub(crate) use self::step::Limits;
+pub(crate) use self::step::{Limits, StoreCondition};

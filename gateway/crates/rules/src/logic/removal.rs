@@ -10,10 +10,7 @@ impl InstanceStep<'_> {
     /// Before the instance is removed, runs its waiting safe actions, switches off, and clears its alarms.
     pub(super) fn finish(&mut self) {
         let mut waiting = std::mem::take(&mut self.instance.state.delayed);
-        let safe_branch = self.rule.preferred_branch();
-        if self.instance.state.is_postponed && self.instance.branch() != safe_branch {
-            waiting.extend(self.plan_branch(safe_branch, |action| action.is_safe() && !action.is_in_sequence));
-        }
+        waiting.extend(self.plan_postponed_safe_actions());
         waiting.retain(DelayedAction::is_safe);
         let mut effects: Vec<_> = waiting.into_iter().filter_map(|action| self.perform(action)).collect();
         effects.extend(self.abandon_targets(|_| true));
@@ -22,14 +19,23 @@ impl InstanceStep<'_> {
         self.record_removal(effects);
     }
 
-    /// Before an edit, switches off the targets that the rule will no longer have.
+    fn plan_postponed_safe_actions(&mut self) -> Vec<DelayedAction> {
+        let safe_branch = self.rule.preferred_branch();
+        let is_postponed = self.is_safe_branch_postponed();
+        self.plan_branch(safe_branch, |action| is_postponed && action.is_safe() && !action.is_in_sequence)
+    }
+
+    /// Before an edit, secures the targets that the rule will no longer have.
     pub(super) fn leave_targets(&mut self, edited: &Rule) {
         let name = self.instance.name.clone();
         self.instance.state.delayed.retain(|delayed| match &delayed.effect {
             Effect::Set { target, .. } => delayed.is_safe() || edited.sets(&name, target),
             _ => true,
         });
-        let effects = self.abandon_targets(|desired| !desired.command.has_target_of(edited, &name));
+        let mut postponed = self.plan_postponed_safe_actions();
+        postponed.retain(|action| !action.effect.has_target_of(edited, &name));
+        let mut effects: Vec<_> = postponed.into_iter().filter_map(|action| self.perform(action)).collect();
+        effects.extend(self.abandon_targets(|desired| !desired.command.has_target_of(edited, &name)));
         self.record_removal(effects);
     }
 
@@ -66,7 +72,7 @@ impl InstanceStep<'_> {
     pub(super) fn adapt_desired_values(&mut self) {
         let rule = self.rule;
         let name = &self.instance.name;
-        self.environment.reconciler.adapt(self.key, |desired| {
+        self.environment.reconciler.adapt(self.key, self.now_ms, |desired| {
             let mut command = desired.command.clone();
             let Effect::Set { target, to, options, .. } = &mut command else {
                 return (command, if rule.trigger.has_state() { Lifetime::State } else { Lifetime::Command });
@@ -75,11 +81,12 @@ impl InstanceStep<'_> {
                 |action: &&Action| action.set_target().is_some_and(|own| own.for_instance(name) == *target);
             let candidates = || rule.actions.iter().filter(|action| action.branch == desired.branch).filter(has_target);
             let unchanged = candidates().find(|action| action.constant().is_none_or(|constant| constant.matches(to)));
-            let Some(action) = unchanged.or_else(|| candidates().next()) else {
+            // The old value is kept until the next reading sets the new one, but its lease is left to expire.
+            let changed = candidates().next().filter(|_| options.upkeep.lease_ms.is_none());
+            let Some(action) = unchanged.or(changed) else {
                 options.upkeep = Upkeep::default();
                 return (command, Lifetime::Command);
             };
-            // The old value is kept until the next reading sets the new one. A lease fits only its own value.
             options.upkeep = Upkeep { lease_ms: unchanged.and(action.upkeep.lease_ms), ..action.upkeep };
             options.is_safe |= unchanged.is_some() && action.is_safe_with(Some(to));
             let lifetime = Lifetime::of(rule, Some(action), action.ends_sequence, *options);

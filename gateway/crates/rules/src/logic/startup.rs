@@ -35,7 +35,7 @@ impl RuleEngine {
         keys.sort_unstable();
         for key in keys {
             self.step(&key, &[], |step| {
-                step.instance.must_secure = is_restored;
+                step.instance.state.must_secure |= is_restored && step.instance.is_unfired(step.rule);
                 step.instance.restored_ms = is_restored.then_some(now_ms);
                 // The outage may have been much longer than the clock shows.
                 for delayed in step.instance.state.delayed.iter_mut().filter(|_| !is_clock_trusted) {

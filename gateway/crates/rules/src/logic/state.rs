@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::firing::Effect;
+use super::firing::{Effect, is_default};
 use super::reconciler::ReleasedCommand;
 use crate::spec::{Branch, Name, Severity, ValueRef, name_as_text};
 
@@ -46,6 +46,9 @@ pub(super) struct InstanceState {
     /// The targets may differ from what the current branch sets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_resume: bool,
+    /// After a restore, the targets may be in any state although the rule seems never to have fired.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) must_secure: bool,
     /// A backlog has changed the state, and the actions that are not harmless wait for a live reading.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) has_withheld_actions: bool,
@@ -136,10 +139,6 @@ pub(super) struct DailyTotal {
     pub(crate) last: f64,
     pub(crate) sum: f64,
     pub(crate) day_end_ms: i64,
-}
-
-pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 impl InstanceState {

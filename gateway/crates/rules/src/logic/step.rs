@@ -1,7 +1,6 @@
 //! One instance at one moment, with everything that it needs to decide.
 
 use super::evaluator::Evaluated;
-use super::failing_store::StoreCondition;
 use super::firing::{Cause, Effect, Firing, Outcome};
 use super::index::InstanceKey;
 use super::instance::Instance;
@@ -18,6 +17,15 @@ pub(crate) struct Limits {
     pub(crate) timers: usize,
     /// For each instance.
     pub(crate) firings_per_minute: u32,
+}
+
+/// Whether the store takes the decisions of rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreCondition {
+    Working,
+    Failing,
+    /// For so long that missing readings are probably a consequence.
+    LongFailing,
 }
 
 /// What the states of instances use of the limits on their sum.

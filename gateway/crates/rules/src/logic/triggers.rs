@@ -4,10 +4,12 @@ use tidegate_base::time::duration::format_ms;
 use tidegate_base::time::timestamps;
 use tidegate_plugin::{DeviceValue, RuleSituation};
 
-use super::actions::describe_fault;
+use super::actions::{describe_fault, is_repeated};
 use super::firing::Cause;
 use super::input::{Freshness, Report};
 use super::instance::BACKLOG_GAP_MS;
+use super::reconciler::DesiredValue;
+use super::state::DelayedAction;
 use super::step::InstanceStep;
 use super::values::Arrivals;
 use crate::spec::{Action, ActionKind, Branch, Trigger};
@@ -181,9 +183,15 @@ impl InstanceStep<'_> {
         let Some(wanted) = self.wanted_state() else { return self.handle_unknown() };
         let follows_time = self.rule.uses_local_time() || matches!(self.rule.trigger, Trigger::Silence { .. });
         let is_current = self.instance.is_live || follows_time || basis == Basis::Resumption;
+        // After a restart or an edit, the stored values can be older than the reading that called for the safe branch.
+        let wanted =
+            if !is_current && self.is_safe_branch_postponed() { !self.instance.state.is_active } else { wanted };
         let may_act = is_current || self.may_complete(wanted);
         if wanted == self.instance.state.is_active {
             self.instance.state.reset_pending();
+            if basis == Basis::Backlog {
+                self.resume_safe_actions();
+            }
         } else if may_act || (basis == Basis::Backlog && self.has_harmless_effect(Branch::of(wanted))) {
             let is_reading = matches!(basis, Basis::Reading | Basis::Backlog);
             if !wanted || self.has_held_long_enough(is_reading) {
@@ -201,9 +209,12 @@ impl InstanceStep<'_> {
 
     /// Whether a change of state that has begun may end without a live reading.
     fn may_complete(&self, wanted: bool) -> bool {
-        let state = &self.instance.state;
-        let is_overdue = state.is_postponed && Branch::of(wanted) == self.rule.preferred_branch();
-        is_overdue || (wanted && state.true_since_ms.is_some() && self.is_activation_harmless())
+        let has_begun = wanted && self.instance.state.true_since_ms.is_some();
+        self.is_safe_branch_postponed() || (has_begun && self.is_activation_harmless())
+    }
+
+    pub(super) fn is_safe_branch_postponed(&self) -> bool {
+        self.instance.state.is_postponed && self.instance.branch() != self.rule.preferred_branch()
     }
 
     fn is_activation_harmless(&self) -> bool {
@@ -250,7 +261,7 @@ impl InstanceStep<'_> {
             }
             self.resume();
             self.environment.reconciler.confirm_state(self.key, self.now_ms);
-        } else if self.instance.state.is_postponed && self.instance.branch() != self.rule.preferred_branch() {
+        } else if self.is_safe_branch_postponed() {
             return self.change_state(!is_active, Reach::All);
         }
         self.instance.state.reset_pending();
@@ -294,29 +305,54 @@ impl InstanceStep<'_> {
     /// Catches up on what the current branch has left undone after a backlog, a restore, an override or an edit.
     pub(super) fn resume(&mut self) {
         let branch = self.instance.branch();
-        let mut actions = Vec::new();
+        let mut actions = self.take_actions_for_restore();
         if std::mem::take(&mut self.instance.state.has_withheld_actions) {
             self.leave_other_branch(Reach::All);
             actions = self.plan_branch(branch, |_| true);
             actions.retain(|action| !self.is_harmless(action));
         }
-        let is_unfired = std::mem::take(&mut self.instance.must_secure) && self.instance.state.since_ms.is_none();
-        if is_unfired {
-            actions = self.plan_branch(branch, |action| action.is_safe() && !action.is_in_sequence);
-            let table = &self.environment.reconciler.table;
-            actions.retain(|action| action.effect.target().is_some_and(|target| table.get(&target).is_none()));
-        }
         if std::mem::take(&mut self.instance.state.must_resume) {
-            let mut sets = self.plan_branch(branch, |action| action.set_target().is_some() && !action.is_in_sequence);
-            let desired = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| &desired.command);
-            let planned = self.instance.state.delayed.iter().chain(&actions).map(|action| &action.effect);
-            let covered: Vec<_> = desired.chain(planned).collect();
-            sets.retain(|set| !covered.iter().any(|command| command.has_same_value(&set.effect)));
-            actions.extend(sets);
+            actions.extend(self.plan_missing_sets(&actions));
         }
         if !actions.is_empty() {
             self.start(Cause::Resumed, branch, actions);
         }
+    }
+
+    /// The part of [`InstanceStep::resume`] that needs no live reading.
+    fn resume_safe_actions(&mut self) {
+        let mut actions = self.take_actions_for_restore();
+        if self.instance.state.must_resume {
+            actions.extend(self.plan_missing_sets(&actions).into_iter().filter(DelayedAction::is_safe));
+        }
+        if !actions.is_empty() {
+            self.start(Cause::Resumed, self.instance.branch(), actions);
+        }
+    }
+
+    /// The safe actions of a restored rule that seems never to have fired.
+    fn take_actions_for_restore(&mut self) -> Vec<DelayedAction> {
+        if !std::mem::take(&mut self.instance.state.must_secure) || !self.instance.is_unfired(self.rule) {
+            return Vec::new();
+        }
+        let mut actions = self.plan_branch(self.instance.branch(), |action| action.is_safe() && !action.is_in_sequence);
+        let table = &self.environment.reconciler.table;
+        let is_free = |target| table.get(&target).is_none_or(DesiredValue::is_orphan);
+        actions.retain(|action| action.effect.target().is_some_and(is_free));
+        actions
+    }
+
+    /// The `set` actions of the current branch whose values are not desired, waiting or among `planned`.
+    fn plan_missing_sets(&mut self, planned: &[DelayedAction]) -> Vec<DelayedAction> {
+        let branch = self.instance.branch();
+        let mut sets = self.plan_branch(branch, |action| action.set_target().is_some() && !action.is_in_sequence);
+        let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
+        // An earlier edit has given up an orphan's target, and the value is forgotten once it is settled.
+        let desired = owned.filter(|desired| !desired.is_orphan()).map(|desired| &desired.command);
+        let planned = self.instance.state.delayed.iter().chain(planned).map(|action| &action.effect);
+        let covered: Vec<_> = desired.chain(planned).collect();
+        sets.retain(|set| !covered.iter().any(|command| command.has_same_value(&set.effect)));
+        sets
     }
 
     fn repeat(&mut self) {
@@ -325,14 +361,10 @@ impl InstanceStep<'_> {
         }
         let state = &self.instance.state;
         let (is_acknowledged, has_withheld_actions) = (state.is_acknowledged, state.has_withheld_actions);
-        let is_repeated = |action: &Action| {
-            let keeps_equipment = action.set_target().is_some() || action.is_safe();
-            action.after_ms.is_none() && !action.is_in_sequence && (keeps_equipment || !is_acknowledged)
-        };
-        let has_actions = self.rule.actions.iter().any(|action| action.branch == Branch::Then && is_repeated(action));
+        let has_actions = self.rule.actions.iter().any(|action| is_repeated(action, is_acknowledged));
         self.instance.state.repeated_ms = (has_actions || !is_acknowledged).then_some(self.now_ms);
         if has_actions {
-            let mut actions = self.plan_branch(Branch::Then, is_repeated);
+            let mut actions = self.plan_branch(Branch::Then, |action| is_repeated(action, is_acknowledged));
             actions.retain(|action| !has_withheld_actions || self.is_harmless(action));
             self.start_within_rate_limit(Cause::Repeat, Branch::Then, actions);
         }

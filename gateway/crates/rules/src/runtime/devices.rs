@@ -47,7 +47,7 @@ impl Addresses {
     }
 }
 
-pub(super) fn external_ids(app: &App, id: u64) -> Vec<Name> {
+fn external_ids(app: &App, id: u64) -> Vec<Name> {
     let mut values = Vec::new();
     app.inventory.for_each_external_id(id, |value| values.push(value.into()));
     values
@@ -59,6 +59,16 @@ impl KnownDevices {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(Addresses::load(app, tenant, id).await?),
         })
+    }
+
+    pub(super) async fn all_addresses(
+        &mut self,
+        app: &App,
+        tenant: &Tenant,
+        id: u64,
+    ) -> sqlx::Result<impl Iterator<Item = &Name> + use<'_>> {
+        let Addresses { usual, others, .. } = self.addresses(app, tenant, id).await?;
+        Ok(std::iter::once(usual).chain(others))
     }
 
     /// Converts a report for the rules' logic.

@@ -17,9 +17,9 @@ use tidegate_store::PreviousRun;
 
 use super::actions::StagedActions;
 use super::context::RuleContext;
-use super::devices::{KnownDevices, external_ids, find};
+use super::devices::{KnownDevices, find};
 use super::firings::{ActionOutcome, FiringRecord};
-use super::results::{finished_event, refused_event};
+use super::results::{RefusedTarget, finished_event, refused_event};
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
 use super::store_outage::UnsavedWork;
@@ -229,13 +229,10 @@ impl LiveRules {
         Ok(())
     }
 
-    /// The values that rules desire of a device.
-    pub(super) fn desired_values(&self, device: u64) -> Vec<DesiredStatus> {
-        let mut addresses = external_ids(&self.context.app, device);
-        addresses.push(format!("id:{device}").into());
-        addresses.sort_unstable();
-        addresses.dedup();
-        addresses.iter().flat_map(|address| self.engine.desired_values(address)).collect()
+    /// The values that rules desire of a device, under any of its addresses.
+    pub(super) async fn desired_values(&mut self, device: u64) -> sqlx::Result<Vec<DesiredStatus>> {
+        let addresses = self.devices.all_addresses(&self.context.app, &self.tenant, device).await?;
+        Ok(addresses.flat_map(|address| self.engine.desired_values(address)).collect())
     }
 
     pub(super) fn secure_blind_instances(&mut self) {
@@ -312,20 +309,25 @@ impl LiveRules {
             let Some(reason) = &outcome.reason else { continue };
             if matches!(effect, Effect::Set { .. }) || effect.options().is_safe {
                 rule_faults("action").increment(1);
-                let is_repeatable = !self.is_at_most_once(effect).await.unwrap_or(false);
-                self.events.push(refused_event(firing, effect, reason, is_repeatable));
+                let target = self.describe_target(effect).await;
+                self.events.push(refused_event(firing, effect, reason, target));
             } else if self.engine.has_rule(&firing.rule) {
                 self.note_failed_action(firing.rule.clone(), reason);
             }
         }
     }
 
-    /// `None` if the effect sets no value, or one that cannot be set yet.
-    async fn is_at_most_once(&self, effect: &Effect) -> Option<bool> {
-        let Effect::Set { target, to, .. } = effect else { return None };
-        let device = find(&self.context.app, &self.tenant, &target.device).await.ok()??;
-        let route = self.context.inputs.command_route(&self.tenant, device, &target.value).await.ok()??;
-        Some(route.settable.is_at_most_once_for(Some(to)))
+    async fn describe_target(&self, effect: &Effect) -> RefusedTarget {
+        let Effect::Set { target, to, .. } = effect else { return RefusedTarget::Other };
+        let device = match find(&self.context.app, &self.tenant, &target.device).await {
+            Ok(Some(device)) => device,
+            Ok(None) => return RefusedTarget::NoDevice,
+            Err(_) => return RefusedTarget::Other,
+        };
+        match self.context.inputs.command_route(&self.tenant, device, &target.value).await {
+            Ok(Some(route)) if route.settable.is_at_most_once_for(Some(to)) => RefusedTarget::AtMostOnce,
+            _ => RefusedTarget::Other,
+        }
     }
 
     fn note_failed_action(&mut self, rule: Name, reason: &str) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
+use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
@@ -22,6 +23,14 @@ impl Rules {
 
     fn watch_of<'a>(&self, watched: Option<&'a WatchedValues>, device: u64) -> Option<DeviceWatch<'a>> {
         Some(watched?.of_device(&self.context.app.inventory, device)).filter(|watch| !watch.is_empty())
+    }
+
+    fn note_availability(&self, device: u64, values: ReportedValues<'_>) {
+        if let Some(report) = values.extract(device, |name| name == ONLINE)
+            && let Some(is_online) = report.values[0].1.as_on_off()
+        {
+            self.context.commands.note_unstored_availability(device, is_online, report.arrival.received_ms);
+        }
     }
 
     fn confirm_commands(&self, device: u64, values: ReportedValues<'_>) {
@@ -54,6 +63,9 @@ impl ValueObserver for Rules {
             let is_old = arrival.is_retained || i64::from(arrival.max_delay_ms) > MAX_CURRENT_DELAY_MS;
             if is_old || is_store_failing {
                 self.context.commands.note_unreliable_report(device, arrival.received_ms);
+            }
+            if is_store_failing {
+                self.note_availability(device, values);
             }
             if !is_old && self.context.commands.awaits(device) {
                 self.confirm_commands(device, values);

@@ -8,15 +8,18 @@ use crate::logic::{
 };
 use crate::spec::ValueRef;
 
+/// The third element of a tag. Version 0.3.0 wrote only two, and did not say whether a command is safe.
+const TAG_VERSION: &str = "2";
+
 /// The request for a `set` or a `publish`, which `action` describes with the id of the device.
-pub(super) fn request_for(firing: &Firing, command: &Effect, action: CommandAction) -> CommandRequest {
+pub(crate) fn request_for(firing: &Firing, command: &Effect, action: CommandAction) -> CommandRequest {
     // The result must name the device as the rule does.
     let (address, timeout_ms) = match command {
         Effect::Set { target, timeout_ms, .. } => (&*target.device, *timeout_ms),
         Effect::Publish { timeout_ms, .. } => ("", *timeout_ms),
         _ => ("", None),
     };
-    let tag = json!([&*firing.instance, address]).to_string();
+    let tag = json!([&*firing.instance, address, TAG_VERSION]).to_string();
     let DeliveryOptions { is_safe, must_be_repeatable, is_computed, upkeep } = command.options();
     CommandRequest {
         action,
@@ -27,7 +30,7 @@ pub(super) fn request_for(firing: &Firing, command: &Effect, action: CommandActi
 }
 
 /// The event for a command that has ended, unless a newer one has replaced it.
-pub(super) fn finished_event(finished: &RuleResult) -> Option<Event> {
+pub(crate) fn finished_event(finished: &RuleResult) -> Option<Event> {
     let is_repeatable = !finished.at_most_once;
     let result = match finished.state {
         CommandState::Replaced if finished.was_overridden => CommandResult::Overridden,
@@ -43,9 +46,12 @@ pub(super) fn finished_event(finished: &RuleResult) -> Option<Event> {
         }),
     };
     // Version 0.3.0 gave no tag to publications and to the last commands of a deleted rule.
-    let tag = serde_json::from_str::<(String, String)>(&finished.tag).ok();
-    let is_untagged = tag.is_none();
-    let (instance, address) = tag.unwrap_or_default();
+    let tag: Vec<String> = serde_json::from_str(&finished.tag).unwrap_or_default();
+    let is_untagged = tag.is_empty();
+    let is_released_format = tag.len() < 3;
+    let mut parts = tag.into_iter();
+    let instance = parts.next().unwrap_or_default();
+    let address = parts.next().unwrap_or_default();
     let options = DeliveryOptions::default();
     let mut command = match &finished.action {
         CommandAction::Set { device, name, value } => {
@@ -58,21 +64,35 @@ pub(super) fn finished_event(finished: &RuleResult) -> Option<Event> {
     };
     // A publication that the reconciler has forgotten was followed by another, which it must not overtake.
     let may_be_orphaned = is_untagged || matches!(command, Effect::Set { .. });
-    let is_safe = may_be_orphaned && (finished.is_safe || command.switches_off());
+    let is_safe = may_be_orphaned && (finished.is_safe || (is_released_format && command.switches_off()));
     command.update_options(|options| options.is_safe = is_safe);
     let owner = InstanceKey { rule: finished.rule.as_str().into(), instance: instance.into() };
     let traits = Some(TargetTraits { step: finished.step, enabled_by: finished.enabled_by.clone() });
     Some(Event::CommandFinished(Box::new(FinishedCommand { owner, command, result, traits })))
 }
 
+/// What is known about the target of a refused request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RefusedTarget {
+    NoDevice,
+    AtMostOnce,
+    Other,
+}
+
 /// The event for a request that has not become a command.
-pub(super) fn refused_event(firing: &Firing, command: &Effect, reason: &str, is_repeatable: bool) -> Event {
+pub(crate) fn refused_event(firing: &Firing, command: &Effect, reason: &str, target: RefusedTarget) -> Event {
+    let is_repeatable = target != RefusedTarget::AtMostOnce;
     let failure =
         CommandFailure { reason: reason.to_owned(), is_repeatable, was_received: false, needs_read_back: false };
+    let result = if target == RefusedTarget::NoDevice {
+        CommandResult::NoDevice(failure)
+    } else {
+        CommandResult::Refused(failure)
+    };
     Event::CommandFinished(Box::new(FinishedCommand {
         owner: InstanceKey { rule: firing.rule.clone(), instance: firing.instance.clone() },
         command: command.clone(),
-        result: CommandResult::Refused(failure),
+        result,
         traits: None,
     }))
 }

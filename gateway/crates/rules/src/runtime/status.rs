@@ -144,8 +144,8 @@ impl Rules {
     /// The values that rules want a device to have. `None` while the rules are busy or not loaded.
     pub async fn desired_values(&self, tenant: &Tenant, device: u64) -> Option<Vec<DesiredStatus>> {
         let Some(rules) = self.of_tenant(tenant) else { return Some(Vec::new()) };
-        let snapshot = timeout(DESIRED_VALUES_TIMEOUT, Snapshot::take(&rules)).await.ok()?;
-        Some(snapshot.live()?.desired_values(device))
+        let mut steps = timeout(DESIRED_VALUES_TIMEOUT, rules.steps.lock()).await.ok()?;
+        steps.live.as_mut()?.desired_values(device).await.ok()
     }
 
     /// When the rules have fired that read or set one of `values`, which are `DEVICE/VALUE` as the rules write them.

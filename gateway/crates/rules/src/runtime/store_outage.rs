@@ -18,7 +18,7 @@ const SAVE_PAUSE_FACTOR: i64 = 10;
 
 /// The course of an outage.
 #[derive(Default)]
-pub(super) struct StoreOutage {
+pub(crate) struct StoreOutage {
     /// These three are monotonic.
     since_ms: Option<i64>,
     last_refusal_ms: i64,
@@ -28,7 +28,7 @@ pub(super) struct StoreOutage {
 }
 
 impl StoreOutage {
-    pub(super) fn update(&mut self, is_failing: bool, now_ms: i64) -> StoreCondition {
+    pub(crate) fn update(&mut self, is_failing: bool, now_ms: i64) -> StoreCondition {
         if is_failing {
             self.since_ms.get_or_insert(now_ms);
             self.last_refusal_ms = now_ms;
@@ -42,20 +42,20 @@ impl StoreOutage {
         }
     }
 
-    pub(super) fn is_save_due(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_save_due(&self, now_ms: i64) -> bool {
         now_ms >= self.next_save_ms
     }
 
-    pub(super) fn record_failed_save(&mut self, started_ms: i64, now_ms: i64) {
+    pub(crate) fn record_failed_save(&mut self, started_ms: i64, now_ms: i64) {
         self.next_save_ms = now_ms + MIN_SAVE_INTERVAL_MS.max(SAVE_PAUSE_FACTOR * (now_ms - started_ms));
     }
 
-    pub(super) fn record_handled(&mut self, reports: &[ValueReport]) {
+    pub(crate) fn record_handled(&mut self, reports: &[ValueReport]) {
         self.handled_until_ms.extend(reports.iter().map(|report| (report.device, report.arrival.received_ms)));
     }
 
     /// Removes the reports that an input submits again after the store has refused them. `now_ms` is the wall time.
-    pub(super) fn skip_handled(&mut self, reports: &mut Vec<ValueReport>, now_ms: i64) {
+    pub(crate) fn skip_handled(&mut self, reports: &mut Vec<ValueReport>, now_ms: i64) {
         reports.retain(|report| {
             let Some(&until_ms) = self.handled_until_ms.get(&report.device) else { return true };
             // If that time is in the future, the clock has been set back.
@@ -70,16 +70,16 @@ impl StoreOutage {
 
 /// What steps have left for a later commit, besides the states. Its size is bounded by that of the states.
 #[derive(Default)]
-pub(super) struct UnsavedWork {
+pub(crate) struct UnsavedWork {
     /// By device and type, the last alarm that was raised and a clearing after it, each with its time.
     alarms: BTreeMap<(Name, String), Vec<(Effect, i64)>>,
     /// The stored commands whose results the rules have handled.
-    pub(super) finished_commands: Vec<u64>,
+    pub(crate) finished_commands: Vec<u64>,
 }
 
 impl UnsavedWork {
     /// Keeps the effect if it raises or clears an alarm, and returns whether it does.
-    pub(super) fn keep_alarm(&mut self, effect: &Effect, time_ms: i64) -> bool {
+    pub(crate) fn keep_alarm(&mut self, effect: &Effect, time_ms: i64) -> bool {
         let (Effect::Alarm { device, kind, .. } | Effect::ClearAlarm { device, kind }) = effect else { return false };
         let is_clearing = matches!(effect, Effect::ClearAlarm { .. });
         let kept = self.alarms.entry((device.clone(), kind.clone())).or_default();
@@ -88,11 +88,11 @@ impl UnsavedWork {
         true
     }
 
-    pub(super) fn alarms(&self) -> impl Iterator<Item = &(Effect, i64)> {
+    pub(crate) fn alarms(&self) -> impl Iterator<Item = &(Effect, i64)> {
         self.alarms.values().flatten()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.alarms.is_empty() && self.finished_commands.is_empty()
     }
 }

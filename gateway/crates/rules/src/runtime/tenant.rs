@@ -161,7 +161,8 @@ impl TenantRules {
             self.flush(steps).await?;
         }
         let mut live = self.take_or_load(steps).await?;
-        if is_rejecting {
+        // Loading may have found the store failing since.
+        if is_rejecting || (live.unsaved.is_some() && app.writer.is_rejecting()) {
             live.unsaved.get_or_insert_with(UnsavedWork::default);
         } else if live.unsaved.is_some() && self.save(steps, &mut live).await.is_ok() {
             live.unsaved = None;

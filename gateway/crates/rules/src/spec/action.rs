@@ -2,14 +2,15 @@
 
 use std::ops::RangeInclusive;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::duration::format_ms;
 use tidegate_input::command::MAX_TIMEOUT_MS;
 use tidegate_plugin::DeviceValue;
 
-use super::fields::{ActionSpec, MAX_ACTIONS, RuleSpec, Severity, parse_duration, refuse_combination, refuse_present};
+use super::fields::{
+    ActionSpec, Branch, MAX_ACTIONS, RuleSpec, Severity, parse_duration, refuse_combination, refuse_present,
+};
 use super::template::TextTemplate;
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part};
 
@@ -19,23 +20,6 @@ const MAX_TEXT_CHARS: usize = 255;
 const MIN_REFRESH_MS: i64 = 1_000;
 /// A lease is renewed after half of its time.
 const LEASE_MS: RangeInclusive<i64> = 2 * MIN_REFRESH_MS..=86_400_000;
-
-/// One of a rule's two lists of actions. A plugin's actions count as `then`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-pub enum Branch {
-    /// Runs when the rule fires, unless `when` is false.
-    Then,
-    /// Runs when the rule clears, or fires while `when` is false.
-    Else,
-}
-
-impl Branch {
-    pub(crate) fn of(is_true: bool) -> Self {
-        if is_true { Self::Then } else { Self::Else }
-    }
-}
 
 /// The value that an action sets or stores.
 #[derive(Debug)]

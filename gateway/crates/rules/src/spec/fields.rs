@@ -9,8 +9,6 @@ use tidegate_base::time::duration;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::DeviceValue;
 
-use super::action::Branch;
-
 /// Limit on each of `then`, `else` and `actions`.
 pub(super) const MAX_ACTIONS: usize = 64;
 
@@ -109,6 +107,23 @@ pub struct RuleSpec {
     /// The actions that the plugin can choose, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) actions: BTreeMap<String, ActionSpec>,
+}
+
+/// One of a rule's two lists of actions. A plugin's actions count as `then`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum Branch {
+    /// Runs when the rule fires, unless `when` is false.
+    Then,
+    /// Runs when the rule clears, or fires while `when` is false.
+    Else,
+}
+
+impl Branch {
+    pub(crate) fn of(is_true: bool) -> Self {
+        if is_true { Self::Then } else { Self::Else }
+    }
 }
 
 fn enabled_by_default() -> bool {

@@ -16,11 +16,11 @@ pub(super) mod tests;
 mod trigger;
 mod values;
 
-pub use self::action::{Action, Branch, Upkeep, Write};
+pub use self::action::{Action, Upkeep, Write};
 pub(crate) use self::action::{ActionKind, FALLBACK_DEVICE, Operand};
 pub use self::conflicts::{SharedTarget, find_shared_targets};
-pub use self::fields::RuleSpec;
 pub(crate) use self::fields::Severity;
+pub use self::fields::{Branch, RuleSpec};
 pub use self::loops::find_loop;
 pub use self::rule::{Rule, check_name};
 pub use self::safety::SafeState;

@@ -6,9 +6,8 @@ use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::Expression;
 use tidegate_server::mqtt::topics::filters_overlap;
 
-use super::action::{Action, ActionKind, ActionParser, Branch, Write};
-use super::fields::{OnUnknown, RuleSpec, parse_duration};
-use super::safety::branch_with_safe_commands;
+use super::action::{Action, ActionKind, ActionParser, Write};
+use super::fields::{Branch, OnUnknown, RuleSpec, parse_duration};
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
 use super::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
 
@@ -113,24 +112,7 @@ impl Rule {
         Ok(rule)
     }
 
-    fn choose_safe_branch(&mut self, spec: &RuleSpec) -> Result<(), InvalidInput> {
-        if let Some(branch) = spec.safe
-            && !self.actions.iter().any(|action| action.branch == branch && action.is_command())
-        {
-            return Err(InvalidInput::new("safe", "must name a branch that has a `set` or a `publish`"));
-        }
-        let with_safe_commands = branch_with_safe_commands(&self.actions);
-        let declared = spec.safe.or(with_safe_commands.filter(|_| self.declares_safety()));
-        self.safe_branch = declared.or(self.on_unknown.map(Branch::of)).or(with_safe_commands);
-
-        let can_be_unknown = matches!(self.trigger, Trigger::Condition) && self.has_max_age();
-        if let Some(branch) = declared.filter(|_| can_be_unknown && spec.on_unknown.is_none()) {
-            self.on_unknown = Some(branch == Branch::Then);
-        }
-        Ok(())
-    }
-
-    fn has_max_age(&self) -> bool {
+    pub(super) fn has_max_age(&self) -> bool {
         self.sources.iter().any(|source| source.max_age_ms.is_some())
     }
 

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_plugin::DeviceValue;
 
-use super::action::{Action, ActionKind, Branch};
+use super::action::{Action, ActionKind};
+use super::fields::{Branch, RuleSpec};
 use super::rule::Rule;
+use super::trigger::Trigger;
 use super::values::is_off;
 
 /// What a rule treats as safe.
@@ -43,13 +45,31 @@ impl Action {
 }
 
 /// The only branch with a safe command outside a sequence, or `else` if both have one.
-pub(super) fn branch_with_safe_commands(actions: &[Action]) -> Option<Branch> {
+fn branch_with_safe_commands(actions: &[Action]) -> Option<Branch> {
     let has_safe_command =
         |branch: &Branch| actions.iter().any(|it| it.branch == *branch && it.is_safe() && !it.is_in_sequence);
     [Branch::Else, Branch::Then].into_iter().find(has_safe_command)
 }
 
 impl Rule {
+    /// Also makes a declared branch the default of `onUnknown`.
+    pub(super) fn choose_safe_branch(&mut self, spec: &RuleSpec) -> Result<(), InvalidInput> {
+        if let Some(branch) = spec.safe
+            && !self.actions.iter().any(|action| action.branch == branch && action.is_command())
+        {
+            return Err(InvalidInput::new("safe", "must name a branch that has a `set` or a `publish`"));
+        }
+        let with_safe_commands = branch_with_safe_commands(&self.actions);
+        let declared = spec.safe.or(with_safe_commands.filter(|_| self.declares_safety()));
+        self.safe_branch = declared.or(self.on_unknown.map(Branch::of)).or(with_safe_commands);
+
+        let can_be_unknown = matches!(self.trigger, Trigger::Condition) && self.has_max_age();
+        if let Some(branch) = declared.filter(|_| can_be_unknown && spec.on_unknown.is_none()) {
+            self.on_unknown = Some(branch == Branch::Then);
+        }
+        Ok(())
+    }
+
     /// `None` if the rule neither declares a safe state nor suggests one.
     pub fn safe_state(&self) -> Option<SafeState> {
         let safe_actions = self.actions.iter().filter(|action| action.is_safe());

@@ -1,5 +1,6 @@
 //! What makes a rule act, and which fields go with each trigger.
 
+use jiff::civil::Time;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::{shorten, suggestion};
 
@@ -41,6 +42,11 @@ impl Trigger {
     /// Whether the rule is either active or cleared. With the other triggers, it only fires.
     pub(crate) fn has_state(&self) -> bool {
         matches!(self, Self::Condition | Self::Silence { .. })
+    }
+
+    /// The time of `at`, unless it follows the sun.
+    pub(crate) fn clock_time(&self) -> Option<Time> {
+        if let Self::Schedule(schedule) = self { schedule.clock_time() } else { None }
     }
 
     /// Whether the arrival of the value with this index can make the rule act.

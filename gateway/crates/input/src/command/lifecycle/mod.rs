@@ -64,6 +64,8 @@ pub struct TransmissionState {
 pub struct DeviceState {
     /// `None` if its availability is unknown.
     pub is_online: Option<bool>,
+    /// When it reported that, in wall time.
+    pub availability_ms: i64,
     /// Its last report of the value that the command sets.
     pub report: Option<LastReport>,
 }
@@ -104,6 +106,8 @@ pub struct Lifecycle {
     policy: SendPolicy,
     /// Buttons and publications have none.
     value: Option<DeviceValue>,
+    /// The device may round a number to this.
+    step: Option<f64>,
     pub(super) deadline: Instant,
     /// `None` before the first attempt.
     next_attempt: Option<Instant>,
@@ -138,6 +142,7 @@ impl Lifecycle {
         Self {
             policy,
             value: None,
+            step: None,
             deadline: now + remaining,
             next_attempt: None,
             backoff: ExponentialBackoff::new(FIRST_RESEND_DELAY, max_delay),
@@ -158,6 +163,12 @@ impl Lifecycle {
     #[must_use]
     pub fn with_value(self, value: Option<DeviceValue>) -> Self {
         Self { value, ..self }
+    }
+
+    /// Lets a report confirm a number that the device has rounded to its step.
+    #[must_use]
+    pub fn with_step(self, step: Option<f64>) -> Self {
+        Self { step, ..self }
     }
 
     /// Adds what was known before the command. What has been observed since then takes precedence.
@@ -269,7 +280,7 @@ impl Lifecycle {
     }
 
     fn is_requested(&self, reported: &DeviceValue) -> bool {
-        self.value.as_ref().is_some_and(|value| value.matches(reported))
+        self.value.as_ref().is_some_and(|value| is_within_step(value, reported, self.step))
     }
 
     fn is_after_sending(&self, received_ms: i64) -> bool {
@@ -355,6 +366,14 @@ impl Lifecycle {
         }
         self.send_error.as_deref().unwrap_or("it has not been sent")
     }
+}
+
+/// Whether a report shows the requested value, or the number to which a device with this step rounds it.
+pub fn is_within_step(requested: &DeviceValue, reported: &DeviceValue, step: Option<f64>) -> bool {
+    // A little more than half a step, for the error of binary fractions.
+    let tolerance = step.map_or(0.0, |step| step * 0.501);
+    let numbers = requested.as_number().zip(reported.as_number());
+    requested.matches(reported) || numbers.is_some_and(|(requested, reported)| (requested - reported).abs() < tolerance)
 }
 
 /// The result of a command that was pending when the gateway stopped, or `None` if it is sent again. `now_ms` is `None`

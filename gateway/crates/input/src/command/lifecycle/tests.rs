@@ -111,7 +111,7 @@ fn plain() -> SendPolicy {
 }
 
 fn reported_on(time_ms: i64, is_replay: bool) -> DeviceState {
-    DeviceState { is_online: None, report: Some(LastReport { value: ON, time_ms, is_replay }) }
+    DeviceState { is_online: None, availability_ms: 0, report: Some(LastReport { value: ON, time_ms, is_replay }) }
 }
 
 /// The step when a repetition would be due.
@@ -162,7 +162,7 @@ fn availability_counts_as_it_was_before_sending() {
         (None, true, 10_001, NextStep::Wait),
         (None, false, 10_001, NextStep::Send),
     ] {
-        let device = DeviceState { is_online, report: None };
+        let device = DeviceState { is_online, availability_ms: 0, report: None };
         let mut lifecycle = delivered(plain(), device, &ValueHistory::default(), is_direct);
         lifecycle.observe_availability(false, offline_ms);
         assert_eq!(later_step(&lifecycle), expected, "{is_online:?}, offline at {offline_ms}");

@@ -1,4 +1,4 @@
-//! One desired value, and when it is sent again.
+//! One desired value, and how results, restarts and edits change it. `reports.rs` and `timers.rs` have the rest.
 //!
 //! | Phase | Meaning | Sent again |
 //! |---|---|---|
@@ -14,35 +14,30 @@
 //! JSON. Fields may be added but never renamed.
 
 use serde::{Deserialize, Serialize};
-use tidegate_core::discrete::ONLINE;
+use tidegate_input::command::lifecycle::is_within_step;
 use tidegate_plugin::DeviceValue;
 
-use crate::logic::firing::{DeliveryOptions, Effect};
+use crate::logic::firing::{DeliveryOptions, Effect, is_default};
 use crate::logic::index::InstanceKey;
-use crate::logic::input::{CommandFailure, Freshness, Report, TargetTraits};
-use crate::logic::state::is_default;
+use crate::logic::input::{CommandFailure, TargetTraits};
 use crate::logic::values::MINUTE_MS;
-use crate::spec::{Action, Branch, Rule, Upkeep, ValueRef, is_off};
+use crate::spec::{Action, Branch, Rule, Upkeep};
 
-const MIN_BACKOFF_MS: i64 = 5_000;
+pub(super) const MIN_BACKOFF_MS: i64 = 5_000;
 const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;
-/// A device that keeps restarting gets its safe value at least this often.
-const MAX_SAFE_BACKOFF_MS: i64 = 45_000;
-/// A device that disconnects this soon after a command was probably restarted by it.
-const RESTART_WINDOW_MS: i64 = 10_000;
-/// A message after this much silence means that the device is back.
-const ABSENCE_MS: i64 = 30_000;
 /// How long a restarted device may take to report its value. A later report is a manual change.
-const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
+pub(super) const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
 /// A device that loses a corrected value within this time refuses it.
-const STABLE_MS: i64 = 30_000;
+pub(super) const STABLE_MS: i64 = 30_000;
+/// How soon a lease is renewed after its value was loaded.
+const RESUMED_RENEWAL_DELAY_MS: i64 = 500;
 /// The number of corrections in a row that raises the alarm.
 const REFUSALS_FOR_ALARM: u32 = 3;
 /// A safe value that is unconfirmed for this long is a problem, even if its command has a longer timeout.
 const OVERDUE_MS: i64 = MINUTE_MS;
 
 /// 5 seconds after the first of `count` attempts, and twice as long after each further one.
-fn backoff_ms(count: u32) -> i64 {
+pub(super) fn backoff_ms(count: u32) -> i64 {
     MAX_BACKOFF_MS.min(MIN_BACKOFF_MS << count.saturating_sub(1).min(16))
 }
 
@@ -68,9 +63,10 @@ impl Lifetime {
         options: DeliveryOptions,
     ) -> Self {
         let has_state = rule.trigger.has_state() || rule.plugin.is_some();
+        let is_declared_safe = action.map_or(options.is_safe && rule.declares_safety(), Action::is_declared_safe);
         if has_state && !ends_sequence {
             Self::State
-        } else if options.upkeep != Upkeep::default() || action.is_some_and(Action::is_declared_safe) {
+        } else if options.upkeep != Upkeep::default() || is_declared_safe {
             Self::UntilReplaced
         } else {
             Self::Command
@@ -102,9 +98,16 @@ pub(in crate::logic) struct DesiredValue {
     /// Whether the pending command is only in memory, so that a restart gives no result for it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_unstored: bool,
-    /// Whether users are told that the value could not be set.
+    /// Whether an alarm or a problem shows that the value could not be set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_failing: bool,
+    /// Whether the device has left the settled value, and that stands. Its stored reading cannot show that, because it
+    /// may be missing, or dated by another clock.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_manually_changed: bool,
+    /// Whether the device has not reported the value since a start that may have lost commits.
+    #[serde(default, skip_serializing_if = "is_default")]
+    is_unverified: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) traits: TargetTraits,
     #[serde(skip)]
@@ -117,21 +120,29 @@ pub(super) struct Progress {
     /// Why the value is not set, if that is known.
     pub(super) reason: Option<String>,
     /// Since when the device reports another value.
-    differs_ms: Option<i64>,
+    pub(super) differs_ms: Option<i64>,
+    /// The device's last report of the target, unless it may have restarted since.
+    pub(super) reported: Option<DeviceValue>,
     /// `None` makes a refresh or a renewal due.
-    sent_ms: Option<i64>,
-    resend_ms: Option<i64>,
-    is_refreshing: bool,
+    pub(super) sent_ms: Option<i64>,
+    pub(super) resend_ms: Option<i64>,
+    pub(super) is_refreshing: bool,
     /// Until then, a contrary report means that the device has lost the value.
-    verify_until_ms: Option<i64>,
-    heard_ms: Option<i64>,
-    is_offline: bool,
-    has_restarted_device: bool,
-    failures: u32,
-    was_received: bool,
-    needs_read_back: bool,
-    corrections: u32,
-    corrected_ms: i64,
+    pub(super) verify_until_ms: Option<i64>,
+    pub(super) heard_ms: Option<i64>,
+    pub(super) is_offline: bool,
+    pub(super) has_restarted_device: bool,
+    /// Whether the device has come back while the command was pending, perhaps too late for it.
+    pub(super) has_returned: bool,
+    pub(super) failures: u32,
+    pub(super) was_received: bool,
+    /// Whether the failed request became a command, so that its result has said whether it is repeatable.
+    pub(super) was_accepted: bool,
+    pub(super) needs_read_back: bool,
+    pub(super) corrections: u32,
+    pub(super) corrected_ms: i64,
+    /// Whether the device has reported the value since the last correction.
+    pub(super) has_obeyed: bool,
 }
 
 impl DesiredValue {
@@ -152,6 +163,8 @@ impl DesiredValue {
             phase: Phase::Sent,
             is_unstored: false,
             is_failing: false,
+            is_manually_changed: false,
+            is_unverified: false,
             traits: TargetTraits::default(),
             progress: Progress::default(),
         }
@@ -172,14 +185,21 @@ impl DesiredValue {
             phase,
             is_unstored,
             is_failing,
+            is_manually_changed,
+            is_unverified,
             traits,
             progress: _,
         } = self;
-        (command, owner, branch, requested_ms, lifetime, phase, is_unstored, is_failing, traits)
+        let flags = [is_unstored, is_failing, is_manually_changed, is_unverified];
+        (command, owner, branch, requested_ms, lifetime, phase, flags, traits)
     }
 
-    fn is_safe(&self) -> bool {
+    pub(super) fn is_safe(&self) -> bool {
         self.options().is_safe
+    }
+
+    pub(in crate::logic) fn is_orphan(&self) -> bool {
+        self.lifetime == Lifetime::Orphan
     }
 
     /// Whether it stays desired once it is settled.
@@ -196,10 +216,6 @@ impl DesiredValue {
         self.is_held() || self.is_unsettled()
     }
 
-    fn is_manually_changed(&self) -> bool {
-        self.phase == Phase::Settled && self.progress.differs_ms.is_some()
-    }
-
     pub(super) fn differs_since_ms(&self) -> Option<i64> {
         self.progress.differs_ms.or(self.is_unsettled().then_some(self.requested_ms))
     }
@@ -209,21 +225,26 @@ impl DesiredValue {
         self.is_failing || (self.is_safe() && self.is_unsettled() && is_overdue)
     }
 
+    /// Whether a safe state that needs power, such as a frost guard's, rests on a device that is offline.
+    pub(super) fn is_out_of_reach(&self) -> bool {
+        self.progress.is_offline && self.is_safe() && self.is_held() && !self.command.switches_off()
+    }
+
     /// Whether a report shows this value. A device rounds a number to its step.
     pub(in crate::logic) fn matches(&self, reported: &DeviceValue) -> bool {
         let Effect::Set { to, .. } = &self.command else { return false };
-        let distance = to.as_number().zip(reported.as_number()).map(|(to, reported)| (to - reported).abs());
-        to.matches(reported) || distance.zip(self.traits.step).is_some_and(|(distance, step)| distance <= step * 0.501)
+        is_within_step(to, reported, self.traits.step)
     }
 
     /// Whether a report of another value follows from what the gateway knows, and so is no manual change.
-    pub(in crate::logic) fn explains_difference(&self) -> bool {
-        !matches!(self.phase, Phase::Sent | Phase::Settled | Phase::Ended) || self.progress.verify_until_ms.is_some()
+    pub(in crate::logic) fn explains_difference(&self, now_ms: i64) -> bool {
+        !matches!(self.phase, Phase::Sent | Phase::Settled | Phase::Ended) || self.is_being_verified(now_ms)
     }
 
     /// Takes over what is known about the target from the value that this one replaces.
     pub(super) fn succeed(&mut self, previous: &Self) {
         self.traits = previous.traits.clone();
+        self.progress.reported.clone_from(&previous.progress.reported);
         self.progress.heard_ms = previous.progress.heard_ms;
         self.progress.is_offline = previous.progress.is_offline;
         if self.owner == previous.owner {
@@ -238,20 +259,36 @@ impl DesiredValue {
         self.progress.sent_ms = Some(now_ms);
         self.progress.resend_ms = None;
         self.progress.is_refreshing = false;
-        self.progress.verify_until_ms = None;
         self.progress.has_restarted_device = false;
+        self.progress.has_returned = false;
+        self.is_manually_changed = false;
+        // Delivery alone can confirm a command, so a restarted device still has to show that it is safe.
+        if !self.is_safe() || self.progress.reported.is_some() {
+            self.end_verification();
+        }
     }
 
-    fn settle(&mut self) {
+    pub(super) fn is_being_verified(&self, now_ms: i64) -> bool {
+        self.progress.verify_until_ms.is_some_and(|until_ms| now_ms <= until_ms)
+    }
+
+    pub(super) fn end_verification(&mut self) {
+        self.is_unverified = false;
+        self.progress.verify_until_ms = None;
+    }
+
+    pub(super) fn settle(&mut self) {
         self.phase = Phase::Settled;
         self.is_unstored = false;
+        self.is_manually_changed = false;
         self.progress.differs_ms = None;
         self.progress.resend_ms = None;
         self.progress.failures = 0;
+        self.progress.has_restarted_device = false;
         self.is_failing &= self.is_refused();
     }
 
-    fn is_refused(&self) -> bool {
+    pub(super) fn is_refused(&self) -> bool {
         self.progress.corrections >= REFUSALS_FOR_ALARM
     }
 
@@ -260,6 +297,12 @@ impl DesiredValue {
         self.is_unstored = false;
         self.progress.resend_ms = None;
         self.progress.corrections = 0;
+    }
+
+    /// What is sent at most once cannot be a safe state, whatever the rule has guessed.
+    fn end_for_good(&mut self) {
+        self.command.update_options(|options| options.is_safe = false);
+        self.end();
     }
 
     pub(super) fn make_due(&mut self, time_ms: i64) {
@@ -285,6 +328,19 @@ impl DesiredValue {
         }
     }
 
+    /// Its rule has been edited.
+    pub(super) fn adapt(&mut self, command: Effect, lifetime: Lifetime, now_ms: i64) {
+        let has_other_lease = command.options().upkeep.lease_ms != self.options().upkeep.lease_ms;
+        self.command = command;
+        self.lifetime = lifetime;
+        if lifetime == Lifetime::Command {
+            self.release();
+        } else if has_other_lease && matches!(self.phase, Phase::Sent | Phase::Settled) && !self.is_manually_changed {
+            // The device's timer still has the old duration.
+            self.make_due(now_ms);
+        }
+    }
+
     pub(super) fn make_orphan(&mut self, now_ms: i64) {
         self.lifetime = Lifetime::Orphan;
         self.progress.failures = 0;
@@ -299,19 +355,33 @@ impl DesiredValue {
             Phase::Sent if self.is_unstored => self.distrust(now_ms),
             Phase::Due => self.distrust(now_ms),
             Phase::Failed => self.plan_retry(now_ms),
+            Phase::Settled if self.is_unverified => self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS),
             _ => {}
+        }
+        // The reports of a failed commit come first, because one of them may show a person's change.
+        let upkeep = self.options().upkeep;
+        if let Some(interval_ms) = upkeep.lease_ms.and(upkeep.interval_ms()).filter(|_| self.phase == Phase::Settled) {
+            self.progress.sent_ms = Some(now_ms + RESUMED_RENEWAL_DELAY_MS - interval_ms);
         }
     }
 
-    /// Call this after a start, once the stored reports have shown which values were changed by hand.
+    /// Call this after a start.
     pub(super) fn review(&mut self, doubt: Doubt, now_ms: i64) {
-        if self.phase != Phase::Settled || self.is_manually_changed() {
+        if self.phase == Phase::Ended || self.is_manually_changed {
+            // A person's change in a backup may be long over, and the rule may have switched on since.
+            if doubt == Doubt::AnyValue && self.is_safe() && self.lifetime != Lifetime::Command {
+                self.make_due(now_ms);
+            }
+            return;
+        }
+        if self.phase != Phase::Settled {
             return;
         }
         let may_have_expired = self.is_held() && self.options().upkeep.lease_ms.is_some();
         if may_have_expired || (doubt == Doubt::AnyValue && (self.is_held() || self.is_safe())) {
             self.distrust(now_ms);
-        } else if doubt == Doubt::SafeValues && self.is_safe() {
+        } else if doubt == Doubt::SafeValues && self.is_safe() && matches!(self.command, Effect::Set { .. }) {
+            self.is_unverified = true;
             self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS);
         }
     }
@@ -322,7 +392,7 @@ impl DesiredValue {
             self.settle();
         }
         if !is_repeatable {
-            self.end();
+            self.end_for_good();
         }
     }
 
@@ -335,20 +405,32 @@ impl DesiredValue {
         }
     }
 
-    pub(super) fn on_failed(&mut self, failure: &CommandFailure, now_ms: i64) {
+    pub(super) fn on_failed(&mut self, failure: &CommandFailure, was_accepted: bool, now_ms: i64) {
+        self.progress.is_refreshing = false;
+        if self.has_given_way() && !self.is_safe() {
+            return;
+        }
         self.is_failing = true;
         self.progress.reason = Some(failure.reason.clone());
-        self.progress.is_refreshing = false;
         // A restart switch never reports "on", and repeating it would restart the device again and again.
-        let has_acted = failure.was_received && self.progress.has_restarted_device;
+        let may_be_action = !failure.needs_read_back && self.options().upkeep == Upkeep::default();
+        let has_acted = may_be_action && failure.was_received && self.progress.has_restarted_device;
         let is_worth_repeating = self.is_safe() || (self.is_held() && !has_acted);
-        if !failure.is_repeatable || !is_worth_repeating {
+        if !failure.is_repeatable {
+            return self.end_for_good();
+        }
+        if !is_worth_repeating {
             return self.end();
+        }
+        // The backoff protects the device, so the attempts during its absence do not count.
+        if failure.was_received && !self.progress.was_received {
+            self.progress.failures = 0;
         }
         self.phase = Phase::Failed;
         self.is_unstored = false;
         self.progress.failures += 1;
         self.progress.was_received = failure.was_received;
+        self.progress.was_accepted = was_accepted;
         // No rule watches an orphan's device, so no report would come.
         self.progress.needs_read_back = failure.needs_read_back && self.lifetime != Lifetime::Orphan;
         self.plan_retry(now_ms);
@@ -357,11 +439,13 @@ impl DesiredValue {
     /// A device that is online may send nothing for hours, so a value that must not lapse does not wait for it.
     fn plan_retry(&mut self, now_ms: i64) {
         let must_not_lapse = self.is_safe() || self.options().upkeep.interval_ms().is_some();
-        let retry_ms = self.after_sending(backoff_ms(self.progress.failures)).max(now_ms + MIN_BACKOFF_MS);
+        let is_urgent = self.is_safe() && self.progress.has_returned;
+        let delay_ms = if is_urgent { MIN_BACKOFF_MS } else { backoff_ms(self.progress.failures) };
+        let retry_ms = self.after_sending(delay_ms).max(now_ms + MIN_BACKOFF_MS);
         self.progress.resend_ms = (must_not_lapse && !self.progress.needs_read_back).then_some(retry_ms);
     }
 
-    fn after_sending(&self, delay_ms: i64) -> i64 {
+    pub(super) fn after_sending(&self, delay_ms: i64) -> i64 {
         self.progress.sent_ms.map_or(i64::MIN, |sent_ms| sent_ms + delay_ms)
     }
 
@@ -373,6 +457,7 @@ impl DesiredValue {
             // That command replaces the rule's, and the rule does not learn its result.
             self.phase = Phase::Failed;
             self.progress.was_received = true;
+            self.progress.failures = 0;
             self.plan_retry(now_ms);
         } else if is_same {
             // That command has no lease, and may have stopped the device's timer.
@@ -385,167 +470,13 @@ impl DesiredValue {
         }
     }
 
-    pub(super) fn on_report(&mut self, target: &ValueRef, report: &Report, now_ms: i64) {
-        let is_disabled = self.traits.enabled_by.as_ref().and_then(|name| report.get(name)).is_some_and(is_off);
-        let is_reached = report.get(&target.value).map(|value| self.matches(value));
-        let is_reached = if is_disabled { Some(false) } else { is_reached };
-        match report.origin {
-            Freshness::Stored if is_reached == Some(false) && !is_disabled && report.time_ms > self.requested_ms => {
-                self.progress.differs_ms.get_or_insert(report.time_ms);
-            }
-            Freshness::Stored => {}
-            // A replay can be of any age, so it never counts as a manual change.
-            Freshness::Retained => match (self.phase, is_reached) {
-                (Phase::AwaitsReading, Some(true)) => self.settle(),
-                (Phase::Settled, Some(false)) if self.must_correct(false, now_ms) => self.correct(now_ms),
-                _ => {}
-            },
-            Freshness::Live | Freshness::Late => {
-                let has_reconnected = self.track_connection(report, is_reached.is_some(), now_ms);
-                match is_reached {
-                    Some(true) => self.on_matching_report(report.is_current()),
-                    Some(false) => self.on_contrary_report(is_disabled, now_ms),
-                    None => {}
-                }
-                if report.is_current() && !self.progress.is_offline {
-                    self.retry_if_lost(has_reconnected, is_reached.is_some(), now_ms);
-                    self.progress.heard_ms = Some(now_ms);
-                }
-            }
-        }
+    /// With `refresh`, another value is what the rule expects of the equipment. Anything else gives way to a person.
+    pub(super) fn has_given_way(&self) -> bool {
+        self.is_manually_changed && self.options().upkeep.refresh_ms.is_none()
     }
 
-    /// Returns whether the device has connected or disconnected, and so may have restarted.
-    fn track_connection(&mut self, report: &Report, has_value: bool, now_ms: i64) -> bool {
-        let is_online = report.get(ONLINE).map(|value| !is_off(value));
-        let was_offline = std::mem::replace(&mut self.progress.is_offline, is_online == Some(false));
-        // A poll says "online" with each reading.
-        let has_changed = was_offline || is_online == Some(false) || (is_online.is_some() && !has_value);
-        if !has_changed {
-            return false;
-        }
-        if self.phase == Phase::Sent && !was_offline && now_ms < self.after_sending(RESTART_WINDOW_MS) {
-            self.progress.has_restarted_device = true;
-        }
-        let is_checked = self.is_held() || self.progress.verify_until_ms.is_some();
-        if self.phase == Phase::Settled && is_checked && !self.is_manually_changed() {
-            self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS);
-            if !self.progress.is_offline {
-                self.progress.sent_ms = None;
-            }
-        }
-        true
-    }
-
-    fn on_matching_report(&mut self, is_current: bool) {
-        self.progress.differs_ms = None;
-        if is_current {
-            self.progress.verify_until_ms = None;
-            match self.phase {
-                Phase::Ended => self.is_failing = false,
-                // An orphan is forgotten once it is settled, so only the result of its command counts.
-                Phase::Sent if self.lifetime == Lifetime::Orphan => {}
-                _ => self.settle(),
-            }
-        }
-    }
-
-    fn on_contrary_report(&mut self, is_disabled: bool, now_ms: i64) {
-        self.progress.differs_ms.get_or_insert(now_ms);
-        if self.phase == Phase::Settled && self.must_correct(is_disabled, now_ms) {
-            self.correct(now_ms);
-        }
-        self.progress.verify_until_ms = None;
-    }
-
-    fn must_correct(&self, is_disabled: bool, now_ms: i64) -> bool {
-        let is_lost = self.progress.verify_until_ms.is_some_and(|until_ms| now_ms <= until_ms);
-        is_lost || (self.is_held() && (is_disabled || self.options().upkeep.enforces))
-    }
-
-    /// Plans a command for a value that the device has had. The backoff keeps a relay from chattering.
-    fn correct(&mut self, now_ms: i64) {
-        if now_ms - self.progress.corrected_ms >= STABLE_MS {
-            self.progress.corrections = 0;
-        }
-        let mut delay_ms = if self.progress.corrections == 0 { 0 } else { backoff_ms(self.progress.corrections) };
-        if self.is_safe() && self.progress.verify_until_ms.is_some() {
-            delay_ms = delay_ms.min(MAX_SAFE_BACKOFF_MS);
-        }
-        self.progress.corrected_ms = now_ms.max(self.progress.corrected_ms + delay_ms);
-        self.progress.corrections += 1;
-        self.progress.differs_ms.get_or_insert(now_ms);
-        self.make_due(self.progress.corrected_ms);
-        if self.is_refused() {
-            self.is_failing = true;
-            self.progress.reason = Some("the device keeps returning to another value".to_owned());
-        }
-    }
-
-    /// Plans a retry if this message of the device is a reason to think that the failed command was lost.
-    fn retry_if_lost(&mut self, has_reconnected: bool, has_value: bool, now_ms: i64) {
-        if self.phase != Phase::Failed {
-            return;
-        }
-        let Progress { was_received, needs_read_back, failures, heard_ms, .. } = self.progress;
-        let was_silent = heard_ms.is_none_or(|heard_ms| now_ms - heard_ms >= ABSENCE_MS);
-        let is_back = has_reconnected || (was_silent && !needs_read_back);
-        let is_urgent = is_back && (self.is_safe() || !was_received);
-        let has_reason = has_value || (!needs_read_back && (has_reconnected || is_urgent || !was_received));
-        if has_reason {
-            let retry_ms =
-                self.after_sending(if is_urgent { MIN_BACKOFF_MS } else { backoff_ms(failures) }).max(now_ms);
-            self.progress.resend_ms = Some(self.progress.resend_ms.map_or(retry_ms, |planned| planned.min(retry_ms)));
-        }
-    }
-
-    fn refresh_ms(&self) -> Option<i64> {
-        let upkeep = self.options().upkeep;
-        // With `refresh`, another value is what the rule expects of the equipment. A lease gives way to a person.
-        let gives_way = upkeep.lease_ms.is_some() && self.is_manually_changed();
-        let is_kept = self.phase == Phase::Settled && self.is_held() && !self.progress.is_refreshing && !gives_way;
-        upkeep.interval_ms().filter(|_| is_kept).map(|interval_ms| self.after_sending(interval_ms))
-    }
-
-    /// When a device that has refused its value has kept it for long enough.
-    fn recovery_ms(&self) -> Option<i64> {
-        (self.phase == Phase::Settled && self.is_failing).then_some(self.progress.corrected_ms + STABLE_MS)
-    }
-
-    /// The next time for [`DesiredValue::on_timer`], and its reason for users.
-    pub(super) fn next_timer(&self) -> Option<(i64, &'static str)> {
-        let timers =
-            [(self.progress.resend_ms, "retry"), (self.refresh_ms(), "refresh"), (self.recovery_ms(), "retry")];
-        timers.into_iter().filter_map(|(time_ms, reason)| Some((time_ms?, reason))).min()
-    }
-
-    /// Returns the command that is due, if any.
-    pub(super) fn on_timer(&mut self, is_stored: bool, now_ms: i64) -> Option<Repetition> {
-        let is_due = |time_ms: Option<i64>| time_ms.is_some_and(|time_ms| time_ms <= now_ms);
-        if is_due(self.recovery_ms()) {
-            self.is_failing = false;
-            self.progress.corrections = 0;
-        }
-        let mut command = self.command.clone();
-        let has_reached_nobody = self.phase == Phase::Failed && !self.progress.was_received;
-        command.update_options(|options| options.must_be_repeatable = !has_reached_nobody);
-        if is_due(self.progress.resend_ms) {
-            if has_reached_nobody && self.is_safe() {
-                // The command stays pending through the backoff, so that a device that returns silently gets it.
-                command.extend_timeout(backoff_ms(self.progress.failures + 1));
-            }
-            self.mark_sent(is_stored, now_ms);
-            return Some(Repetition::Retry(command));
-        }
-        if is_due(self.refresh_ms()) {
-            self.progress.sent_ms = Some(now_ms);
-            self.progress.is_refreshing = true;
-            return Some(Repetition::Refresh(command));
-        }
-        None
-    }
-
-    /// Keeps all durations running as if the clock had not jumped. The time of the request is a time of day.
+    /// Keeps all durations running as if the clock had not jumped. The request stays before the times of day that a
+    /// jump skips, and before the delayed actions that a jump takes back with it, so that it supersedes neither.
     pub(super) fn shift(&mut self, jump_ms: i64, now_ms: i64) {
         let Progress { differs_ms, sent_ms, resend_ms, verify_until_ms, heard_ms, corrected_ms, .. } =
             &mut self.progress;
@@ -553,14 +484,11 @@ impl DesiredValue {
         for time_ms in optional.chain([corrected_ms]) {
             *time_ms += jump_ms;
         }
-        self.requested_ms = self.requested_ms.min(now_ms);
+        // An orphaned publication is given up at a certain age, which a jump must not bring about.
+        let can_expire = self.is_orphan() && matches!(self.command, Effect::Publish { .. });
+        let shift_ms = if can_expire { jump_ms } else { jump_ms.min(0) };
+        self.requested_ms = (self.requested_ms + shift_ms).min(now_ms);
     }
-}
-
-/// A command for a value that has been sent before.
-pub(super) enum Repetition {
-    Retry(Effect),
-    Refresh(Effect),
 }
 
 /// Which settled values a start calls into question.

@@ -1,7 +1,7 @@
 //! Compares the values that rules desire with those that devices report, and decides when a command is sent again.
 //!
 //! A rule asks for a value once. From then on the reconciler follows the command's result, the device's reports and the
-//! commands of persons. `desired_value.rs` has the decisions for one value.
+//! commands of persons. `desired_value.rs` describes the phases of one value.
 //!
 //! # Invariants
 //!
@@ -12,25 +12,28 @@
 
 mod desired_value;
 mod released_format;
+mod reports;
 mod status;
 mod table;
+mod timers;
 
 use tidegate_plugin::DeviceValue;
 
 pub(crate) use self::desired_value::Doubt;
+use self::desired_value::Phase;
 pub(super) use self::desired_value::{DesiredValue, Lifetime};
-use self::desired_value::{Phase, Repetition};
 pub(super) use self::released_format::ReleasedCommand;
 pub use self::status::DesiredStatus;
 use self::table::DesiredTable;
+use self::timers::Repetition;
 use super::firing::{COMMAND_TYPE, Cause, Effect, Target, alarm_type};
 use super::index::InstanceKey;
 use super::input::{CommandResult, FinishedCommand, Report};
 use super::values::MINUTE_MS;
 use crate::spec::{Branch, Severity, ValueRef, is_off};
 
-/// No user can cancel a publication, so that of a deleted rule does not wait for a subscriber forever.
-const MAX_ORPHANED_PUBLICATION_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
+/// No user can cancel a publication or a refused command, so those of a deleted rule are given up at this age.
+const MAX_ORPHAN_AGE_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
 
 /// Something that the reconciler does on behalf of a rule.
 pub(super) struct Intervention {
@@ -155,9 +158,16 @@ impl Reconciler {
             }
             match result {
                 CommandResult::Confirmed { is_repeatable } => desired.on_confirmed(*is_repeatable),
-                // The device is gone, or has no such value. Nobody could mend that in a rule that has ended.
-                CommandResult::Refused(_) if desired.lifetime == Lifetime::Orphan => desired.end(),
-                CommandResult::Failed(failure) | CommandResult::Refused(failure) => desired.on_failed(failure, now_ms),
+                CommandResult::Refused(_)
+                    if desired.is_orphan() && now_ms - desired.requested_ms > MAX_ORPHAN_AGE_MS =>
+                {
+                    desired.end();
+                }
+                CommandResult::NoDevice(_) if desired.is_orphan() => desired.end(),
+                CommandResult::Refused(failure) | CommandResult::NoDevice(failure) => {
+                    desired.on_failed(failure, false, now_ms);
+                }
+                CommandResult::Failed(failure) => desired.on_failed(failure, true, now_ms),
                 CommandResult::Overridden => desired.on_overridden(now_ms),
                 CommandResult::Cancelled => desired.end(),
                 CommandResult::Discarded => desired.distrust(now_ms),
@@ -190,6 +200,10 @@ impl Reconciler {
         for value in self.values_of_device(command) {
             self.update(&Target::Value(value.clone()), Cause::Replaced, |desired| {
                 let is_disabled = desired.traits.enabled_by.as_ref().and_then(|name| command.get(name));
+                // The rule may have asked again while this notification was waiting.
+                if desired.requested_ms > command.time_ms {
+                    return;
+                }
                 if let Some(requested) = command.get(&value.value) {
                     desired.on_manual_set(requested, now_ms);
                 } else if is_disabled.is_some_and(is_off) && !desired.options().upkeep.enforces {
@@ -238,7 +252,7 @@ impl Reconciler {
         let mut intervention = None;
         self.update(&target, Cause::CommandConfirmed, |desired| {
             let is_abandoned = desired.lifetime == Lifetime::Orphan && matches!(target, Target::Topic(_));
-            if is_abandoned && now_ms - desired.requested_ms > MAX_ORPHANED_PUBLICATION_MS {
+            if is_abandoned && now_ms - desired.requested_ms > MAX_ORPHAN_AGE_MS {
                 return desired.end();
             }
             let (cause, effect) = match desired.on_timer(is_stored, now_ms) {
@@ -291,14 +305,15 @@ impl Reconciler {
     }
 
     /// Gives the values of an edited instance the options and the lifetime that `adapt` returns for them.
-    pub(super) fn adapt(&mut self, owner: &InstanceKey, adapt: impl Fn(&DesiredValue) -> (Effect, Lifetime)) {
+    pub(super) fn adapt(
+        &mut self,
+        owner: &InstanceKey,
+        now_ms: i64,
+        adapt: impl Fn(&DesiredValue) -> (Effect, Lifetime),
+    ) {
         self.update_owned(owner, DesiredValue::is_held, |desired| {
             let (command, lifetime) = adapt(desired);
-            desired.command = command;
-            desired.lifetime = lifetime;
-            if lifetime == Lifetime::Command {
-                desired.release();
-            }
+            desired.adapt(command, lifetime, now_ms);
         });
     }
 
@@ -322,7 +337,7 @@ impl Reconciler {
         self.table.replace(&target, Some(desired));
     }
 
-    /// Call this after a start, once the stored reports have been shown.
+    /// Call this after a start.
     pub(super) fn review(&mut self, doubt: Doubt, now_ms: i64) {
         for target in self.table.targets() {
             self.update(&target, Cause::Removed, |desired| desired.review(doubt, now_ms));

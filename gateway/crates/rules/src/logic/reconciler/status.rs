@@ -50,7 +50,11 @@ impl Reconciler {
     }
 
     pub(in crate::logic) fn problem_of(&self, owner: &InstanceKey, now_ms: i64) -> Option<String> {
-        let (target, desired) = self.table.of_owner(owner).find(|(_, desired)| desired.has_problem(now_ms))?;
+        let Some((target, desired)) = self.table.of_owner(owner).find(|(_, desired)| desired.has_problem(now_ms))
+        else {
+            let (target, _) = self.table.of_owner(owner).find(|(_, desired)| desired.is_out_of_reach())?;
+            return Some(format!("cannot keep {target} in its safe state, because the device is offline"));
+        };
         let remark =
             if desired.lifetime == Lifetime::Orphan { ", its last safe command; the gateway keeps trying" } else { "" };
         Some(match target {

@@ -16,7 +16,7 @@ use super::world::World;
 use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::Row;
 use crate::logic::{Cause, Doubt, Effect, Event, Firing, Freshness, Report, RuleEngine, TimedEvent};
-use crate::runtime::results::{finished_event, refused_event, request_for};
+use crate::runtime::results::{RefusedTarget, finished_event, refused_event, request_for};
 use crate::runtime::store_outage::UnsavedWork;
 use crate::spec::{Name, Rule};
 
@@ -201,7 +201,8 @@ impl SimulatedRules {
                 }
                 Err(reason) if matches!(effect, Effect::Set { .. }) || effect.options().is_safe => {
                     let is_repeatable = circuit.is_none_or(|circuit| !world.circuits[circuit].is_button());
-                    self.events.push(refused_event(firing, effect, reason, is_repeatable));
+                    let target = if is_repeatable { RefusedTarget::Other } else { RefusedTarget::AtMostOnce };
+                    self.events.push(refused_event(firing, effect, reason, target));
                 }
                 Err(_) => {}
             }

@@ -313,6 +313,7 @@ fn stored_state(world: &World, circuit: usize) -> DeviceState {
         Some(LastReport { value, time_ms: time_ms.min(now_ms), is_replay: time_ms > now_ms })
     };
     DeviceState {
+        availability_ms: 0,
         is_online: last_report(ONLINE).map(|report| Circuit::is_on(&report.value)),
         report: last_report(VALUE),
     }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod bad_nights;
 mod faults;
 mod patterns;
 mod properties;

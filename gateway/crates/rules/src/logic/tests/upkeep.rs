@@ -4,15 +4,22 @@ use tidegate_plugin::DeviceValue;
 
 use super::faults::{CONFIRMED, unconfirmed};
 use super::site::{DAY, LIMITS, Site, ms, report};
-use crate::logic::{Event, FinishedCommand, Freshness, InstanceKey, Limits, Report, TargetTraits, TimedEvent};
+use crate::logic::{
+    CommandFailure, CommandResult, Event, FinishedCommand, Freshness, InstanceKey, Limits, Report, TargetTraits,
+    TimedEvent,
+};
 use crate::spec::tests::fields;
+
+fn heater_rule(option: &str) -> String {
+    format!(
+        "values.t = 'room/t'; when = 't < 19'
+         then = [{{ set = 'plug/POWER', to = true{option} }}]; else = [{{ set = 'plug/POWER', to = false }}]"
+    )
+}
 
 /// A heater that the rule has switched on at minute 0.
 fn heating(option: &str) -> Site {
-    let mut site = Site::with(&format!(
-        "values.t = 'room/t'; when = 't < 19'
-         then = [{{ set = 'plug/POWER', to = true{option} }}]; else = [{{ set = 'plug/POWER', to = false }}]"
-    ));
+    let mut site = Site::with(&heater_rule(option));
     site.read("room/t", &[(0, 18)]);
     site.read("plug/POWER", &[(0, true)]);
     site.expect(0, &["0 plug on"]);
@@ -176,4 +183,56 @@ fn settled_publications_make_way_and_undelivered_ones_are_limited() {
     site.faults.clear();
     site.read("a/x", &[(1, 999)]);
     assert!(site.faults.is_empty() && site.desired.contains_key("x/999"));
+}
+
+#[test]
+fn a_safe_command_that_fails_is_repeated_although_a_report_seemed_to_confirm_it() {
+    let mut site = heating("");
+    site.read("room/t", &[(1, 22)]);
+    site.read("plug/POWER", &[(1, false), (1, true)]);
+    site.finish(2, "rule", "plug", false, unconfirmed());
+    site.expect(3, &["1 plug off", "2 plug failed", "2 plug off"]);
+}
+
+#[test]
+fn a_device_that_never_takes_an_enforced_value_gets_an_alarm_however_rarely_it_reports() {
+    let mut site = heating(", enforce = true");
+    for minute in [2, 4, 6] {
+        site.read("plug/POWER", &[(minute, false)]);
+        site.finish(minute, "rule", "plug", true, CONFIRMED);
+    }
+    site.expect(99, &["2 plug on", "4 plug on", "6 plug failed", "6 plug on"]);
+}
+
+#[test]
+fn an_edit_of_a_lease_reaches_the_device_at_once() {
+    for option in [", lease = '1h'", ""] {
+        let mut site = heating(", lease = '10m'");
+        site.put(1, "rule", &fields(&heater_rule(option)));
+        site.expect(2, &["1 plug on"]);
+    }
+}
+
+#[test]
+fn the_last_off_of_a_deleted_rule_outlasts_a_refusal_but_not_its_device() {
+    let failure =
+        CommandFailure { reason: "no".to_owned(), is_repeatable: true, was_received: false, needs_read_back: false };
+    for (result, expected) in [
+        (CommandResult::Refused(failure.clone()), &["1 plug off", "2 plug failed", "2 plug off"][..]),
+        (CommandResult::NoDevice(failure), &["1 plug off"][..]),
+    ] {
+        let mut site = heating("");
+        site.delete(1, "rule");
+        site.finish(2, "rule", "plug", false, result);
+        site.expect(3, expected);
+    }
+}
+
+#[test]
+fn a_frost_guard_whose_heater_is_offline_has_a_problem() {
+    let mut site = heating(", safe = true");
+    site.read("plug/online", &[(1, false)]);
+    assert!(site.status(1, "rule")["problem"].as_str().unwrap().contains("the device is offline"));
+    site.read("plug/online", &[(2, true)]);
+    assert!(site.status(2, "rule")["problem"].is_null());
 }
