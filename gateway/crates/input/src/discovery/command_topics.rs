@@ -148,7 +148,7 @@ impl<'a> CommandTopics<'a> {
         for topic in entry.command_topics().collect::<BTreeSet<_>>() {
             grants.push(self.check(entry, topic)?);
         }
-        // The grant that can be lost most easily stands for all.
+        // Record the weakest grant among the entry's topics.
         let weakest = [CommandGrant::Publisher, CommandGrant::Subscriber, CommandGrant::Approved]
             .into_iter()
             .find(|grant| grants.contains(grant));

@@ -37,6 +37,7 @@ impl guest::Host for HostState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::settable::{Settable, SettableKind};
 
     fn with_all_traits(mut settable: Settable, optimistic: bool, is_driver: bool) -> (Settable, Vec<String>) {
         let traits = guest::ValueTraits {

@@ -19,7 +19,7 @@ const SAVE_PAUSE_FACTOR: i64 = 10;
 /// The course of an outage.
 #[derive(Default)]
 pub(crate) struct StoreOutage {
-    /// These three are monotonic.
+    /// This field and the next two are times on the monotonic clock.
     since_ms: Option<i64>,
     last_refusal_ms: i64,
     next_save_ms: i64,

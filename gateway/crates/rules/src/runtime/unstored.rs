@@ -1,4 +1,4 @@
-//! Runs the rules from memory while the store rejects writes, and saves what they have decided once it takes that.
+//! Runs the rules from memory while the store rejects writes, and saves their state once it accepts writes again.
 //!
 //! A store that is only full usually takes the states and alarms at once. Saving holds the tenant's lock, so that the
 //! states in memory are kept whether or not it succeeds.

@@ -304,7 +304,7 @@ impl Lifecycle {
         known.is_requested && is_live && is_newest && self.is_online != Some(false)
     }
 
-    /// Whether the receivers of the latest transmission stand for the device.
+    /// Whether delivery of the latest transmission counts as reaching the device.
     fn goes_to_device(&self) -> bool {
         self.was_online.unwrap_or(self.latest.has_direct_receiver)
     }

@@ -27,7 +27,7 @@ pub(super) const MIN_BACKOFF_MS: i64 = 5_000;
 const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;
 /// How long a restarted device may take to report its value. A later report is a manual change.
 pub(super) const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
-/// A device that loses a corrected value within this time refuses it.
+/// If a device loses a corrected value within this time, that counts as a refusal.
 pub(super) const STABLE_MS: i64 = 30_000;
 /// How soon a lease is renewed after its value was loaded.
 const RESUMED_RENEWAL_DELAY_MS: i64 = 500;
@@ -101,7 +101,7 @@ pub(in crate::logic) struct DesiredValue {
     /// Whether an alarm or a problem shows that the value could not be set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_failing: bool,
-    /// Whether the device has left the settled value, and that stands. Its stored reading cannot show that, because it
+    /// Whether a manual change has replaced the settled value. Its stored reading cannot show that, because it
     /// may be missing, or dated by another clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_manually_changed: bool,
@@ -226,7 +226,7 @@ impl DesiredValue {
     }
 
     /// Whether a safe state that needs power, such as a frost guard's, rests on a device that is offline.
-    pub(super) fn is_out_of_reach(&self) -> bool {
+    pub(super) fn is_safe_state_unreachable(&self) -> bool {
         self.progress.is_offline && self.is_safe() && self.is_held() && !self.command.switches_off()
     }
 
@@ -242,7 +242,7 @@ impl DesiredValue {
     }
 
     /// Takes over what is known about the target from the value that this one replaces.
-    pub(super) fn succeed(&mut self, previous: &Self) {
+    pub(super) fn inherit_from(&mut self, previous: &Self) {
         self.traits = previous.traits.clone();
         self.progress.reported.clone_from(&previous.progress.reported);
         self.progress.heard_ms = previous.progress.heard_ms;
@@ -299,7 +299,7 @@ impl DesiredValue {
         self.progress.corrections = 0;
     }
 
-    /// What is sent at most once cannot be a safe state, whatever the rule has guessed.
+    /// An at-most-once command cannot be a safe state, even if the gateway guessed that it is safe.
     fn end_for_good(&mut self) {
         self.command.update_options(|options| options.is_safe = false);
         self.end();
@@ -470,7 +470,7 @@ impl DesiredValue {
         }
     }
 
-    /// With `refresh`, another value is what the rule expects of the equipment. Anything else gives way to a person.
+    /// Whether a manual change overrides this value. With `refresh` it does not: the device is expected to revert.
     pub(super) fn has_given_way(&self) -> bool {
         self.is_manually_changed && self.options().upkeep.refresh_ms.is_none()
     }

@@ -71,7 +71,7 @@ impl Reconciler {
             if desired.requested_ms < previous.requested_ms.min(now_ms) {
                 return Admission::Superseded;
             }
-            desired.succeed(previous);
+            desired.inherit_from(previous);
             self.note_displacement(&target, &desired);
         }
         desired.mark_sent(is_stored, now_ms);
@@ -175,7 +175,7 @@ impl Reconciler {
         });
     }
 
-    /// Takes on an "off" that has not arrived, and whose rule ended without knowing that.
+    /// Tracks an undelivered "off" whose rule was removed before the command's result arrived.
     fn adopt(&mut self, target: &Target, finished: &FinishedCommand, now_ms: i64) {
         let is_lost = matches!(finished.result, CommandResult::Failed(_) | CommandResult::Discarded);
         if is_lost && finished.command.options().is_safe {
@@ -317,7 +317,7 @@ impl Reconciler {
         });
     }
 
-    /// Leaves a value to a person.
+    /// Stops tracking a value, so that a manual change stands.
     pub(super) fn forget(&mut self, value: &ValueRef) {
         self.replace(&Target::Value(value.clone()), None, Cause::Replaced);
     }

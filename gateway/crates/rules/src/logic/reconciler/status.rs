@@ -52,7 +52,7 @@ impl Reconciler {
     pub(in crate::logic) fn problem_of(&self, owner: &InstanceKey, now_ms: i64) -> Option<String> {
         let Some((target, desired)) = self.table.of_owner(owner).find(|(_, desired)| desired.has_problem(now_ms))
         else {
-            let (target, _) = self.table.of_owner(owner).find(|(_, desired)| desired.is_out_of_reach())?;
+            let (target, _) = self.table.of_owner(owner).find(|(_, desired)| desired.is_safe_state_unreachable())?;
             return Some(format!("cannot keep {target} in its safe state, because the device is offline"));
         };
         let remark =
