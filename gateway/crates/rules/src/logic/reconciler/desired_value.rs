@@ -453,8 +453,10 @@ impl DesiredValue {
     pub(super) fn on_manual_set(&mut self, value: &DeviceValue, now_ms: i64) {
         self.progress.is_refreshing = false;
         let is_same = self.matches(value);
-        if is_same && self.phase == Phase::Sent && (self.is_safe() || self.is_held()) {
-            // That command replaces the rule's, and the rule does not learn its result.
+        let is_pending = self.phase == Phase::Sent && (self.is_safe() || self.is_held());
+        let awaits_renewal = self.phase == Phase::Failed && self.options().upkeep.lease_ms.is_some();
+        if is_same && (is_pending || awaits_renewal) {
+            // That command replaces the rule's or stops the device's timer, and the rule does not learn its result.
             self.phase = Phase::Failed;
             self.progress.was_received = true;
             self.progress.failures = 0;

@@ -45,7 +45,7 @@ fn to_event(world: &World, report: &ValueReport) -> Event {
 
 pub(super) struct Gateway {
     rules: Option<Box<SimulatedRules>>,
-    outbox: Outbox,
+    pub(super) outbox: Outbox,
     outage: StoreOutage,
     previous_run: PreviousRun,
     has_committed: bool,

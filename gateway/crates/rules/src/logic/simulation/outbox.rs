@@ -28,10 +28,12 @@ struct Pending {
 
 pub(super) struct Outbox {
     pending: Vec<Pending>,
-    /// These three have an entry for each circuit.
+    /// These four have an entry for each circuit.
     histories: Vec<ValueHistory>,
     newest_ids: Vec<u64>,
     unreliable_ms: Vec<i64>,
+    /// Whether the device is online, if the store has missed its last word on that.
+    unstored_availability: Vec<Option<bool>>,
     /// The results that wait for their commit, and what the rules get after it.
     uncommitted: Vec<(Command, CommandOutcome, Option<RuleResult>)>,
     pub(super) rule_results: Vec<RuleResult>,
@@ -110,6 +112,7 @@ impl Outbox {
             histories: vec![ValueHistory::default(); world.circuits.len()],
             newest_ids: vec![0; world.circuits.len()],
             unreliable_ms: vec![now_ms - 1; world.circuits.len()],
+            unstored_availability: vec![None; world.circuits.len()],
             uncommitted: Vec::new(),
             rule_results: Vec::new(),
         };
@@ -187,6 +190,10 @@ impl Outbox {
         self.unreliable_ms[circuit] = received_ms.max(self.unreliable_ms[circuit]);
     }
 
+    pub(super) fn note_availability(&mut self, circuit: usize, is_online: bool, is_stored: bool) {
+        self.unstored_availability[circuit] = (!is_stored).then_some(is_online);
+    }
+
     /// Shows a message of a circuit's device to its commands.
     pub(super) fn observe(&mut self, world: &mut World, circuit: usize, values: &Values) {
         let now_ms = world.clock.wall_ms();
@@ -245,6 +252,7 @@ impl Outbox {
             let history = self.histories[circuit].clone();
             let mut state = stored_state(world, circuit);
             state.report.take_if(|report| world.store.is_rejecting && report.time_ms <= self.unreliable_ms[circuit]);
+            state.is_online = self.unstored_availability[circuit].or(state.is_online);
             pending.timer = history.timer_request(pending.command.policy, now);
             pending.lifecycle.note_unreliable_report(self.unreliable_ms[circuit]);
             pending.lifecycle.record_device(state, history);

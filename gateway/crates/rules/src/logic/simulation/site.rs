@@ -114,9 +114,13 @@ impl Site {
                         world.record(Some(circuit), Observation::Reported { is_on });
                     }
                     let arrival = Arrival { received_ms: world.clock.wall_ms(), ..Arrival::default() };
-                    let is_online = values.iter().any(|(name, value)| &**name == ONLINE && Circuit::is_on(value));
+                    let availability = values.iter().find(|(name, _)| &**name == ONLINE);
+                    let is_online = availability.map(|(_, value)| Circuit::is_on(value));
                     let is_stored = gateway.receive(world, Source::Device(circuit), values, arrival);
-                    if is_online {
+                    if let Some(is_online) = is_online {
+                        gateway.outbox.note_availability(circuit, is_online, is_stored);
+                    }
+                    if is_online == Some(true) {
                         world.record(Some(circuit), Observation::ReportedOnline { is_stored });
                     }
                 });
