@@ -75,7 +75,7 @@ impl RuleEngine {
     }
 
     fn announce_manual_set(&mut self, command: &Report) {
-        for (rule, is_wildcard) in self.index.find(command) {
+        for (rule, is_wildcard) in command.find_rules(&self.index) {
             for key in self.rules[&rule].keys(is_wildcard.then_some(&command.device)) {
                 self.step(&key, &[], |step| step.yield_to(command));
             }
@@ -155,7 +155,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
         let mut forecasts = FastHashMap::default();
         for (index, input) in inputs.iter().enumerate() {
             if let Event::Report(report) = &input.event {
-                for (rule, is_wildcard) in self.engine.index.find(report) {
+                for (rule, is_wildcard) in report.find_rules(&self.engine.index) {
                     self.prefetch_rule(&mut forecasts, &rule, is_wildcard, report, input.at_ms);
                 }
             }
@@ -211,7 +211,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
         match &input.event {
             // Timers that are overdue after a start need the stored values.
             Event::Report(Report { origin: Freshness::Stored, .. }) | Event::Started { .. } => {}
-            // The person's command is already on its way, and a repetition that is due would replace it.
+            // The person's command is already queued, and a repetition that is due would replace it.
             Event::ManualSet(_) => self.run_timers(input.at_ms, false).await,
             _ => self.run_timers(input.at_ms, true).await,
         }
@@ -267,7 +267,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
     }
 
     async fn deliver(&mut self, report: &Report, chain_length: usize, chained: &mut VecDeque<ChainedValue>) {
-        for (rule, is_wildcard) in self.engine.index.find(report) {
+        for (rule, is_wildcard) in report.find_rules(&self.engine.index) {
             for key in self.engine.instances_for(&rule, is_wildcard, report) {
                 if let Some(stimulus) = self.engine.step(&key, &[], |step| step.observe(report)).flatten() {
                     self.evaluate(&key, stimulus).await;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tidegate_base::fast_hash::FastHashMap;
 
-use super::input::Report;
 use crate::spec::{Name, ValueRef, WILDCARD, name_as_text};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,18 +45,5 @@ impl RuleIndex {
         let any = devices.and_then(|devices| devices.get(WILDCARD));
         let named = named.into_iter().flatten().map(|rule| (rule, false));
         named.chain(any.into_iter().flatten().map(|rule| (rule, true)))
-    }
-
-    /// Like [`RuleIndex::get`] for all values of a report. The rules are sorted by name.
-    pub(super) fn find(&self, report: &Report) -> Vec<(Name, bool)> {
-        let mut rules = Vec::new();
-        for device in report.addresses() {
-            for (value, _) in &report.values {
-                self.get(device, value).for_each(|(rule, is_wildcard)| rules.push((rule.clone(), is_wildcard)));
-            }
-        }
-        rules.sort_unstable();
-        rules.dedup_by(|later, earlier| later.0 == earlier.0);
-        rules
     }
 }

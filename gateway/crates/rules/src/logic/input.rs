@@ -4,13 +4,12 @@ use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
 use super::firing::Effect;
-use super::index::InstanceKey;
+use super::index::{InstanceKey, RuleIndex};
 use super::reconciler::Doubt;
-use super::values::MINUTE_MS;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// A report that may have waited longer than this says nothing about a pending command.
-pub(crate) const MAX_CURRENT_DELAY_MS: i64 = 2 * MINUTE_MS;
+pub(crate) const MAX_CURRENT_DELAY_MS: i64 = 120_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct TimedEvent {
@@ -117,6 +116,19 @@ impl Report {
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = &Name> {
         std::iter::once(&self.device).chain(&self.other_addresses)
+    }
+
+    /// Like [`RuleIndex::get`] for all values of the report. The rules are sorted by name.
+    pub(super) fn find_rules(&self, index: &RuleIndex) -> Vec<(Name, bool)> {
+        let mut rules = Vec::new();
+        for device in self.addresses() {
+            for (value, _) in &self.values {
+                index.get(device, value).for_each(|(rule, is_wildcard)| rules.push((rule.clone(), is_wildcard)));
+            }
+        }
+        rules.sort_unstable();
+        rules.dedup_by(|later, earlier| later.0 == earlier.0);
+        rules
     }
 
     /// Whether the report may trigger the rule.

@@ -34,6 +34,8 @@ pub(super) struct ManualChangeCheck {
     /// Whether a rule with a state may enter its safe state without having asked for the other one: it is new, or a
     /// backlog has changed its state. The repetitions of an earlier request do not use up that occasion.
     may_secure: bool,
+    /// Whether the last decisive reading has called for the other state. A limit may have dropped that request.
+    has_left_safe_range: bool,
     change: Option<PersonsChange>,
     is_connected: bool,
     /// Whether the store has missed that the device is online.
@@ -84,6 +86,10 @@ impl ManualChangeCheck {
             Observation::Reading { value, is_backlog } if value == if safe { HIGH } else { LOW } => {
                 self.may_secure |= is_backlog;
                 self.occasions[usize::from(safe)] = true;
+                self.has_left_safe_range = true;
+            }
+            Observation::Reading { value, .. } if value == if safe { LOW } else { HIGH } => {
+                self.occasions[usize::from(safe)] |= std::mem::take(&mut self.has_left_safe_range);
             }
             Observation::TimeCame { is_on } if !circuit.has_state() => self.occasions[usize::from(is_on)] = true,
             // Another rule takes the target from a thermostat, which may take it back.
