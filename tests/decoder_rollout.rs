@@ -430,7 +430,8 @@ async fn javascript_templates_work_as_their_readmes_say() {
     assert_eq!(consumer.receive().await.json()["c8y_Temperature"]["T"]["value"], 22);
     assert_eq!(run_readme(&gateway, &decoder, "After a change").lines().count(), 2);
 
-    assert_eq!(client.subscribe("sensors/hall/set", 1).await, 1);
+    // The command waits for the acknowledgement of a QoS 1 subscriber, which this client could only send afterwards.
+    assert_eq!(client.subscribe("sensors/hall/set", 0).await, 0);
     run_readme(&gateway, &decoder, "Once a device");
     assert_eq!(&*client.receive().await.payload, br#"{"interval":60}"#);
 }

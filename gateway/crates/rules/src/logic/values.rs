@@ -101,9 +101,11 @@ impl LatestValues {
                 },
             }
             // Readings that cannot switch a heater off must not keep its rule from the safe state either.
-            if rule.on_unknown.is_none() || slot.latest.is_none() || report.is_live(rule, now_ms) {
+            if rule.on_unknown.is_none() || report.is_live(rule, now_ms) {
                 slot.interval_ms = if slot.latest.is_some() { time_ms - slot.time_ms } else { 0 };
                 slot.time_ms = time_ms;
+            } else if slot.latest.is_none() {
+                slot.time_ms = time_ms.min(now_ms.saturating_sub(report.max_delay_ms).max(0));
             }
             slot.latest = Some(value.clone());
             slot.is_retained = report.origin == Freshness::Retained;

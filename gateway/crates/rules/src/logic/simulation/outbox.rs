@@ -287,7 +287,9 @@ impl Pending {
     fn transmit(&mut self, world: &mut World) -> Option<CommandOutcome> {
         let Command { id, circuit, is_on, .. } = self.command;
         let (link, is_connected) = (world.devices[circuit].model.link, world.devices[circuit].is_connected);
-        if !self.transmission.is_queued || !(is_connected || link == Link::Hub) {
+        // A driver makes one request at a time, so a poll cannot cross a write.
+        let is_polling = link == Link::Driver && !world.devices[circuit].in_flight.is_empty();
+        if !self.transmission.is_queued || is_polling || !(is_connected || link == Link::Hub) {
             return None;
         }
         world.clock.true_ms += 1;

@@ -107,24 +107,12 @@ impl Site {
     }
 
     fn run_device(&mut self, circuit: usize) {
-        if !self.world.devices[circuit].in_flight.is_empty() {
-            for values in std::mem::take(&mut self.world.devices[circuit].in_flight) {
-                self.with_gateway(|gateway, world| {
-                    if let Some(is_on) = reported_state(&values) {
-                        world.record(Some(circuit), Observation::Reported { is_on });
-                    }
-                    let arrival = Arrival { received_ms: world.clock.wall_ms(), ..Arrival::default() };
-                    let availability = values.iter().find(|(name, _)| &**name == ONLINE);
-                    let is_online = availability.map(|(_, value)| Circuit::is_on(value));
-                    let is_stored = gateway.receive(world, Source::Device(circuit), values, arrival);
-                    if let Some(is_online) = is_online {
-                        gateway.outbox.note_availability(circuit, is_online, is_stored);
-                    }
-                    if is_online == Some(true) {
-                        world.record(Some(circuit), Observation::ReportedOnline { is_stored });
-                    }
-                });
-            }
+        if self.gateway.is_none() {
+            self.world.devices[circuit].in_flight.clear();
+        }
+        // Messages that these ones cause arrive a second later.
+        for _ in 0..self.world.devices[circuit].in_flight.len() {
+            self.with_gateway(|gateway, world| deliver_report(gateway, world, circuit));
         }
         let (is_gateway_running, now_ms) = (self.gateway.is_some(), self.world.clock.true_ms);
         self.world.with_device(circuit, |device| device.tick(is_gateway_running, now_ms));
@@ -202,6 +190,27 @@ impl Site {
                 self.violation.get_or_insert((index, violation));
             }
         }
+    }
+}
+
+fn deliver_report(gateway: &mut Gateway, world: &mut World, circuit: usize) {
+    // A command that was due first may have restarted the device.
+    if world.devices[circuit].in_flight.is_empty() {
+        return;
+    }
+    let values = world.devices[circuit].in_flight.remove(0);
+    if let Some(is_on) = reported_state(&values) {
+        world.record(Some(circuit), Observation::Reported { is_on });
+    }
+    let arrival = Arrival { received_ms: world.clock.wall_ms(), ..Arrival::default() };
+    let availability = values.iter().find(|(name, _)| &**name == ONLINE);
+    let is_online = availability.map(|(_, value)| Circuit::is_on(value));
+    let is_stored = gateway.receive(world, Source::Device(circuit), values, arrival);
+    if let Some(is_online) = is_online {
+        gateway.outbox.note_availability(circuit, is_online, is_stored);
+    }
+    if is_online == Some(true) {
+        world.record(Some(circuit), Observation::ReportedOnline { is_stored });
     }
 }
 

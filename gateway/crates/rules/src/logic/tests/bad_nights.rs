@@ -247,3 +247,26 @@ fn a_rule_without_readings_takes_its_first_state_while_the_store_fails() {
     site.engine.set_store_condition(StoreCondition::LongFailing);
     site.expect(9, &["5 plug off"]);
 }
+
+#[test]
+fn a_first_reading_from_a_backlog_does_not_postpone_the_safe_state() {
+    let mut site = Site::with(&format!("{HEAT}; maxAge = '5m'; onUnknown = 'else'"));
+    read_backlog(&mut site, 4, 18);
+    site.expect(20, &["4 plug off"]);
+}
+
+#[test]
+fn a_failed_lease_is_renewed_soon_after_a_persons_command_for_the_same_value() {
+    let mut site = leased();
+    site.expect(5, &["5 plug on"]);
+    site.finish(5, "rule", "plug", true, unconfirmed());
+    for hour in 1..=8 {
+        site.process(&[], ms(hour * 60 - 1));
+        site.finish(hour * 60, "rule", "plug", true, unconfirmed());
+    }
+    site.process(&[], ms(8 * 60 + 1));
+    site.finish(8 * 60 + 2, "rule", "plug", true, unconfirmed());
+    site.firings.clear();
+    site.send(8 * 60 + 3, Event::ManualSet(report(8 * 60 + 3, "plug/POWER", true, Freshness::Live)));
+    site.expect(8 * 60 + 4, &["483 plug on"]);
+}

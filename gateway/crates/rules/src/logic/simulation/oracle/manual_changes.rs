@@ -6,7 +6,7 @@
 use tidegate_input::command::CommandState;
 
 use super::situation::{Situation, Violation};
-use crate::logic::simulation::circuit::{HIGH, LOW, Purpose, UpkeepOption};
+use crate::logic::simulation::circuit::{HIGH, LEASE_MS, LOW, Purpose, UpkeepOption};
 use crate::logic::simulation::journal::{ChangeCause, Issuer, Observation};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,6 +41,8 @@ pub(super) struct ManualChangeCheck {
     /// Whether the store has missed that the device is online.
     seems_offline: bool,
     last_command: u64,
+    /// The true time at which the device has last carried out a rule's command.
+    executed_ms: i64,
     /// Whether a safe request that did not go against a person's change still lacks a confirmed command.
     is_safe_pending: bool,
 }
@@ -119,6 +121,7 @@ impl ManualChangeCheck {
                     situation.coverage.count("exception: a retransmission to a device that seems offline");
                 }
                 self.check_command(is_on, situation)?;
+                self.executed_ms = situation.true_ms;
                 self.is_executed = self.decision == Some(is_on);
             }
             Observation::Changed { is_on, cause: ChangeCause::Hand } => {
@@ -127,6 +130,12 @@ impl ManualChangeCheck {
                 self.decision.take_if(|decided| *decided != safe && self.is_executed && self.has_reported);
                 self.change = Some(PersonsChange { is_on, is_by_hand: true, is_known: false });
                 self.forget_unseen_change(situation);
+                // Exception: if the renewals have failed for a whole lease, "off" looks like its expiry.
+                let is_overdue = self.unconfirmed == Some(true) && situation.true_ms - self.executed_ms >= LEASE_MS;
+                if circuit.upkeep == UpkeepOption::Lease && !is_on && is_overdue {
+                    situation.coverage.count("exception: a change by hand looks like the end of a lease");
+                    self.change = None;
+                }
             }
             Observation::Changed { cause: ChangeCause::Restart | ChangeCause::Timer, .. } => self.change = None,
             Observation::Reported { is_on } => {

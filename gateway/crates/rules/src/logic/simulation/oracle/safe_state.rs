@@ -209,8 +209,10 @@ impl SafeStateCheck {
     fn read(&mut self, value: f64, is_backlog: bool, situation: &Situation<'_>) {
         let circuit = situation.circuit;
         if !circuit.has_state() {
-            // Each motion may start the delay again.
-            self.rule.call.iter_mut().for_each(|call| call.wait_ms = OFF_DELAY_MS);
+            // Each motion may start the delay again, until it has ended.
+            if !self.is_safe_requested(situation) {
+                self.rule.call.iter_mut().for_each(|call| call.wait_ms = OFF_DELAY_MS);
+            }
             return;
         }
         if !is_backlog {
@@ -236,6 +238,8 @@ impl SafeStateCheck {
         let switches_off = situation.circuit.purpose == Purpose::Thermostat && self.rule.last_request == Some(true);
         // A change that the gateway does not know yet comes after the rule's end.
         let is_requested = self.is_safe_requested(situation);
+        // After a backlog, the rule may never have left its safe state, so that nothing is waiting.
+        self.rule.call.take_if(|_| self.rule.may_have_left && self.is_on == situation.circuit.safe_value());
         let call = self.rule.call.filter(|_| self.unreported.is_none() && (is_requested || !self.rule.is_in_backlog));
         let waiting_ms = call.map(|call| if is_requested { 0 } else { call.wait_ms });
         let wait_ms = if switches_off { Some(0) } else { waiting_ms };
