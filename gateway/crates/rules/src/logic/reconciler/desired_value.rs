@@ -342,6 +342,10 @@ impl DesiredValue {
     }
 
     pub(super) fn make_orphan(&mut self, now_ms: i64) {
+        // An orphaned publication is given up at a certain age, which counts from the end of its rule.
+        if !self.is_orphan() && matches!(self.command, Effect::Publish { .. }) {
+            self.requested_ms = now_ms;
+        }
         self.lifetime = Lifetime::Orphan;
         self.progress.failures = 0;
         if self.phase != Phase::Sent {

@@ -115,13 +115,20 @@ fn an_overdue_off_runs_after_the_clock_went_back() {
 
 #[test]
 fn a_clock_jump_does_not_end_the_last_publication_of_a_deleted_rule() {
-    let mut site = Site::with("at = '00:01'; then = [{ publish = 'heater', payload = 'OFF' }]");
-    site.process(&[], ms(1));
-    let command = site.firings.remove(0).effects.remove(0);
-    site.delete(1, "rule");
-    site.engine.clock_changed(ms(30 * DAY) - ms(1), ms(30 * DAY));
-    site.finish_command(30 * DAY, "rule", command, failure(true));
-    site.expect(30 * DAY + 1, &["43200 heater OFF"]);
+    for is_deleted_first in [true, false] {
+        let mut site = Site::with("at = '00:01'; then = [{ publish = 'heater', payload = 'OFF' }]");
+        site.process(&[], ms(1));
+        let command = site.firings.remove(0).effects.remove(0);
+        if is_deleted_first {
+            site.delete(1, "rule");
+        }
+        site.engine.clock_changed(ms(30 * DAY) - ms(1), ms(30 * DAY));
+        if !is_deleted_first {
+            site.delete(30 * DAY, "rule");
+        }
+        site.finish_command(30 * DAY, "rule", command, failure(true));
+        site.expect(30 * DAY + 1, &["43200 heater OFF"]);
+    }
 }
 
 #[test]
