@@ -18,7 +18,7 @@ use crate::queue::rows::InputRows;
 
 /// The memory of a name in an index, beyond its characters: a slot of the map, and the first node of its set.
 const INDEXED_NAME_BYTES: usize = 300;
-/// The limit on the refused announcements that are counted, although the list has no space for them.
+/// How many refused announcements are still counted once the list has no space for them.
 const MAX_UNLISTED: usize = 4_096;
 
 /// The number of discovered devices, and of entities in each state.

@@ -94,7 +94,7 @@ pub(super) enum Observation {
 pub(super) struct Entry {
     pub(super) true_ms: i64,
     pub(super) wall_ms: i64,
-    /// `None` concerns all.
+    /// The index of the circuit, or `None` if the observation concerns all circuits.
     pub(super) circuit: Option<usize>,
     pub(super) observation: Observation,
 }
