@@ -4,41 +4,48 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
+use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 
 use super::external_id;
 use super::external_id::ExternalId;
+use super::update::apply_name_setting;
 use crate::App;
 use crate::error::ApiError;
 
-/// Binds an external id to an object. Idempotent.
+/// Binds an external id to an object, which then has the settings under that id. Idempotent.
 pub fn bind<'a>(
     app: &'a App,
-    tenant: &'a Tenant,
+    caller: &'a Caller,
     object_id: u64,
     id: &'a ExternalId,
 ) -> BoxFuture<'a, Result<(), ApiError>> {
     Box::pin(async move {
-        let _object_lock = app.object_locks.lock(object_id).await;
-        let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-        if !app.inventory.exists(tenant, object_id) {
-            let message = format!("Global id not found: there is no managed object '{object_id}'");
-            return Err(ApiError::not_found("identity", message));
-        }
-        match external_id::find(&app.store, tenant.as_str(), id).await? {
-            Some(bound) if bound == object_id => return Ok(()),
-            Some(_) => return Err(id.conflict_error()),
-            None => {}
-        }
-        let limit = app.config.limits.external_ids_per_object;
-        if external_id::list_for_object(&app.store, object_id).await?.len() >= limit {
-            return Err(external_id::limit_error(limit));
-        }
-        let statements = vec![id.bind_statement(tenant, object_id)];
-        app.writer.commit_rows(statements).await?;
-        app.inventory.bind_external_id(tenant, &id.kind, &id.value, object_id);
-        Ok(())
+        store_binding(app, &caller.principal.tenant, object_id, id).await?;
+        apply_name_setting(app, caller, object_id).await
     })
+}
+
+async fn store_binding(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
+    let _object_lock = app.object_locks.lock(object_id).await;
+    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    if !app.inventory.exists(tenant, object_id) {
+        let message = format!("Global id not found: there is no managed object '{object_id}'");
+        return Err(ApiError::not_found("identity", message));
+    }
+    match external_id::find(&app.store, tenant.as_str(), id).await? {
+        Some(bound) if bound == object_id => return Ok(()),
+        Some(_) => return Err(id.conflict_error()),
+        None => {}
+    }
+    let limit = app.config.limits.external_ids_per_object;
+    if external_id::list_for_object(&app.store, object_id).await?.len() >= limit {
+        return Err(external_id::limit_error(limit));
+    }
+    let statements = vec![id.bind_statement(tenant, object_id)];
+    app.writer.commit_rows(statements).await?;
+    app.inventory.bind_external_id(tenant, &id.kind, &id.value, object_id);
+    Ok(())
 }
 
 /// Waits until these objects are in the in-memory index, which other requests consult. A new object is stored slightly

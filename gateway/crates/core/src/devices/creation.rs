@@ -98,6 +98,9 @@ fn insert_objects<'a>(
         for (id, mut new) in (first_id..).zip(new) {
             let external_ids = std::mem::take(&mut new.external_ids);
             let mut object = new.into_stored(id, now_ms);
+            if let Some(name) = app.device_settings.name_of_new_device(tenant, &external_ids) {
+                object.set_name(&name);
+            }
             object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
             statements.push(insert_statement(tenant, &object));
             statements.extend(external_ids.iter().map(|external_id| external_id.bind_statement(tenant, id)));

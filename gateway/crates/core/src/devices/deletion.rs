@@ -119,6 +119,7 @@ async fn delete_objects(
         for id in to_delete {
             app.inventory.remove(*id);
             app.availability.forget(*id);
+            app.device_settings.remove_device(tenant, *id);
         }
         deactivate_for_sources(app, tenant, to_delete);
     }

@@ -9,17 +9,22 @@ use futures_util::TryStreamExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::ValueClass;
 use tidegate_store::{Statement, Value};
 
+use super::settings::ValueSettings;
+use crate::App;
 use crate::device_data::table_mapping::id_list;
 use crate::error::ApiError;
+use crate::measurements::value_search::{CurrentValue, ValueData};
 use crate::paging::check_value_bytes;
 
 /// For each device.
 pub const MAX_DESCRIBED_VALUES: usize = 1000;
 
 /// How a value is shown. This is also its JSON, in the store and in the API.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline, description = "How a value is shown.")]
 pub struct ValueDescription {
     /// A title for people to read, in place of the value's name.
@@ -34,15 +39,49 @@ pub struct ValueDescription {
     /// How many digits to show after the decimal point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimals: Option<u8>,
+    /// What kind of quantity the value is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub class: Option<ValueClass>,
+    /// The value is stale once its last reading is older than this.
+    #[serde(rename = "maxAgeSeconds", skip_serializing_if = "Option::is_none")]
+    pub max_age_seconds: Option<u32>,
+    /// Inputs leave out readings below this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min: Option<f64>,
+    /// Inputs leave out readings above this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max: Option<f64>,
+    /// Present if the console's first page leaves the value out.
+    #[serde(rename = "hidden", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hidden: bool,
+    /// Present if only the user's settings describe the value. `diagnostic` then says nothing.
+    #[serde(rename = "unannounced", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unannounced: bool,
 }
 
-/// The details that an input has recorded for showing one device.
+impl ValueDescription {
+    /// Replaces the fields that the user has set.
+    fn apply(&mut self, settings: &ValueSettings) {
+        let max_age_seconds = settings.max_age_ms.and_then(|ms| u32::try_from(ms.unsigned_abs().div_ceil(1000)).ok());
+        self.label = settings.label.clone().or(self.label.take());
+        self.unit = settings.unit.clone().or(self.unit.take());
+        self.class = settings.class.or(self.class);
+        self.max_age_seconds = max_age_seconds.or(self.max_age_seconds);
+        self.min = settings.min.or(self.min);
+        self.max = settings.max.or(self.max);
+        self.is_hidden = settings.is_hidden.unwrap_or(self.is_hidden);
+    }
+}
+
+/// The details that an input has recorded or a user has set for one device.
 #[derive(Default)]
 pub struct DeviceDescription {
     /// The name of the product.
     pub model: Option<String>,
     /// The company that makes the product.
     pub manufacturer: Option<String>,
+    /// Where the device is.
+    pub area: Option<String>,
     /// By the displayed name of the value.
     pub values: BTreeMap<String, ValueDescription>,
 }
@@ -70,8 +109,36 @@ pub fn forget_statement(device: u64, name: &str) -> Statement {
     Statement { sql, values: vec![Value::Int(device.cast_signed()), Value::Text(name.to_owned())] }
 }
 
-/// Loads the descriptions of those devices that have one.
-pub(super) async fn load(store: &SqlitePool, devices: &[u64]) -> Result<BTreeMap<u64, DeviceDescription>, ApiError> {
+/// Loads the descriptions of those devices that have one: what they have announced, with the user's settings laid over
+/// it.
+pub async fn load(app: &App, tenant: &Tenant, devices: &[u64]) -> Result<BTreeMap<u64, DeviceDescription>, ApiError> {
+    let mut described = load_announced(&app.store, devices).await?;
+    for device in devices {
+        let Some(settings) = app.device_settings.of_device(tenant, *device) else { continue };
+        let description = described.entry(*device).or_default();
+        description.area.clone_from(&settings.area);
+        for (name, value) in &settings.values {
+            let unannounced = || ValueDescription { is_unannounced: true, ..ValueDescription::default() };
+            description.values.entry(name.clone()).or_insert_with(unannounced).apply(value);
+        }
+    }
+    Ok(described)
+}
+
+/// Gives numbers the units that the user has set, which win over those of the readings.
+pub fn apply_units(app: &App, tenant: &Tenant, device: u64, values: &mut [CurrentValue]) {
+    let Some(settings) = app.device_settings.of_device(tenant, device) else { return };
+    for value in values.iter_mut().filter(|value| matches!(value.data, ValueData::Number(_))) {
+        if let Some(unit) = settings.values.get(&value.name().to_string()).and_then(|found| found.unit.as_ref()) {
+            value.unit.clone_from(unit);
+        }
+    }
+}
+
+pub(super) async fn load_announced(
+    store: &SqlitePool,
+    devices: &[u64],
+) -> Result<BTreeMap<u64, DeviceDescription>, ApiError> {
     let mut described = load_hardware(store, devices).await?;
     let sql = "SELECT device, name, body FROM value_description WHERE device IN (SELECT value FROM json_each(?))";
     let mut rows = sqlx::query_as::<_, (u64, String, String)>(sql).bind(id_list(devices)).fetch(store);

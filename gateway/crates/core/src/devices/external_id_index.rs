@@ -54,6 +54,20 @@ impl ExternalIdIndex {
         self.ids_of(object).min_by_key(|id| (id.0 != SERIAL_TYPE, *id)).map(|(_, value)| value)
     }
 
+    /// Tries `lookup` on the object's ids in the order of [`Self::main_id`], except those that are the serial number of
+    /// another object.
+    pub(super) fn find_by_address<T>(
+        &self,
+        tenant: &Tenant,
+        object: u64,
+        lookup: impl Fn(&str) -> Option<T>,
+    ) -> Option<T> {
+        let found = self.ids_of(object).filter_map(|id| Some((id, lookup(id.1)?)));
+        let addresses =
+            found.filter(|((kind, value), _)| *kind == SERIAL_TYPE || self.find(tenant, SERIAL_TYPE, value).is_none());
+        addresses.min_by_key(|(id, _)| (id.0 != SERIAL_TYPE, *id)).map(|(_, result)| result)
+    }
+
     /// The type and value of each of the object's ids.
     pub(super) fn ids_of(&self, object: u64) -> impl Iterator<Item = (&str, &str)> {
         let keys = self.by_object.get(&object).into_iter().flatten();

@@ -134,6 +134,11 @@ impl InventoryIndex {
         self.read().external_ids.ids_of(id).map(|(_, value)| value).for_each(visit);
     }
 
+    /// Returns the first result of `lookup` for an external id that addresses the object, while the index is locked.
+    pub(crate) fn find_by_address<T>(&self, tenant: &Tenant, id: u64, lookup: impl Fn(&str) -> Option<T>) -> Option<T> {
+        self.read().external_ids.find_by_address(tenant, id, lookup)
+    }
+
     /// Adds an external id to an object.
     pub fn bind_external_id(&self, tenant: &Tenant, kind: &str, value: &str, id: u64) {
         let mut state = self.write();

@@ -186,6 +186,19 @@ impl ManagedObject {
         stored_text(&self.body, "name")
     }
 
+    /// Replaces the name, or appends it.
+    pub(super) fn set_name(&mut self, name: &str) {
+        if self.name().as_deref() == Some(name) {
+            return;
+        }
+        let patch = [("name", Cow::Owned(serde_json::Value::from(name).to_string()))];
+        let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
+        // Without limits, only a damaged body fails.
+        if let Ok(body) = merge(&self.body, &patch, &unlimited, usize::MAX, |_, _| Ok(())) {
+            self.body = body;
+        }
+    }
+
     /// Appends the object as one line of JSON for notifications. As in Cumulocity, the references are empty.
     ///
     /// `base_url` has no trailing slash.

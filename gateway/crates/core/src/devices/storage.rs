@@ -17,6 +17,15 @@ use crate::api::Api;
 use crate::error::ApiError;
 use crate::processing_mode::ProcessingOptions;
 
+/// Restores the fields of an updated object that clients cannot change: its availability, and a name from its settings.
+pub fn prepare_update(app: &App, tenant: &Tenant, object: &mut ManagedObject) {
+    if let Some(name) = app.device_settings.of_device(tenant, object.id).as_ref().and_then(|found| found.name.as_ref())
+    {
+        object.set_name(name);
+    }
+    object.body = app.availability.prepare_for_store(object.id, &object.body, &app.clock);
+}
+
 /// Updates the in-memory index and the availability monitor after an object was stored.
 pub fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {
     app.inventory.insert(tenant, object.id, object.name().as_deref());

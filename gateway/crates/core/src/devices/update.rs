@@ -1,13 +1,14 @@
 //! Updates a managed object, and notifies its subscriptions.
 
 use futures_util::future::BoxFuture;
+use serde_json::json;
 use tidegate_base::message::Action;
 use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
 use super::managed_object::ManagedObject;
-use super::storage::{build_message, load, render, submit, update_index, update_statement};
+use super::storage::{build_message, load, prepare_update, render, submit, update_index, update_statement};
 use crate::App;
 use crate::error::ApiError;
 use crate::processing_mode::ProcessingOptions;
@@ -37,7 +38,7 @@ pub fn update_object<'a>(
             app.availability.record_activity([id], &app.clock);
             return Ok(UpdateOutcome::Heartbeat(before));
         };
-        after.body = app.availability.prepare_for_store(id, &after.body, &app.clock);
+        prepare_update(app, tenant, &mut after);
         let messages = vec![build_message(tenant, &after, Action::Update, render(&after, caller))];
         let outcome = submit(app, tenant, mode, messages, Change::writing_rows(vec![update_statement(&after)])).await?;
         if outcome.stored {
@@ -46,4 +47,17 @@ pub fn update_object<'a>(
         outcome.published?;
         Ok(UpdateOutcome::Changed(after))
     })
+}
+
+/// Gives an object the name from its settings, if it has another one.
+pub(super) async fn apply_name_setting(app: &App, caller: &Caller, id: u64) -> Result<(), ApiError> {
+    let settings = app.device_settings.of_device(&caller.principal.tenant, id);
+    let Some(name) = settings.as_ref().and_then(|settings| settings.name.as_deref()) else { return Ok(()) };
+    // An update that began before the settings applied can still change the name.
+    drop(app.object_locks.lock(id).await);
+    if app.inventory.name(id).as_deref() != Some(name) {
+        let patch = json!({"name": name}).to_string();
+        update_object(app, caller, ProcessingOptions::skipping_full_topics(), id, patch.as_bytes()).await?;
+    }
+    Ok(())
 }

@@ -12,7 +12,9 @@ use tidegate_base::message::Action;
 use tidegate_core::device_data::list::ListResult;
 use tidegate_core::devices::creation::{create_object, create_objects};
 use tidegate_core::devices::managed_object::{ManagedObject, parse_fields};
-use tidegate_core::devices::storage::{build_message, load, not_found, render, submit, update_index, update_statement};
+use tidegate_core::devices::storage::{
+    build_message, load, not_found, prepare_update, render, submit, update_index, update_statement,
+};
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_value;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
@@ -86,7 +88,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         let after = before.merge_fields(patch, now_ms, &limits, config.body_bytes);
         let mut after = after.map_err(|error| ApiError::from(error.within(&item_path(index))).at_index(index))?;
         if let Some(after) = &mut after {
-            after.body = app.availability.prepare_for_store(*id, &after.body, &app.clock);
+            prepare_update(&app, tenant, after);
             messages.push(build_message(tenant, after, Action::Update, render(after, &caller)));
             statements.push(update_statement(after));
         }

@@ -30,7 +30,7 @@ pub(crate) async fn create(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let id = identity::parse(&body, &json_limits(&app.config))?;
     let object_id = require_global_id(object_id)?;
-    bind(&app, &caller.principal.tenant, object_id, &id).await?;
+    bind(&app, &caller, object_id, &id).await?;
     let mut location = caller.base_url.clone().into_bytes();
     id.push_path(&mut location);
     let location = String::from_utf8(location).ok();

@@ -166,8 +166,8 @@ impl<'a> DeviceChanges<'a> {
     /// Call this once the planned devices exist. The changes run concurrently, so that they share commits. Returns the
     /// errors that a retry would not fix, which must not hold up the other devices.
     pub(super) async fn commit(&self) -> Result<Vec<ApiError>, ApiError> {
-        let tenant = &self.caller.principal.tenant;
-        let bound = join_all(self.adopted.iter().map(|(id, identity)| bind(self.app, tenant, *id, identity))).await;
+        let bindings = self.adopted.iter().map(|(id, identity)| bind(self.app, self.caller, *id, identity));
+        let bound = join_all(bindings).await;
         let updated = join_all(self.patches.iter().map(|(serial, fields)| self.update(serial, fields))).await;
         let errors = bound.into_iter().chain(updated).filter_map(Result::err);
         errors.map(|error| if error.is_temporary() { Err(error) } else { Ok(error) }).collect()
