@@ -3,6 +3,7 @@
 mod discrete_values;
 mod first_page;
 mod pinned_charts;
+mod settings;
 mod watching;
 
 use serde_json::{Value, json};

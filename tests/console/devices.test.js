@@ -286,6 +286,48 @@ test("the values of an ordinary device", async (t) => {
     await confirm("Close");
   });
 
+  await t.test("get a label, a unit and a range in the settings, and can be hidden from Home", async () => {
+    const { objectId } = (await listed())[0];
+    const unfold = async (name) => {
+      const section = page.locator("form details", { hasText: name });
+      await section.locator("summary").click();
+      return section;
+    };
+    const rule = { values: { t: "hall/temperature" }, when: "t > 90", then: [{ alarm: "Too hot" }] };
+    await gateway.api("PUT", "/tidegate/v1/rules/hot", rule);
+    await visit(page, `#/devices/${objectId}/settings`);
+    await label("Area").fill("Cellar");
+    await (await unfold("occupancy")).getByLabel("Hide on Home").check();
+    await (await unfold("battery")).getByLabel("Stale after").fill("2h");
+    const temperature = await unfold("temperature");
+    for (const [name, text] of Object.entries({ Label: "Pipe", Unit: "K", Minimum: "100", Maximum: "80.5" })) {
+      await temperature.getByLabel(name, { exact: true }).fill(text);
+    }
+    await click("Save");
+    await see("values.temperature.min: is 100, which is above `max` (80.5)");
+    await checkPage(page, "device-settings");
+    await temperature.getByLabel("Minimum").fill("0");
+    await click("Save");
+    await see("The rule 'hot' compares `t` with 90");
+
+    // Saving again keeps the values that stay folded.
+    await label("Name").fill("Hall");
+    await click("Save");
+    await seePage("Hall");
+    assert.deepEqual((await gateway.api("GET", "/tidegate/v1/device-settings/hall")).values, {
+      temperature: { label: "Pipe", unit: "K", min: 0, max: 80.5 },
+      occupancy: { hidden: true },
+      battery: { maxAge: "2h" },
+    });
+    await visit(page, "#/?search=cellar");
+    await see("Cellar", page.locator(".home-device"));
+    assert.deepEqual(await page.locator(".home-values .home-value > span").allTextContents(), ["Pipe", "Mode"]);
+    await see("21.5 K");
+    await visit(page, "#/devices");
+    await row("Cellar").waitFor();
+    await visit(page, `#/devices/${objectId}`);
+  });
+
   await t.test("stay when it is renamed, and go when it is deleted", async () => {
     await click("Rename");
     await label("Name").fill("Entrance");

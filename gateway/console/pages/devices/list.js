@@ -70,7 +70,8 @@ async function rowsOfDevices(devices, signal) {
 export function deviceTable(load, empty, signal) {
   const list = pagedTable({
     columns: [
-      { title: "Name", cell: ({ object }) => deviceLink(object) },
+      { title: "Name",
+        cell: ({ object, area }) => [deviceLink(object), area && h("small", { class: "detail" }, area)] },
       hasRole("MEASUREMENT_READ") &&
         { title: "Values", cell: (row) => h("div", { "data-values": row.objectId }, valueSummary(row)) },
       { title: "Status", cell: ({ object, online }) => {
@@ -154,6 +155,6 @@ export async function renderDeviceList({ root, query, signal }) {
     pageHeader("Devices", { description: "Everything that sends data to this gateway." }),
     sectionTabs("#/devices"),
     card({},
-      h("div", { class: "row" }, searchBox("Search by name or ID", applyFilter, search), view, total),
+      h("div", { class: "row" }, searchBox("Search by name, area or ID", applyFilter, search), view, total),
       list.element));
 }

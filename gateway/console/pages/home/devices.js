@@ -32,22 +32,24 @@ const LOW_BATTERY_PERCENT = 15;
  * @param {() => void} choose Opens the choice of pins.
  */
 function deviceCard(device, show, choose) {
-  const all = readingsOf(device);
+  const readings = readingsOf(device);
+  const all = readings.filter(({ hidden }) => !hidden);
+  const subtitle = [device.area, modelOf(device)].filter(Boolean).join(" · ");
   const main = all.filter(({ isDiagnostic }) => !isDiagnostic);
   const shown = [false, true].flatMap((kind) => main.filter(({ isSwitch }) => isSwitch === kind).slice(0, MAX_MAIN));
   const diagnostic = all.filter(({ isDiagnostic }) => isDiagnostic).slice(0, MAX_DIAGNOSTIC);
   const rest = all.length - shown.length - diagnostic.length;
   const isOffline = device.online === false;
-  const hasLowBattery = all.some(({ name, unit, value }) =>
+  const hasLowBattery = readings.some(({ name, unit, value }) =>
     /battery/i.test(name) && unit === "%" && Number(value) <= LOW_BATTERY_PERCENT);
   return h("li", { class: `card home-device ${isOffline ? "home-offline" : ""}`, "data-key": device.objectId },
     h("header", null,
-      h("div", null, h("h3", null, deviceLink(device)), h("small", { class: "muted truncate" }, modelOf(device))),
+      h("div", null, h("h3", null, deviceLink(device)), h("small", { class: "muted truncate" }, subtitle)),
       isOffline ? badge("Offline", "bad") : hasLowBattery && badge("Low battery", "warning"),
       all.length > 0 && hasRole("INVENTORY_ADMIN") &&
         button("", choose, { icon: "pin", kind: "quiet", label: `Pin values of ${deviceName(device)}` })),
     h("div", { class: "home-values" }, shown.map((reading) => show(device, reading)),
-      all.length === 0 && h("p", { class: "muted" }, device.values ? "No values yet" : "Your roles hide values")),
+      readings.length === 0 && h("p", { class: "muted" }, device.values ? "No values yet" : "Your roles hide values")),
     h("footer", { class: "muted" },
       h("small", null, rest > 0 && h("a", { href: path`#/devices/${device.objectId}` }, `${number(rest)} more`), " ",
         device.lastSeen ? timeAgo(device.lastSeen) : all.some(({ retained }) => retained) && "Last known"),

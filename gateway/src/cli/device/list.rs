@@ -1,5 +1,7 @@
 //! `tidegate device list`
 
+use std::collections::HashMap;
+
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
@@ -10,6 +12,7 @@ use serde_json::{Value, json};
 use tidegate_admin::api::devices::Device;
 
 use super::SERIAL_TYPE;
+use super::settings::fetch_areas;
 use super::values::{fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
@@ -21,7 +24,7 @@ const NO_DEVICES: &str = "no devices found";
 /// `tidegate device list`
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
-    /// Only list devices with one of these words in their serial, name, type, owner or id
+    /// Only list devices with one of these words in their serial, name, area, type, owner or id
     words: Vec<String>,
     /// Only list devices that match a query, such as "name eq '*pump*'"
     #[arg(long, value_name = "QUERY")]
@@ -38,7 +41,8 @@ pub(super) struct ListArgs {
 }
 
 pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<()> {
-    let mut devices = fetch_devices(client, args).await?;
+    let areas = fetch_areas(client).await?;
+    let mut devices = fetch_devices(client, args, &areas).await?;
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
@@ -47,7 +51,7 @@ pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Resu
     } else {
         let lookups = stream::iter(devices).map(|device| with_external_ids(client, device));
         let devices: Vec<Value> = lookups.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
-        print_result(args.json, json!({"managedObjects": devices}), &device_table(&devices), NO_DEVICES)?;
+        print_result(args.json, json!({"managedObjects": devices}), &device_table(&devices, &areas), NO_DEVICES)?;
     }
     if has_more {
         eprint(&format!("there are more than {limit} devices: raise --limit, or filter with search words or --query"));
@@ -64,16 +68,42 @@ async fn list_values(client: &GatewayClient, objects: &[Value], as_json: bool) -
 }
 
 /// Fetches up to `limit + 1` devices, so that the caller can detect truncation.
-async fn fetch_devices(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<Vec<Value>> {
-    let mut query = Serializer::new(String::new());
-    match &args.query {
-        Some(filter) => query.append_pair("q", filter),
-        None => query.append_pair("fragmentType", "c8y_IsDevice"),
-    };
-    if !args.words.is_empty() {
-        query.append_pair("text", &args.words.join(" "));
+async fn fetch_devices(
+    client: &GatewayClient,
+    args: &ListArgs,
+    areas: &HashMap<String, String>,
+) -> anyhow::Result<Vec<Value>> {
+    let mut filters = vec![args.query.as_deref().map_or(("fragmentType", "c8y_IsDevice"), |filter| ("q", filter))];
+    let words = args.words.join(" ");
+    if !words.is_empty() {
+        filters.push(("text", &words));
     }
-    query.append_pair("withChildren", "false").append_pair("pageSize", &(args.limit + 1).to_string());
+    let mut devices = fetch_objects(client, &filters, args.limit + 1).await?;
+    // The inventory, which evaluates queries, does not know areas.
+    if args.query.is_none() {
+        let mut ids = ids_in_areas(areas, &args.words);
+        ids.retain(|id| devices.iter().all(|device| device["id"] != *id));
+        ids.truncate(args.limit as usize + 1);
+        if !ids.is_empty() {
+            devices.extend(fetch_objects(client, &[("ids", &ids.join(","))], args.limit + 1).await?);
+        }
+    }
+    Ok(devices)
+}
+
+/// The devices whose area has one of the words.
+fn ids_in_areas<'a>(areas: &'a HashMap<String, String>, words: &[String]) -> Vec<&'a str> {
+    let words = words.join(" ").to_lowercase();
+    let is_wanted = |word: &str| words.split_whitespace().any(|wanted| wanted == word);
+    let found = areas.iter().filter(|(_, area)| area.to_lowercase().split_whitespace().any(is_wanted));
+    let mut ids: Vec<_> = found.map(|(id, _)| id.as_str()).collect();
+    ids.sort_unstable();
+    ids
+}
+
+async fn fetch_objects(client: &GatewayClient, filters: &[(&str, &str)], count: u32) -> anyhow::Result<Vec<Value>> {
+    let mut query = Serializer::new(String::new());
+    query.extend_pairs(filters).append_pair("withChildren", "false").append_pair("pageSize", &count.to_string());
     let path = format!("/inventory/managedObjects?{}", query.finish());
     // Devices with many fragments can exceed the size limit of `GatewayClient::get`.
     let mut response = Vec::new();
@@ -103,10 +133,22 @@ fn value_table(devices: &[Device]) -> Vec<String> {
         let values = if values.is_empty() { "-".to_owned() } else { values.join(", ") };
         vec![device.id.clone(), optional_cell(device.name.as_ref()), optional_cell(device.last_seen.as_ref()), values]
     };
-    table(HEADERS, HEADERS.len(), devices.iter().map(row))
+    table_with_areas(HEADERS, 2, devices.iter().map(|device| (row(device), device.area.as_ref())).collect())
 }
 
-fn device_table(devices: &[Value]) -> Vec<String> {
+/// Inserts the column AREA at `position`, if a device has one.
+fn table_with_areas(headers: &[&str], position: usize, mut rows: Vec<(Vec<String>, Option<&String>)>) -> Vec<String> {
+    let mut headers = headers.to_vec();
+    if rows.iter().any(|(_, area)| area.is_some()) {
+        headers.insert(position, "AREA");
+        for (row, area) in &mut rows {
+            row.insert(position, optional_cell(*area));
+        }
+    }
+    table(&headers, headers.len(), rows.into_iter().map(|(row, _)| row))
+}
+
+fn device_table(devices: &[Value], areas: &HashMap<String, String>) -> Vec<String> {
     const HEADERS: &[&str] = &["ID", "SERIAL", "NAME", "TYPE", "AVAILABILITY", "LAST MESSAGE"];
     let row = |device: &Value| {
         let ids = device["externalIds"].as_array().into_iter().flatten();
@@ -121,5 +163,5 @@ fn device_table(devices: &[Value]) -> Vec<String> {
             cell(&availability["lastMessage"]),
         ]
     };
-    table(HEADERS, HEADERS.len(), devices.iter().map(row))
+    table_with_areas(HEADERS, 3, devices.iter().map(|device| (row(device), areas.get(text(&device["id"])))).collect())
 }

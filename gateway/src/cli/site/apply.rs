@@ -95,5 +95,9 @@ pub(in crate::cli) fn change_lines(report: &SiteReport) -> Vec<String> {
 }
 
 fn describe_item(kind: &OpenEnum<ItemKind>, name: &str) -> String {
-    if *kind == ItemKind::MqttPermissions { format!("MQTT permissions of {name}") } else { format!("{kind} {name}") }
+    match kind {
+        OpenEnum::Known(ItemKind::MqttPermissions) => format!("MQTT permissions of {name}"),
+        OpenEnum::Known(ItemKind::DeviceSettings) => format!("settings of {name}"),
+        _ => format!("{kind} {name}"),
+    }
 }

@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_engine::output;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_rules::calendar::SiteSettings;
@@ -19,11 +20,12 @@ fn allow_other_fields(mut schema: Value) -> Value {
 }
 
 /// Routes refer to these with `component`.
-pub(super) fn schemas() -> [(&'static str, Value); 8] {
+pub(super) fn schemas() -> [(&'static str, Value); 9] {
     let target = json!({"description": "Where and how an output sends.", "anyOf": output::kinds::schemas()});
     let mut schemas = [
         ("NewBridge", allow_other_fields(BridgeDefinition::schema().clone())),
         ("NewChart", allow_other_fields(spec::schema::<ChartSpec>())),
+        ("NewDeviceSettings", allow_other_fields(spec::schema::<DeviceSettings>())),
         ("NewInput", tidegate_input::schema()),
         ("NewPluginUse", spec::schema::<PluginRef>()),
         ("NewRule", allow_other_fields(spec::schema::<RuleSpec>())),

@@ -12,7 +12,7 @@ use super::field_errors::{DocumentError, FieldErrors};
 use super::plan::{PlannedStep, Planner};
 use super::report::{ChangeAction, ReportedChange, SiteReport};
 use super::{
-    bridges, charts, destinations, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
+    bridges, charts, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
     subscriptions, topics,
 };
 use crate::AdminState;
@@ -86,6 +86,7 @@ async fn plan(
     mut items: BTreeMap<ItemKind, Vec<SiteItem>>,
     compiled_digests: &mut Vec<String>,
 ) -> Result<(), ApiError> {
+    let device_items = items.remove(&ItemKind::DeviceSettings);
     let mut take = |kind: ItemKind| items.remove(&kind).unwrap_or_default();
     destinations::plan(planner, take(ItemKind::Destination));
     let catalog = plugins::plan(planner, take(ItemKind::Plugin), compiled_digests).await?;
@@ -97,7 +98,9 @@ async fn plan(
     mqtt_permissions::plan(planner, take(ItemKind::MqttPermissions)).await?;
     bridges::plan_and_prune(planner, take(ItemKind::Bridge));
     charts::plan_and_prune(planner, take(ItemKind::Chart)).await?;
-    rules::plan_and_prune(planner, take(ItemKind::Rule), take(ItemKind::Site).pop(), &catalog).await?;
+    let rule_items = take(ItemKind::Rule);
+    let ranges = devices::plan_and_prune(planner, device_items, &rule_items).await?;
+    rules::plan_and_prune(planner, rule_items, take(ItemKind::Site).pop(), &catalog, &ranges).await?;
     retention::plan(planner, take(ItemKind::Retention).pop()).await?;
 
     inputs::prune(planner);

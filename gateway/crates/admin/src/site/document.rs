@@ -27,6 +27,7 @@ pub enum ItemKind {
     Topic,
     Output,
     Subscription,
+    DeviceSettings,
     Input,
     MqttPermissions,
     Bridge,
@@ -37,7 +38,7 @@ pub enum ItemKind {
 }
 
 impl ItemKind {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Plugin,
         Self::Stream,
         Self::Topic,
@@ -51,6 +52,7 @@ impl ItemKind {
         Self::Destination,
         Self::Retention,
         Self::Chart,
+        Self::DeviceSettings,
     ];
 
     /// The names that lead to the section.
@@ -62,6 +64,7 @@ impl ItemKind {
             Self::Topic => &["topics"],
             Self::Output => &["outputs"],
             Self::Subscription => &["subscriptions"],
+            Self::DeviceSettings => &["devices"],
             Self::Input => &["inputs"],
             Self::MqttPermissions => &["mqtt", "permissions"],
             Self::Bridge => &["bridges"],
@@ -81,7 +84,7 @@ impl ItemKind {
             Self::Output | Self::Subscription => Role::Notification2Admin,
             Self::Input => Role::TidegateInputAdmin,
             Self::MqttPermissions | Self::Bridge => Role::TidegateMqttAdmin,
-            Self::Chart => Role::InventoryAdmin,
+            Self::Chart | Self::DeviceSettings => Role::InventoryAdmin,
             Self::Site | Self::Rule => Role::TidegateRuleAdmin,
         }
     }
@@ -104,7 +107,7 @@ pub(super) struct SiteItem {
     pub(super) fields: Fields,
 }
 
-/// Splits a site into its items, sorted by name. Kinds without items are absent.
+/// Splits a site into its items, sorted by name. Kinds without items are absent, except for an empty `[devices]`.
 pub(super) fn split(site: Value, errors: &mut FieldErrors) -> BTreeMap<ItemKind, Vec<SiteItem>> {
     let mut items = BTreeMap::new();
     split_section(site, &[], &SitePath::default(), errors, &mut items);
@@ -123,6 +126,10 @@ fn split_section(
     if let Some(kind) = kind.filter(|kind| kind.is_single_table()) {
         items.insert(kind, vec![SiteItem { name: SETTINGS_NAME.to_owned(), path: path.clone(), fields: table }]);
         return;
+    }
+    if kind == Some(ItemKind::DeviceSettings) {
+        // Settings are pruned only if the site has their section.
+        items.entry(ItemKind::DeviceSettings).or_default();
     }
     for (name, value) in table {
         // Each table and each error below the name has a copy of it.

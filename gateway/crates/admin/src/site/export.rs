@@ -7,7 +7,7 @@ use tidegate_server::http::caller::Caller;
 
 use super::document::{ItemKind, build_section};
 use super::{
-    bridges, destinations, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
+    bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
     subscriptions, topics,
 };
 use crate::AdminState;
@@ -25,6 +25,7 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Topic, topics::export(app, tenant)),
         (ItemKind::Output, outputs::export(app, tenant, &labels)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
+        (ItemKind::DeviceSettings, devices::export(app, tenant)),
         (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
         (ItemKind::Bridge, bridges::export(app, tenant)),

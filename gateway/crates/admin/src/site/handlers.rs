@@ -65,6 +65,7 @@ fn section_schema(kind: ItemKind, generator: &mut SchemaGenerator) -> Value {
     match kind {
         ItemKind::Site => component("SiteSettings"),
         ItemKind::Retention => component("RetentionSettings"),
+        ItemKind::DeviceSettings => named_items(component("NewDeviceSettings")),
         ItemKind::MqttPermissions => named_items(component("NewMqttPermissions")),
         ItemKind::Plugin => named_items(json!({
             "type": "object",
@@ -160,8 +161,8 @@ async fn put(State(app): AdminStateExtractor, caller: Caller, request: Request) 
 
 /// The roles that a request needs depend on its sections, and are checked later.
 fn require_any_site_role(caller: &Caller) -> Result<(), AuthError> {
-    // Clients that only send data often have the role for charts, so it does not open this route by itself.
-    if ItemKind::ALL.iter().any(|kind| *kind != ItemKind::Chart && caller.principal.allows(kind.role())) {
+    // Clients that only send data often have the role for charts and devices, so it does not open this route by itself.
+    if ItemKind::ALL.iter().any(|kind| kind.role() != Role::InventoryAdmin && caller.principal.allows(kind.role())) {
         return Ok(());
     }
     Err(AuthError::NotAllowed(Role::Notification2Admin))

@@ -1,5 +1,5 @@
 //! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
-//! streams, MQTT permissions, bridges and rules. `docs/reference/site-file.md` describes it.
+//! streams, MQTT permissions, bridges, device settings and rules. `docs/reference/site-file.md` describes it.
 //!
 //! ```text
 //! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
@@ -14,6 +14,7 @@ mod apply;
 mod bridges;
 mod charts;
 mod destinations;
+mod devices;
 mod document;
 mod export;
 pub(super) mod field_errors;

@@ -6,6 +6,7 @@ use tidegate_base::spec;
 use tidegate_base::spec::markdown::{rows, table};
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_engine::output;
 use tidegate_rules::calendar::SiteSettings;
 use tidegate_rules::spec::RuleSpec;
@@ -28,6 +29,14 @@ fn reference_of_bridges_is_up_to_date() {
 fn reference_of_charts_is_up_to_date() {
     let schema = spec::schema::<ChartSpec>();
     check_section(PAGE, "charts", &describe(&schema, &rows(&schema, "")));
+}
+
+#[test]
+fn reference_of_devices_is_up_to_date() {
+    let device = spec::schema::<DeviceSettings>();
+    let mut all_rows = rows(&device, "");
+    all_rows.extend(rows(&device["properties"]["values"]["additionalProperties"], "values.NAME."));
+    check_section(PAGE, "devices", &describe(&device, &all_rows));
 }
 
 #[test]

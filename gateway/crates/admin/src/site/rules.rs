@@ -19,6 +19,7 @@ use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
 use super::settings;
 use crate::AdminState;
+use crate::api::rules::range_checks::ValueRanges;
 use crate::api::rules::validation::{Candidate, RuleValidator, parse_rule};
 
 const KIND: ItemKind = ItemKind::Rule;
@@ -40,6 +41,7 @@ pub(super) async fn plan_and_prune(
     items: Vec<SiteItem>,
     settings_item: Option<SiteItem>,
     catalog: &PluginCatalog,
+    ranges: &ValueRanges,
 ) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
     let remaining = app.rules.list(tenant).into_iter().collect();
@@ -57,7 +59,7 @@ pub(super) async fn plan_and_prune(
     if let Some(calendar) = &settings::plan_and_prune(planner, settings_item, &kept, has_rules) {
         let Planner { caller, errors, warnings, commands, .. } = planner;
         let mut validator = RuleValidator { app, principal: &caller.principal, calendar, errors, warnings };
-        validator.check_for_storing(&plan.candidates, &kept, commands).await?;
+        validator.check_for_storing(&plan.candidates, &kept, commands, ranges).await?;
     }
     plan.add_steps(planner);
     Ok(())

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use tidegate_base::spec;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::devices::pinned_charts::ChartSpec;
+use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_engine::output;
 use tidegate_rules::calendar::SiteSettings;
 use tidegate_rules::spec::RuleSpec;
@@ -78,6 +79,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
         }
         ItemKind::Bridge => BridgeDefinition::schema().clone(),
         ItemKind::Chart => spec::schema::<ChartSpec>(),
+        ItemKind::DeviceSettings => spec::schema::<DeviceSettings>(),
         ItemKind::Input => tidegate_input::schema(),
         ItemKind::Retention => spec::schema::<RetentionSpec>(),
         ItemKind::Site => spec::schema::<SiteSettings>(),

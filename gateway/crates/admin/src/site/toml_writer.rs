@@ -18,6 +18,7 @@ const SECTION_ORDER: &[&str] = &[
     "retention",
     "plugins",
     "inputs",
+    "devices",
     "rules",
     "subscriptions",
     "topics",
@@ -40,9 +41,12 @@ const FIELD_ORDER: &[&str] = &[
     "topic",
     "device",
     "apis",
+    "includeStates",
     "user",
     "password",
 ];
+/// The fields of a device and of its values.
+const DEVICE_FIELD_ORDER: &[&str] = &["name", "area", "label", "class", "unit", "min", "max", "maxAge"];
 /// The fields of a rule and of its actions, in the order in which people say them.
 const RULE_FIELD_ORDER: &[&str] = &[
     "description",
@@ -131,7 +135,11 @@ fn sorted<'a>(fields: &'a Map<String, Value>, first: &[&str]) -> Vec<(&'a String
 }
 
 fn push_section(section: &str, items: &Value, blocks: &mut Vec<String>) -> anyhow::Result<()> {
-    let order = if section == "rules" { RULE_FIELD_ORDER } else { FIELD_ORDER };
+    let order = match section {
+        "rules" => RULE_FIELD_ORDER,
+        "devices" => DEVICE_FIELD_ORDER,
+        _ => FIELD_ORDER,
+    };
     for (name, item) in sorted(as_object(items)?, &[]) {
         let path = format!("{section}.{}", format_key(name));
         let (header, tables) = match item {

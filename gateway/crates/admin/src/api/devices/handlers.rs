@@ -27,7 +27,7 @@ use tidegate_server::http::request::{PathParams, json_limits, parameter, query, 
 use tidegate_server::http::routes::HttpRoute;
 
 use super::desired_values::DesiredValues;
-use super::{DEVICES_PATH, Device, TAG, device_address};
+use super::{DEVICES_PATH, Device, TAG, device_address, settings};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 const VALUES_NOTE: &str = "`values` also requires `ROLE_MEASUREMENT_READ`, unless the caller owns the device.";
@@ -58,7 +58,7 @@ fn describe_list() -> Operation {
         .role(Role::InventoryRead)
         .parameter(Parameter::query(
             "search",
-            "Only devices with this text in their name or in an external ID, or with this address of the form \
+            "Only devices with this text in their name, their area or an external ID, or with this address of the form \
              `id:42`. The case of ASCII letters is ignored.",
         ))
         .parameter(Parameter::query("ids", "Only devices with one of these values of `objectId`, separated by commas."))
@@ -118,7 +118,10 @@ async fn get(
 
 fn describe_rename() -> Operation {
     Operation::new(TAG, "Rename a device")
-        .description("Subscriptions are notified as for an update of the managed object.")
+        .description(
+            "Subscriptions are notified as for an update of the managed object. If the device's settings have a name, \
+             it changes too, and the owner also needs the role.",
+        )
         .role(Role::InventoryAdmin)
         .body(schema::<DeviceName>())
         .response(200, "The renamed device.", schema::<Device>())
@@ -141,14 +144,16 @@ async fn rename(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let name = parse_name(&body, &json_limits(&app.config))?;
     let entry = found?;
-    let patch = json!({"name": name}).to_string();
-    update_object(&app, &caller, ProcessingOptions::persistent(), entry.id, patch.as_bytes()).await?;
+    if !settings::rename(&app, &caller, entry.id, &name).await? {
+        let patch = json!({"name": name}).to_string();
+        update_object(&app, &caller, ProcessingOptions::persistent(), entry.id, patch.as_bytes()).await?;
+    }
     device_response(&app, &caller, DeviceEntry { name: Some(name), ..entry }).await
 }
 
 fn describe_delete() -> Operation {
     Operation::new(TAG, "Delete a device")
-        .description("Has the same effect as deleting the managed object without parameters.")
+        .description("Has the same effect as deleting the managed object without parameters. Its settings stay.")
         .role(Role::InventoryAdmin)
         .empty_response(204, "The device was deleted. Its child devices stay.")
         .errors(&[404, 409, 413, 422, 507])

@@ -17,6 +17,7 @@ use tokio::task::coop::consume_budget;
 pub(crate) use super::device_checks::PlannedCommands;
 use super::device_checks::{DeviceChecks, Finding};
 use super::likely_mistakes::{comparison_with_text, likely_mistakes};
+use super::range_checks::ValueRanges;
 use super::rights::check_rights;
 use super::safety_checks::{check_repetition, missing_safe_state};
 use crate::AdminState;
@@ -79,6 +80,7 @@ impl RuleValidator<'_> {
         candidates: &[Candidate],
         kept: &[&Rule],
         planned: &PlannedCommands,
+        ranges: &ValueRanges,
     ) -> Result<(), ApiError> {
         for candidate in candidates.iter().filter(|candidate| candidate.is_changed) {
             check_rights(self.app, self.principal, &candidate.rule)?;
@@ -89,6 +91,9 @@ impl RuleValidator<'_> {
         devices.expect_stored_values(candidates.iter().map(|candidate| &candidate.rule));
         for candidate in candidates {
             self.check_devices(&mut devices, candidate).await?;
+            for conflict in ranges.conflicts(self.app, &self.principal.tenant, &candidate.rule).await? {
+                self.report(candidate, &conflict.field, Some(Finding::Warning(conflict.message)));
+            }
             consume_budget().await;
         }
         // These come last, so that a site with many of their warnings still shows the others.

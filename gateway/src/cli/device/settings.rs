@@ -1,0 +1,215 @@
+//! `tidegate device settings` and `configure`
+
+use std::collections::HashMap;
+
+use anyhow::ensure;
+use clap::Args;
+use hyper::StatusCode;
+use serde_json::{Map, Value, json};
+use tidegate_admin::api::devices::{DEVICE_SETTINGS_PATH, StoredDeviceSettings};
+use tidegate_server::http::request::encode_path_segment;
+
+use super::manage::TargetArgs;
+use crate::cli::client::{Error, GatewayClient, decode};
+use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
+
+const DEVICE_FIELDS: [&str; 2] = ["name", "area"];
+const VALUE_FIELDS: [&str; 7] = ["label", "class", "unit", "min", "max", "maxAge", "hidden"];
+
+/// `tidegate device settings`
+#[derive(Args, Debug)]
+pub(super) struct SettingsArgs {
+    /// The device's serial or other external id, or its number as in id:42 [default: all devices]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    device: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// `tidegate device configure`
+#[derive(Args, Debug)]
+pub(super) struct ConfigureArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// The name of the value that the options are about, such as temperature
+    value: Option<String>,
+    /// The device's name, which then wins over an announced one
+    #[arg(long, conflicts_with = "value")]
+    name: Option<String>,
+    /// Where the device is, such as Cellar
+    #[arg(long, conflicts_with = "value")]
+    area: Option<String>,
+    /// A title to show in place of the value's name
+    #[arg(long, requires = "value")]
+    label: Option<String>,
+    /// What kind of quantity the value is
+    #[arg(long, requires = "value", value_parser = ["gauge", "counter", "state"])]
+    class: Option<String>,
+    /// The unit to show; numbers are not converted
+    #[arg(long, requires = "value")]
+    unit: Option<String>,
+    /// Leave out readings below this
+    #[arg(long, requires = "value", value_name = "NUMBER", allow_negative_numbers = true, value_parser = parse_bound)]
+    min: Option<f64>,
+    /// Leave out readings above this
+    #[arg(long, requires = "value", value_name = "NUMBER", allow_negative_numbers = true, value_parser = parse_bound)]
+    max: Option<f64>,
+    /// The value is stale once its last reading is older than this, such as 2h
+    #[arg(long, requires = "value", value_name = "DURATION")]
+    max_age: Option<String>,
+    /// Leave the value out of the console's first page
+    #[arg(long, requires = "value")]
+    hidden: bool,
+    /// Remove these settings, such as min,maxAge; "all" removes all of the value, or without one all of the device
+    #[arg(long, value_name = "FIELDS", value_delimiter = ',')]
+    unset: Vec<String>,
+}
+
+fn parse_bound(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|number: &f64| number.is_finite()).ok_or("expected a number, such as -40 or 0.5")
+}
+
+fn settings_path(address: &str) -> String {
+    format!("{DEVICE_SETTINGS_PATH}/{}", encode_path_segment(address))
+}
+
+pub(super) async fn show(client: &GatewayClient, args: &SettingsArgs) -> anyhow::Result<()> {
+    let Some(device) = &args.device else {
+        let all = client.get_all_pages(DEVICE_SETTINGS_PATH, "settings").await?;
+        return print_pages(args.json, "settings", all, settings_table, "no device has settings");
+    };
+    print_response(args.json, &client.get_unlimited(&settings_path(device)).await?, describe)
+}
+
+pub(super) async fn configure(client: &GatewayClient, args: &ConfigureArgs) -> anyhow::Result<()> {
+    let TargetArgs { device, json } = &args.target;
+    let changes = args.changes()?;
+    let path = settings_path(device);
+    // They stay plain JSON, so that they keep the fields that only a newer gateway knows.
+    let mut settings = match client.get_unlimited(&path).await {
+        Ok(response) => Value::Object(decode::<StoredDeviceSettings>(&response)?.fields),
+        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => json!({}),
+        Err(error) => return Err(error),
+    };
+    let edited = match &args.value {
+        Some(name) => &mut settings["values"][name],
+        None => &mut settings,
+    };
+    let mut fields = edited.as_object().filter(|_| !args.unsets_all()).cloned().unwrap_or_default();
+    fields.extend(changes);
+    fields.retain(|_, value| !value.is_null());
+    *edited = fields.into();
+    if is_empty(&settings) {
+        client.delete(&path).await?;
+        return print(&[if *json {
+            json!({"deleted": device}).to_string()
+        } else {
+            format!("{device} has no settings")
+        }]);
+    }
+    let response = client.put(&path, &settings).await?;
+    for warning in decode::<StoredDeviceSettings>(&response)?.warnings {
+        eprint(&format!("warning: {warning}"));
+    }
+    print_response(*json, &response, describe)
+}
+
+impl ConfigureArgs {
+    fn unsets_all(&self) -> bool {
+        self.unset.iter().any(|field| field == "all")
+    }
+
+    /// The fields to set, and null for those to remove.
+    fn changes(&self) -> anyhow::Result<Map<String, Value>> {
+        let known: &[&str] = if self.value.is_some() { &VALUE_FIELDS } else { &DEVICE_FIELDS };
+        let mut changes = Map::new();
+        for field in self.unset.iter().filter(|field| *field != "all") {
+            let field = field.replace("max-age", "maxAge");
+            ensure!(
+                known.contains(&field.as_str()),
+                "--unset takes all, {}; or after the name of a value: all, {}",
+                DEVICE_FIELDS.join(", "),
+                VALUE_FIELDS.join(", ")
+            );
+            changes.insert(field, Value::Null);
+        }
+        let given = [
+            ("name", json!(self.name)),
+            ("area", json!(self.area)),
+            ("label", json!(self.label)),
+            ("class", json!(self.class)),
+            ("unit", json!(self.unit)),
+            ("min", json!(self.min)),
+            ("max", json!(self.max)),
+            ("maxAge", json!(self.max_age)),
+            ("hidden", json!(self.hidden.then_some(true))),
+        ];
+        changes
+            .extend(given.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| (name.into(), value)));
+        ensure!(!changes.is_empty() || self.unsets_all(), "nothing to change: give an option such as --area or --max");
+        Ok(changes)
+    }
+}
+
+/// Whether there is nothing but empty objects.
+fn is_empty(value: &Value) -> bool {
+    value.as_object().is_some_and(|fields| fields.values().all(is_empty))
+}
+
+fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+    error.downcast_ref::<Error>().and_then(Error::status) == Some(status)
+}
+
+/// The area of each device that has one, by its object id. Empty if the user may not read settings, or if the gateway
+/// is too old to have them.
+pub(super) async fn fetch_areas(client: &GatewayClient) -> anyhow::Result<HashMap<String, String>> {
+    let all = match client.get_all_pages(DEVICE_SETTINGS_PATH, "settings").await {
+        Err(error) if has_status(&error, StatusCode::FORBIDDEN) || has_status(&error, StatusCode::NOT_FOUND) => {
+            Vec::new()
+        }
+        all => all?,
+    };
+    let area = |stored: &Value| Some((stored["objectId"].as_str()?.to_owned(), stored["area"].as_str()?.to_owned()));
+    Ok(all.iter().filter_map(area).collect())
+}
+
+fn field_cell(stored: &StoredDeviceSettings, name: &str) -> String {
+    cell(stored.fields.get(name).unwrap_or(&Value::Null))
+}
+
+fn values_of(stored: &StoredDeviceSettings) -> impl Iterator<Item = (&String, &Value)> {
+    stored.fields.get("values").and_then(Value::as_object).into_iter().flatten()
+}
+
+fn settings_table(all: &[StoredDeviceSettings]) -> Vec<String> {
+    let row = |stored: &StoredDeviceSettings| {
+        let values: Vec<_> = values_of(stored).map(|(name, _)| name.as_str()).collect();
+        vec![
+            stored.device.clone(),
+            if stored.object_id.is_some() { "yes" } else { "not yet" }.to_owned(),
+            field_cell(stored, "name"),
+            field_cell(stored, "area"),
+            if values.is_empty() { "-".to_owned() } else { values.join(", ") },
+        ]
+    };
+    table(&["DEVICE", "APPEARED", "NAME", "AREA", "VALUES"], 5, all.iter().map(row))
+}
+
+fn describe(stored: &StoredDeviceSettings) -> Vec<String> {
+    const HEADERS: &[&str] = &["VALUE", "LABEL", "CLASS", "UNIT", "MIN", "MAX", "MAX AGE", "HIDDEN"];
+    let note = if stored.object_id.is_some() { "" } else { " (has not appeared yet)" };
+    let mut lines = vec![
+        format!("device:  {}{note}", stored.device),
+        format!("name:    {}", field_cell(stored, "name")),
+        format!("area:    {}", field_cell(stored, "area")),
+    ];
+    if values_of(stored).next().is_some() {
+        let row = |(name, value): (&String, &Value)| {
+            [name.clone()].into_iter().chain(VALUE_FIELDS.map(|field| cell(&value[field]))).collect()
+        };
+        lines.push(String::new());
+        lines.extend(table(HEADERS, HEADERS.len(), values_of(stored).map(row)));
+    }
+    lines
+}
