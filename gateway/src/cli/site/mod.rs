@@ -4,3 +4,4 @@
 pub(super) mod apply;
 pub(super) mod export;
 pub(super) mod reader;
+mod toml_terms;

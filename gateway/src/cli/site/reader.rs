@@ -16,6 +16,7 @@ use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_spreadsheet_text, 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::toml_terms::in_toml_terms;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 use crate::cli::terminal::eprint;
 
@@ -123,9 +124,9 @@ impl SiteFile {
         let line_index = LineIndex::new(&self.text);
         let describe = |FieldError { path, message }: &FieldError| {
             let (offset, field, value) = locate(&root, path);
-            let hint = if is_wrongly_quoted(value, message) { "; remove the quotes around the value" } else { "" };
+            let message = in_toml_terms(path, value, message);
             let (line, separator) = (line_index.line_of(offset), if field.is_empty() { "" } else { ": " });
-            (line, format!("{}:{line}: {field}{separator}{message}{hint}", self.name))
+            (line, format!("{}:{line}: {field}{separator}{message}", self.name))
         };
         let mut lines: Vec<_> = self.errors.iter().chain(&gateway_errors).map(describe).collect();
         lines.sort_by_key(|(line, _)| *line);
@@ -168,19 +169,6 @@ fn syntax_hint(line: &str, message: &str) -> &'static str {
     } else {
         ""
     }
-}
-
-/// Whether `message` asks for a number or a flag where the file has one in quotes.
-fn is_wrongly_quoted(value: Option<&DeValue<'_>>, message: &str) -> bool {
-    let is_literal = |text: &str| matches!(text, "true" | "false") || text.parse().is_ok_and(f64::is_finite);
-    // A plugin reports its settings as a whole, in the words of serde.
-    if let Some((_, rest)) = message.split_once("invalid type: string \"") {
-        return rest.split('"').next().is_some_and(is_literal);
-    }
-    let lists_numbers =
-        message.strip_prefix("must be ").is_some_and(|rest| rest.starts_with(|char: char| char.is_ascii_digit()));
-    let wants_literal = lists_numbers || message.contains("number") || message.contains("true or false");
-    wants_literal && value.and_then(DeValue::as_str).is_some_and(|text| is_literal(text.trim()))
 }
 
 /// The offsets of a text's line feeds.
