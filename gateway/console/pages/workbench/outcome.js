@@ -62,13 +62,17 @@ function objectView({ api = "measurements", externalId, deviceName, source, body
     valueList(own.flatMap(([key, value]) => flatten(value, key))));
 }
 
-/** @param {{externalId: string, name: string, value: boolean | string}[]} values */
+/** @param {{externalId: string, name: string, value: boolean | string | null}[]} values */
 function textValuesView(values) {
   const devices = [...new Set(values.map(({ externalId }) => externalId))];
-  return devices.slice(0, MAX_OBJECTS).map((device) => h("div", null,
-    h("div", { class: "workbench-object" },
-      icon("device"), h("strong", null, device), h("span", { class: "muted" }, "on/off and text")),
-    valueList(values.filter((one) => one.externalId === device).map(({ name, value }) => [name, valueText(value)]))));
+  return devices.slice(0, MAX_OBJECTS).map((device) => {
+    const own = values.filter((one) => one.externalId === device);
+    const kind = own.some(({ value }) => value !== null) ? "on/off and text" : "no reading";
+    return h("div", null,
+      h("div", { class: "workbench-object" },
+        icon("device"), h("strong", null, device), h("span", { class: "muted" }, kind)),
+      valueList(own.map(({ name, value }) => [name, value === null ? "Unavailable" : valueText(value)])));
+  });
 }
 
 /** @param {import("./trials.js").Sample} sample */

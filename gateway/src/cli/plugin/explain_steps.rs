@@ -16,6 +16,7 @@ pub(super) fn step_lines(step: &ExplainedStep) -> Vec<String> {
         lines.push(format!("  {}: {}", message.api, message.content()));
     }
     for RenderedValue { external_id, name, value } in &outcome.values {
+        let value = if value.is_null() { "unavailable".to_owned() } else { value.to_string() };
         lines.push(format!("  value {external_id}/{name}: {value}"));
     }
     for notice in outcome.notices.iter().chain(&outcome.unmatched) {

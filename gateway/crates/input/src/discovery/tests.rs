@@ -45,7 +45,7 @@ fn sensor(user: &str, key: &str, device: &str, topic: &str) -> CatalogEntry {
         firmware: None,
     });
     announcement.entities.push(AnnouncedEntity {
-        value: AnnouncedValue { name: "level".into(), label: None, unit: None, is_diagnostic: false, decimals: None },
+        value: AnnouncedValue { name: "level".into(), ..AnnouncedValue::default() },
         reads: vec![TopicBinding { topic: topic.to_owned(), data: String::new() }],
         command: None,
     });

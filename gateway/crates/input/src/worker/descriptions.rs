@@ -1,4 +1,4 @@
-//! Stores the labels and units that a decoder gives to values with `discovery.describe`.
+//! Stores the labels, units and facts that a decoder gives to values with `discovery.describe`.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -16,9 +16,13 @@ use super::commit::BatchCommitter;
 /// With more descriptions than this, all are forgotten, and compared with their rows again.
 const MAX_CACHED_DESCRIPTIONS: usize = 50_000;
 
-/// The hash of each stored description, by the hash of its device and name.
 #[derive(Default)]
-pub(crate) struct StoredDescriptions(HashMap<u64, u64>);
+pub(crate) struct StoredDescriptions {
+    /// The hash of each stored description, by the hash of its device and name.
+    hashes: HashMap<u64, u64>,
+    /// How many values had been removed at the last update. A removal deletes a description.
+    removals: u64,
+}
 
 impl StoredDescriptions {
     /// Stores the descriptions that have changed. Call this once the devices of the messages exist.
@@ -29,28 +33,37 @@ impl StoredDescriptions {
     ) -> Result<(), WriteError> {
         let app = &input.context.app;
         let mut statements = Vec::new();
-        if self.0.len() > MAX_CACHED_DESCRIPTIONS {
-            self.0.clear();
+        let removals = app.current_values.removals();
+        if self.hashes.len() > MAX_CACHED_DESCRIPTIONS || self.removals != removals {
+            *self = Self { hashes: HashMap::new(), removals };
         }
         for (serial, value) in decoded.iter().flat_map(|(_, outcome)| &outcome.descriptions) {
             let Some(device) = app.inventory.find_external_id(&input.queue.tenant, SERIAL_TYPE, serial) else {
                 continue;
             };
-            let AnnouncedValue { name, label, unit, is_diagnostic, decimals } = value;
-            let key = self.0.hasher().hash_one((device, name));
-            let hash = self.0.hasher().hash_one((label, unit, is_diagnostic, decimals));
-            if self.0.insert(key, hash) != Some(hash) {
-                statements.push(describe(device, name, value));
+            let key = self.hashes.hasher().hash_one((device, &value.name));
+            let hash = self.hashes.hasher().hash_one(value);
+            if self.hashes.insert(key, hash) != Some(hash) {
+                statements.push(describe(device, &value.name, value));
             }
         }
         if !statements.is_empty() {
-            app.writer.commit_rows(statements).await.inspect_err(|_| self.0.clear())?;
+            app.writer.commit_rows(statements).await.inspect_err(|_| self.hashes.clear())?;
         }
         Ok(())
     }
 }
 
 pub(crate) fn describe(device: u64, name: &str, value: &AnnouncedValue) -> Statement {
-    let AnnouncedValue { label, unit, is_diagnostic, decimals, .. } = value.clone();
-    describe_statement(device, name, &ValueDescription { label, unit, is_diagnostic, decimals })
+    let AnnouncedValue { name: _, label, unit, is_diagnostic, decimals, class, max_age_seconds } = value.clone();
+    let description = ValueDescription {
+        label,
+        unit,
+        is_diagnostic,
+        decimals,
+        class,
+        max_age_seconds,
+        ..ValueDescription::default()
+    };
+    describe_statement(device, name, &description)
 }

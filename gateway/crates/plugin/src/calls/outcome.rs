@@ -104,7 +104,7 @@ pub enum Verdict {
 pub struct StatefulOutcome {
     /// A decoder's objects, which have not been validated.
     pub objects: Vec<DecodedObject>,
-    /// A decoder's on/off and text values.
+    /// A decoder's on/off, text and unavailable values.
     pub values: Vec<ReportedValues>,
     /// What the devices of a decoder's message can set.
     pub declarations: Vec<SettableDeclaration>,
@@ -139,7 +139,7 @@ pub struct DecodedObject {
     pub body: String,
 }
 
-/// On/off and text values from a decoder. See `values` in `wit/plugin.wit`.
+/// On/off, text and unavailable values from a decoder. See `values` and `quality` in `wit/plugin.wit`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReportedValues {
     /// The external id of the device, which has not been validated.

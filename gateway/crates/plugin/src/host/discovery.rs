@@ -2,14 +2,16 @@
 //!
 //! Devices choose what they announce, so nothing here is a fault: faults would quarantine the plugin for all devices.
 
+use std::collections::HashMap;
+
 use wasmtime::Result;
 
 use super::command_declarations::{self, add_filter};
 use super::control_call::TraitsByName;
 use super::functions::HostState;
 use crate::model::announcement::{
-    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, MAX_TOPIC_BYTES,
-    StateRequest, TopicBinding, UnusableEntity, check_texts,
+    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, MAX_DESCRIPTIONS,
+    MAX_TOPIC_BYTES, StateRequest, TopicBinding, UnusableEntity, ValueFacts, check_texts,
 };
 use crate::model::settable::Settable;
 use crate::sandbox::bindings::discovery::tidegate::plugin::discovery as guest;
@@ -17,7 +19,8 @@ use crate::sandbox::bindings::discovery::tidegate::plugin::discovery as guest;
 // Limits for one message.
 const MAX_ANNOUNCEMENTS: usize = 64;
 const MAX_ANNOUNCED_BYTES: usize = 1 << 20;
-const MAX_DESCRIPTIONS: usize = 1000;
+
+type FactsByName = HashMap<String, ValueFacts>;
 
 impl guest::Host for HostState {
     fn watch(&mut self, filter: String) -> Result<()> {
@@ -30,7 +33,8 @@ impl guest::Host for HostState {
             return Ok(());
         }
         let traits = std::mem::take(&mut self.control.traits);
-        let announcement = to_announcement(announcement, traits).validated();
+        let facts = std::mem::take(&mut self.discovery.facts);
+        let announcement = to_announcement(announcement, traits, &facts).validated();
         if let Err(reason) = check_capacity(&self.discovery.announcements, &announcement) {
             return self.report_left_out("announcements", &reason);
         }
@@ -42,7 +46,8 @@ impl guest::Host for HostState {
         if self.raw_message.is_none() {
             return Ok(());
         }
-        for value in values.into_iter().map(to_value) {
+        let facts = std::mem::take(&mut self.discovery.facts);
+        for value in values.into_iter().map(|value| to_value(value, &facts)) {
             if self.discovery.descriptions.len() == MAX_DESCRIPTIONS {
                 return self.report_left_out("descriptions", &format!("a message has more than {MAX_DESCRIPTIONS}"));
             }
@@ -73,13 +78,13 @@ fn check_capacity(earlier: &[Announcement], announcement: &Announcement) -> Resu
     Ok(())
 }
 
-fn to_announcement(announcement: guest::Announcement, mut traits: TraitsByName) -> Announcement {
+fn to_announcement(announcement: guest::Announcement, mut traits: TraitsByName, facts: &FactsByName) -> Announcement {
     let guest::Announcement { key, device, entities, reads, requests, unusable } = announcement;
     let to_request = |guest::StateRequest { topic, payload }| StateRequest { topic, payload };
     Announcement {
         key,
         device: device.map(to_device),
-        entities: entities.into_iter().map(|entity| to_entity(entity, &mut traits)).collect(),
+        entities: entities.into_iter().map(|entity| to_entity(entity, &mut traits, facts)).collect(),
         reads: to_reads(reads),
         requests: requests.into_iter().map(to_request).collect(),
         unusable: unusable.iter().map(|entity| UnusableEntity::new(&entity.name, &entity.reason)).collect(),
@@ -91,19 +96,20 @@ fn to_device(device: guest::AnnouncedDevice) -> AnnouncedDevice {
     AnnouncedDevice { id, external_id, name, manufacturer, model, firmware }
 }
 
-fn to_entity(entity: guest::AnnouncedEntity, traits: &mut TraitsByName) -> AnnouncedEntity {
+fn to_entity(entity: guest::AnnouncedEntity, traits: &mut TraitsByName, facts: &FactsByName) -> AnnouncedEntity {
     let guest::AnnouncedEntity { value, reads, command } = entity;
     let command = command.map(|guest::AnnouncedCommand { settable, topic, data }| {
         let mut settable = Settable { name: value.name.clone(), ..command_declarations::from_guest(settable) };
         let timer_topics = traits.apply(&mut settable, false);
         AnnouncedCommand { settable: settable.with_advisory_step(), topic, timer_topics, data }
     });
-    AnnouncedEntity { value: to_value(value), reads: to_reads(reads), command }
+    AnnouncedEntity { value: to_value(value, facts), reads: to_reads(reads), command }
 }
 
-fn to_value(value: guest::AnnouncedValue) -> AnnouncedValue {
+fn to_value(value: guest::AnnouncedValue, facts: &FactsByName) -> AnnouncedValue {
     let guest::AnnouncedValue { name, label, unit, is_diagnostic, decimals } = value;
-    AnnouncedValue { name, label, unit, is_diagnostic, decimals }
+    let ValueFacts { class, max_age_seconds } = facts.get(&name).copied().unwrap_or_default();
+    AnnouncedValue { name, label, unit, is_diagnostic, decimals, class, max_age_seconds }
 }
 
 fn to_reads(reads: Vec<guest::TopicBinding>) -> Vec<TopicBinding> {

@@ -7,4 +7,5 @@ pub(crate) mod discovery;
 pub(crate) mod functions;
 pub(crate) mod json_pointer;
 pub(crate) mod notices;
+pub(crate) mod quality;
 pub(crate) mod reported_values;

@@ -23,18 +23,17 @@ impl HostState {
     }
 
     fn leave_out_values(&mut self, subject: &str, reason: &str) -> Result<()> {
-        let text = format!("on/off or text values are left out, because {reason}");
+        let text = format!("on/off, text or unavailable values are left out, because {reason}");
         notices::Host::report(self, subject.to_owned(), text)
     }
-}
 
-impl values::Host for HostState {
-    fn report(
+    /// Adds values to those of the current message, within its limits.
+    pub(super) fn report_values(
         &mut self,
         external_id: String,
         external_id_type: Option<String>,
         time: Option<i64>,
-        mut values: Vec<values::NamedValue>,
+        values: impl ExactSizeIterator<Item = (String, DiscreteValue)>,
     ) -> Result<()> {
         let Some(message) = &self.raw_message else { return Ok(()) };
         let time_ms = time.unwrap_or(message.time_ms).max(0);
@@ -42,7 +41,7 @@ impl values::Host for HostState {
             return self.leave_out_values("values:device", "the device's id has more than 256 characters; shorten it");
         }
         let reported = values.len();
-        values.retain(|value| (1..=MAX_NAME_BYTES).contains(&value.name.len()));
+        let mut values: Vec<_> = values.filter(|(name, _)| (1..=MAX_NAME_BYTES).contains(&name.len())).collect();
         if values.len() < reported {
             let reason = format!("a name must have 1 to {MAX_NAME_BYTES} bytes; rename them");
             self.leave_out_values("values:name", &reason)?;
@@ -57,10 +56,21 @@ impl values::Host for HostState {
         }
         if !values.is_empty() {
             self.value_count += values.len();
-            let values = values.into_iter().map(from_guest).collect();
-            self.values.push(ReportedValues { external_id, external_id_type, time_ms, values });
+            self.values.push(ReportedValues { external_id, external_id_type, time_ms, values: values.into() });
         }
         Ok(())
+    }
+}
+
+impl values::Host for HostState {
+    fn report(
+        &mut self,
+        external_id: String,
+        external_id_type: Option<String>,
+        time: Option<i64>,
+        values: Vec<values::NamedValue>,
+    ) -> Result<()> {
+        self.report_values(external_id, external_id_type, time, values.into_iter().map(from_guest))
     }
 }
 

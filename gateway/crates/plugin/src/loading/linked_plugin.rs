@@ -174,6 +174,7 @@ impl World {
                 "notices",
                 "sender",
                 "values",
+                "quality",
                 "time-zones",
                 "device-types",
                 "commands",

@@ -1,14 +1,17 @@
 //! What devices announce about themselves, in a form that is the same for every format. See `discovery` in
 //! `wit/plugin.wit`. Inputs store these types as JSON, so their fields must keep their names.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
+use tidegate_base::reading::ValueClass;
 
 use super::settable::{MAX_TEXT_BYTES, Settable, text_bytes};
 
 pub(crate) const MAX_ENTITIES: usize = 512;
+/// The limit on the values that one message describes.
+pub(crate) const MAX_DESCRIPTIONS: usize = 1000;
 const MAX_CHOICES: usize = 256;
 /// The limit on each list of bindings or requests.
 const MAX_TOPICS: usize = 16;
@@ -62,7 +65,7 @@ pub struct AnnouncedEntity {
 }
 
 /// How to show a value.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AnnouncedValue {
     /// The proposed name, as rules write it.
@@ -75,6 +78,19 @@ pub struct AnnouncedValue {
     pub is_diagnostic: bool,
     /// The number of decimal places to show.
     pub decimals: Option<u8>,
+    /// Whether it is a gauge, a counter or a state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<ValueClass>,
+    /// It is stale after this long without a reading.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_age_seconds: Option<u32>,
+}
+
+/// What the interface `quality` adds to an [`AnnouncedValue`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ValueFacts {
+    pub(crate) class: Option<ValueClass>,
+    pub(crate) max_age_seconds: Option<u32>,
 }
 
 /// A topic to subscribe to.
@@ -136,6 +152,8 @@ pub(crate) struct DiscoveryCall {
     pub(crate) bindings: Option<Arc<[Binding]>>,
     pub(crate) announcements: Vec<Announcement>,
     pub(crate) descriptions: Vec<(String, AnnouncedValue)>,
+    /// By the name of the value. They wait for the next announcement or description.
+    pub(crate) facts: HashMap<String, ValueFacts>,
 }
 
 impl Announcement {

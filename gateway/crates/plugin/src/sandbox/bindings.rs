@@ -86,6 +86,7 @@ pub(crate) mod script {
             "tidegate:plugin/notices": super::decoder::tidegate::plugin::notices,
             "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
             "tidegate:plugin/values": super::decoder::tidegate::plugin::values,
+            "tidegate:plugin/quality": super::decoder::tidegate::plugin::quality,
             "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
         },
     });

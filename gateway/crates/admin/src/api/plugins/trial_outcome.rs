@@ -116,7 +116,7 @@ impl RenderedObject {
     }
 }
 
-/// An on/off or text value from a decoder.
+/// An on/off, text or unavailable value from a decoder.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
@@ -125,8 +125,8 @@ pub struct RenderedValue {
     pub external_id: String,
     /// The name of the value.
     pub name: String,
-    /// On, off or a text.
-    #[schemars(extend("type" = ["boolean", "string"]))]
+    /// On, off, a text, or `null` if the source has said that it has no value.
+    #[schemars(extend("type" = ["boolean", "string", "null"]))]
     pub value: Value,
 }
 
@@ -185,7 +185,7 @@ pub struct TrialOutcome {
     /// A decoder's objects. Also present with a fault if the API would refuse one of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<Vec<RenderedObject>>,
-    /// A decoder's on/off and text values.
+    /// A decoder's on/off, text and unavailable values.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<RenderedValue>,
     /// What a decoder declares that devices can set.
