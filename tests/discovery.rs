@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, MqttClient, PASSWORD, TestRequest, USER, eventually};
-use crate::inputs::{create_input, has_fields, input_status, put_input, wait_for_status};
+use crate::inputs::{assert_notice, create_input, has_fields, input_status, put_input, wait_for_status};
 
 const HOME: &str = "/tidegate/v1/inputs/home";
 const DEVICES: &str = "/tidegate/v1/devices";
@@ -235,6 +235,27 @@ async fn device_is_online_again_after_its_hub_has_reconnected() {
     hub.retain("hub/state", "online").await;
     hub.retain("tank/state", "online").await;
     wait_for_device(&gateway, "tank", json!({"online": true})).await;
+}
+
+#[tokio::test]
+async fn values_get_their_class_and_expiry_and_a_lost_probe_keeps_its_last_reading() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
+    create_input(&gateway, "relays", &json!({"discovery": "shelly"})).await;
+    let mut hub = connect(&gateway, USER).await;
+    let level = json!({"stat_t": "tank/level", "stat_cla": "total_increasing", "exp_aft": 600, "dev": device("tank")});
+    hub.retain(LEVEL, level.to_string()).await;
+    let described = json!({"descriptions": {"level": {"class": "counter", "maxAgeSeconds": 600}}});
+    wait_for_device(&gateway, "tank", described).await;
+    hub.publish("shellies/freezer/relay/0/energy", 1, "7").await;
+    wait_for_device(&gateway, "freezer", json!({"descriptions": {"relay.0_energy": {"class": "counter"}}})).await;
+
+    for (payload, value, quality) in [("-18", -18, None), ("999", -18, Some("unavailable")), ("-17", -17, None)] {
+        hub.publish("shellies/freezer/ext_temperature/0", 1, payload).await;
+        let values = json!({"values": {"ext_temperature.0": {"value": value, "quality": quality}}});
+        wait_for_device(&gateway, "freezer", values).await;
+    }
+    assert_notice(&gateway, "relays", "state:freezer/ext_temperature.0", "lost probe").await;
 }
 
 #[tokio::test]

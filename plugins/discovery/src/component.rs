@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use crate::wit::exports::tidegate::plugin::decoding::{self, Decoded, DecodedObject, Interest, RawMessage};
 use crate::wit::exports::tidegate::plugin::encoding::{self, Command, Encoded};
-use crate::wit::tidegate::plugin::{commands, control, discovery, notices, values};
+use crate::wit::tidegate::plugin::{commands, control, discovery, notices, quality, values};
 use crate::{DeviceValues, Discovery, wit};
 
 thread_local! {
@@ -31,6 +31,9 @@ impl decoding::Guest for Component {
         });
         for announcement in &outcome.announcements {
             control::add_traits(&crate::traits(announcement));
+            if !outcome.facts.is_empty() {
+                quality::add_facts(&outcome.facts);
+            }
             discovery::announce(announcement);
         }
         for (subject, text) in &outcome.notices {
@@ -51,6 +54,12 @@ impl decoding::Guest for Component {
 fn report(device: &str, values: &DeviceValues) {
     if !values.discrete.is_empty() {
         values::report(device, None, None, &values.discrete);
+    }
+    if !values.unavailable.is_empty() {
+        quality::report_unavailable(device, None, None, &values.unavailable);
+    }
+    if !values.facts.is_empty() {
+        quality::add_facts(&values.facts);
     }
     if !values.descriptions.is_empty() {
         discovery::describe(device, &values.descriptions);

@@ -25,7 +25,7 @@ use readings::text;
 pub use crate::command::{encode, traits};
 pub use crate::outcome::{DeviceValues, Outcome, Reply};
 use crate::state::StateReader;
-use crate::wit::{Announcement, Binding};
+use crate::wit::{Announcement, Binding, ValueFacts};
 
 /// Each entity of a topic searches the payload, so this bounds the time of a call.
 const MAX_STATE_BYTES: usize = 64 << 10;
@@ -73,7 +73,7 @@ impl Discovery {
     #[must_use]
     pub fn decode(&self, topic: &str, payload: &[u8], bindings: &[Binding]) -> Outcome {
         let mut outcome = Outcome::default();
-        if let Some(announcement) = self.read_announcement(topic, payload) {
+        if let Some(announcement) = self.read_announcement(topic, payload, &mut outcome.facts) {
             outcome.announcements.push(announcement);
             return outcome;
         }
@@ -98,12 +98,13 @@ impl Discovery {
         outcome
     }
 
-    fn read_announcement(&self, topic: &str, payload: &[u8]) -> Option<Announcement> {
+    fn read_announcement(&self, topic: &str, payload: &[u8], facts: &mut Vec<ValueFacts>) -> Option<Announcement> {
         let path = topic.strip_suffix("/config")?;
         match self {
             Self::HomeAssistant(prefix) => {
                 let address = homeassistant::Address::parse(path.strip_prefix(prefix)?)?;
-                Some(Announcement::read(topic, address.object, payload, |root| homeassistant::announce(address, root)))
+                let convert = |root: Value<'_>| homeassistant::announce(address, root, facts);
+                Some(Announcement::read(topic, address.object, payload, convert))
             }
             Self::Tasmota(prefix) => {
                 let mac = path.strip_prefix(prefix).filter(|mac| !mac.contains('/'))?;
@@ -136,7 +137,8 @@ fn read_state(bindings: &[Binding], text: &str, root: Value<'_>, outcome: &mut O
     let Some(reading) = kind.interpret(&datum)? else { return Ok(()) };
     for binding in bindings {
         let name = if binding.name.is_empty() { names::AVAILABILITY } else { &binding.name };
-        outcome.add(&binding.device, name, reading.clone(), kind.unit())?;
+        let reading = reading.clone().checked(name, kind.unit(), None, false);
+        outcome.add(&binding.device, name, reading, kind.unit())?;
     }
     Ok(())
 }

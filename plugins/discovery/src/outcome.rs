@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use readings::Object;
 use readings::measurement::{Budget, Measurement};
+use readings::no_value::is_momentary;
 
 use crate::names::AVAILABILITY;
 use crate::state::Reading;
-use crate::wit::{AnnouncedValue, Announcement, DiscreteValue, NamedValue};
+use crate::wit::{AnnouncedValue, Announcement, DiscreteValue, NamedValue, ValueClass, ValueFacts};
 
 /// The gateway's limit for one message.
 const MAX_NOTICES: usize = 16;
@@ -20,6 +21,8 @@ const MEASUREMENT_TYPE: &str = "telemetry";
 pub struct Outcome {
     /// What it announces.
     pub announcements: Vec<Announcement>,
+    /// The classes and expiries of the announced values.
+    pub facts: Vec<ValueFacts>,
     /// Its values, by the external id of their device.
     pub devices: BTreeMap<String, DeviceValues>,
     /// The subject and the text of each notice.
@@ -35,8 +38,12 @@ pub struct DeviceValues {
     numbers: Measurement,
     /// The on/off and text values.
     pub discrete: Vec<NamedValue>,
+    /// The names for which the device has no value.
+    pub unavailable: Vec<String>,
     /// Describes the values that no announcement has described.
     pub descriptions: Vec<AnnouncedValue>,
+    /// The classes of those values.
+    pub facts: Vec<ValueFacts>,
 }
 
 /// A device's answer to a command.
@@ -61,6 +68,15 @@ impl Outcome {
             }
             Reading::Text(text) => (Some(DiscreteValue::Text(text)), None),
             Reading::Number(json) => (None, Some(json)),
+            Reading::Unavailable => {
+                self.add_unavailable(device, name);
+                return Ok(());
+            }
+            Reading::Fault(reason) => {
+                self.leave_out(&format!("{device}/{name}"), &reason);
+                self.add_unavailable(device, name);
+                return Ok(());
+            }
         };
         let values = self.devices.entry(device.to_owned()).or_default();
         values.discrete.extend(discrete.map(|value| NamedValue { name: name.to_owned(), value }));
@@ -72,19 +88,29 @@ impl Outcome {
         values.numbers.add(names, &number, unit, &mut self.budget)
     }
 
+    fn add_unavailable(&mut self, device: &str, name: &str) {
+        if name != AVAILABILITY && !is_momentary(name) {
+            self.devices.entry(device.to_owned()).or_default().unavailable.push(name.to_owned());
+        }
+    }
+
     pub(crate) fn add_described(
         &mut self,
         device: &str,
         value: AnnouncedValue,
+        class: Option<ValueClass>,
         reading: Reading,
     ) -> Result<(), String> {
-        let descriptions = &mut self.devices.entry(device.to_owned()).or_default().descriptions;
+        let DeviceValues { descriptions, facts, .. } = self.devices.entry(device.to_owned()).or_default();
         if descriptions.len() == MAX_DESCRIBED_VALUES {
             return Err(format!("only its first {MAX_DESCRIBED_VALUES} values are read"));
         }
         let name = value.name.clone();
         let unit = value.unit.clone();
         descriptions.push(value);
+        if class.is_some() {
+            facts.push(ValueFacts { name: name.clone(), class, max_age_seconds: None });
+        }
         self.add(device, &name, reading, unit.as_deref())
     }
 

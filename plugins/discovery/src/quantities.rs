@@ -1,14 +1,15 @@
-//! Labels and units for the values of Tasmota and Shelly, which announce neither.
+//! Labels, units and classes for the values of Tasmota and Shelly, which announce none of them.
 //!
 //! The names are those of the decoder `json` with a `family`. Its units are fixed by the history that it has stored, so
 //! further ones are added here.
 
 use readings::document::Value;
 use readings::family::Family;
+use readings::text::is_one_of;
 
 use crate::announcement::display_text;
 use crate::names::{label, value_name};
-use crate::wit::AnnouncedValue;
+use crate::wit::{AnnouncedValue, ValueClass};
 
 /// The units that a Tasmota message names for all its sensors.
 pub(crate) struct TasmotaUnits {
@@ -28,7 +29,7 @@ fn is_index(key: &str) -> bool {
 }
 
 /// Returns the last key that is not an index.
-fn quantity<'a>(keys: &[&'a str]) -> &'a str {
+pub(crate) fn quantity<'a>(keys: &[&'a str]) -> &'a str {
     keys.iter().rfind(|key| !is_index(key)).copied().unwrap_or_default()
 }
 
@@ -61,6 +62,24 @@ pub(crate) fn tasmota(keys: &[&str], units: &TasmotaUnits) -> Option<AnnouncedVa
     };
     let is_diagnostic = sensor == "ESP32" || (sensor == "ENERGY" && !matches!(key, "Power" | "Today" | "Total"));
     Some(AnnouncedValue { is_diagnostic, ..AnnouncedValue::new(&value_name(keys), &label, unit) })
+}
+
+/// Knows the totals of energy, and of the pulses with which gas and water meters count.
+pub(crate) fn tasmota_class(keys: &[&str]) -> Option<ValueClass> {
+    let is_counter = match (*keys.first()?, quantity(keys)) {
+        ("COUNTER", _) => true,
+        ("ENERGY", "Total" | "Today" | "TotalTariff" | "ExportTariff" | "ImportActive" | "ExportActive") => true,
+        // The usual names in the scripts for smart meters, and the total of a Zigbee plug.
+        (_, key) => is_one_of(key, &["Total_in", "Total_out", "EnergyTotal"]),
+    };
+    is_counter.then_some(ValueClass::Counter)
+}
+
+/// Knows the totals of energy and of pulses.
+pub(crate) fn shelly_class(keys: &[&str]) -> Option<ValueClass> {
+    let key = quantity(keys);
+    let is_total = matches!(key, "total" | "xtotal" | "total_returned" | "total_act" | "total_act_ret" | "energy");
+    (is_total || key.ends_with("_energy")).then_some(ValueClass::Counter)
 }
 
 /// `keys` begins with the component, such as `switch:0` in Gen2 or `relay` and `0` in Gen1.

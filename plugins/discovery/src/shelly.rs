@@ -4,7 +4,7 @@
 //! report only changes, so each output has an announcement of its own, and a new device is asked for its whole state.
 
 use readings::document::{Kind, Value};
-use readings::family::{Family, Layout, TopicKind, shelly_event};
+use readings::family::{Family, Layout, NO_CONDITIONS, TopicKind, shelly_event};
 use readings::json_rpc::read_reply;
 use readings::text::boolean;
 
@@ -21,6 +21,8 @@ pub(crate) const FILTERS: [&str; 7] =
     ["shellies/#", "+/online", "+/announce", "+/status", "+/status/+", "+/events/rpc", "+/+/events/rpc"];
 const GEN1_PREFIX: &str = "shellies/";
 const MAX_COMPONENTS: usize = 256;
+const FULL_STATUS: &str = "NotifyFullStatus";
+const COMPONENTS_WITH_ERRORS: [&str; 5] = ["switch", "cover", "light", "temperature", "humidity"];
 /// These repeat another value in a different unit or form.
 const REPEATED: [&str; 5] = ["by_minute", "tF", "temperature_f", "ext_temperature_f", "ison"];
 
@@ -132,6 +134,9 @@ impl<'a> Shelly<'a> {
         let needs_request = is_online && !self.0.starts_with(GEN1_PREFIX);
         let requests: &[&str] = if needs_request { &["status_update"] } else { &[] };
         outcome.announcements.push(self.announcement("online", &["online"], requests));
+        if !is_online && Family::Shelly.sleeps(self.id()) {
+            return Ok(());
+        }
         outcome.add(self.id(), AVAILABILITY, Reading::OnOff(is_online), None)
     }
 
@@ -142,7 +147,7 @@ impl<'a> Shelly<'a> {
         value: Value<'_>,
         outcome: &mut Outcome,
     ) -> Result<(), String> {
-        walk(keys, value, &mut |keys, reading| {
+        walk(Family::Shelly, keys, value, &mut |keys, reading| {
             let is_reading = keys.iter().all(|key| (layout.has_readings)(keys[0], key) && !REPEATED.contains(key));
             let reading = match (keys, reading) {
                 _ if !is_reading => return Ok(()),
@@ -150,7 +155,7 @@ impl<'a> Shelly<'a> {
                 (["input", _], Reading::Number(level)) => Reading::OnOff(level != "0"),
                 (_, reading) => reading,
             };
-            outcome.add_described(self.id(), quantities::shelly(keys), reading)
+            outcome.add_described(self.id(), quantities::shelly(keys), quantities::shelly_class(keys), reading)
         })
     }
 
@@ -195,7 +200,8 @@ impl<'a> Shelly<'a> {
         outcome.announcements.push(self.announcement("rpc", &reads, &["announce", "status_update"]));
         for (component, event) in status.field("events").into_iter().flat_map(Value::children).filter_map(shelly_event)
         {
-            outcome.add_described(self.id(), quantities::shelly(&[&component]), Reading::Text(event.into_owned()))?;
+            let event = Reading::Text(event.into_owned());
+            outcome.add_described(self.id(), quantities::shelly(&[&component]), None, event)?;
         }
         let components: Vec<_> = match &layout.fragment {
             Some(component) => vec![(component.clone(), status)],
@@ -204,11 +210,24 @@ impl<'a> Shelly<'a> {
         if components.len() > MAX_COMPONENTS {
             return Err(format!("the status has more than {MAX_COMPONENTS} components"));
         }
+        let is_complete = layout.root.is_none() || root.field("method").is_some_and(|name| name.text() == FULL_STATUS);
         for (component, value) in components {
             self.announce_outputs(&component, self.gen2_outputs(&component), outcome);
             self.read_values(&[&component], layout, value, outcome)?;
+            if is_complete && value.field("errors").is_none() {
+                self.clear_errors(&component, outcome)?;
+            }
         }
         Ok(())
+    }
+
+    /// No notification ends an error that a restart has cleared.
+    fn clear_errors(self, component: &str, outcome: &mut Outcome) -> Result<(), String> {
+        if !split_component(component).is_some_and(|(kind, _)| COMPONENTS_WITH_ERRORS.contains(&kind)) {
+            return Ok(());
+        }
+        let errors = quantities::shelly(&[component, "errors", "0"]);
+        outcome.add_described(self.id(), errors, None, Reading::Text(NO_CONDITIONS.to_owned()))
     }
 
     fn gen2_outputs(self, component: &str) -> Vec<AnnouncedEntity> {

@@ -4,12 +4,13 @@
 //! That needs no memory between the two announcements, and also finds a sensor that is plugged in later.
 
 use readings::document::{Kind, Value};
+use readings::family::{Family, is_zigbee_behind_tasmota};
 
 use crate::announcement::{display_text, limit_topic};
 use crate::command::CommandWriter;
 use crate::outcome::Outcome;
 use crate::quantities;
-use crate::state::{StateReader, ValueKind, walk};
+use crate::state::{Reading, StateReader, ValueKind, walk};
 use crate::template::IDENTITY;
 use crate::wit::{
     AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, SettableKind, StateRequest, TimerRequest,
@@ -49,7 +50,9 @@ pub(crate) fn announce(path: &str, mac: &str, root: Value<'_>) -> Result<Announc
 
     let online = config.text("onln").unwrap_or_else(|| "Online".to_owned());
     let offline = config.text("ofln").unwrap_or_else(|| "Offline".to_owned());
-    let availability = StateReader::Template(IDENTITY.to_owned(), ValueKind::OnOff(online, offline));
+    // With deep sleep, the device says that it is offline after each report.
+    let kind = if config.has_flag("dslp") { ValueKind::OnlyOn(online) } else { ValueKind::OnOff(online, offline) };
+    let availability = StateReader::Template(IDENTITY.to_owned(), kind);
     announcement.reads = vec![
         availability.bind(format!("{}LWT", config.telemetry)),
         StateReader::TasmotaSensors.bind(format!("{path}/sensors")),
@@ -218,8 +221,20 @@ pub(crate) fn read_sensors(device: &str, root: Value<'_>, outcome: &mut Outcome)
         return Err("the payload is not a JSON object".to_owned());
     }
     let units = quantities::TasmotaUnits::read(sensors);
-    walk(&[], sensors, &mut |keys, reading| match quantities::tasmota(keys, &units) {
-        Some(value) => outcome.add_described(device, value, reading),
-        None => Ok(()),
+    walk(Family::Tasmota, &[], sensors, &mut |keys, reading| {
+        let Some(value) = quantities::tasmota(keys, &units) else { return Ok(()) };
+        let reading = match reading {
+            Reading::Number(level) if is_zigbee_switch(keys) && matches!(&*level, "0" | "1") => {
+                Reading::OnOff(level == "1")
+            }
+            reading => reading,
+        };
+        outcome.add_described(device, value, quantities::tasmota_class(keys), reading)
     })
+}
+
+/// With `SetOption101`, the key ends in the number of the endpoint.
+fn is_zigbee_switch(keys: &[&str]) -> bool {
+    let [field, .., key] = keys else { return false };
+    is_zigbee_behind_tasmota(field) && key.trim_end_matches(|char: char| char.is_ascii_digit()) == "Power"
 }

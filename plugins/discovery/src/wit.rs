@@ -11,4 +11,5 @@ pub use self::tidegate::plugin::discovery::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, StateRequest,
     TopicBinding, UnusableEntity,
 };
+pub use self::tidegate::plugin::quality::{ValueClass, ValueFacts};
 pub use self::tidegate::plugin::values::{DiscreteValue, NamedValue};

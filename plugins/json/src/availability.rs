@@ -17,6 +17,7 @@ pub(crate) fn report(decoder: &Json, family: Family, message: &RawMessage<'_>) {
     if let Some(base_name) = family.availability_of(message.topic)
         && decoder.rules.keeps(NAME, NAME)
         && let Some(is_online) = read_payload(message.payload)
+        && (is_online || !family.sleeps(base_name))
         && let Some(device) = device(&decoder.target, message, base_name)
     {
         let values = vec![(NAME.to_owned(), DiscreteValue::OnOff(is_online))];

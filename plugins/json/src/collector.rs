@@ -1,11 +1,12 @@
-//! Walks a payload, and collects its series, its events, and its on/off and text values.
+//! Walks a payload, and collects its series, its events, and its on/off, text and unavailable values.
 
 use std::borrow::Cow;
 
 use readings::discrete::{DiscreteValue, NamedValues};
 use readings::document::{Kind, Value};
-use readings::family::{Family, Layout, shelly_event};
-use readings::measurement::{Measurement, push_key, selector};
+use readings::family::{Family, Layout, shelly_conditions, shelly_event};
+use readings::measurement::{Measurement, push_key, selector, series_name};
+use readings::no_value::{NamedNumber, is_marked_invalid, is_momentary};
 use readings::number;
 use readings::text::{boolean, is_no_reading};
 
@@ -35,6 +36,8 @@ pub(crate) struct Collector<'a, 'b> {
     series: String,
     /// Whether the current value is not a reading in the protocol that the topic suggests.
     is_suspect: bool,
+    /// Whether the device has marked the numbers of the current object as invalid.
+    is_marked_invalid: bool,
     collected: Collected<'a>,
 }
 
@@ -46,6 +49,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             fragment: String::with_capacity(USUAL_NAME_BYTES),
             series: String::with_capacity(USUAL_NAME_BYTES),
             is_suspect: false,
+            is_marked_invalid: false,
             collected: Collected::default(),
         }
     }
@@ -98,13 +102,25 @@ impl<'a, 'b> Collector<'a, 'b> {
     /// `key` is the last key on the way to the value that is not an index.
     fn visit(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
         let length = self.series.len();
+        let is_shelly = self.state.decoder.family == Some(Family::Shelly);
+        if is_shelly && let Some(conditions) = shelly_conditions(key, value) {
+            push_key("0", &mut self.series);
+            let is_read = self.read_conditions(&conditions, value);
+            self.series.truncate(length);
+            if is_read {
+                return Ok(());
+            }
+        }
         match value.kind() {
             Kind::Object => {
+                let was_marked_invalid = self.is_marked_invalid;
+                self.is_marked_invalid |= is_shelly && is_marked_invalid(value);
                 for (key, child) in value.fields() {
                     push_key(&key, &mut self.series);
                     self.visit_field(&key, child)?;
                     self.series.truncate(length);
                 }
+                self.is_marked_invalid = was_marked_invalid;
             }
             Kind::Array => {
                 for (index, child) in value.children().enumerate() {
@@ -122,7 +138,7 @@ impl<'a, 'b> Collector<'a, 'b> {
         let rules = &self.state.decoder.rules;
         let (fragment, series) = names(&self.fragment, &self.series);
         rules.watched.observe(fragment, series, &mut self.state.usage);
-        if value.kind() == Kind::Null || self.skipped.iter().flatten().any(|skipped| skipped.is_same(value)) {
+        if self.skipped.iter().flatten().any(|skipped| skipped.is_same(value)) {
             return Ok(());
         }
         if value.kind() == Kind::Number {
@@ -131,6 +147,9 @@ impl<'a, 'b> Collector<'a, 'b> {
         if !rules.keeps(fragment, series) {
             return Ok(());
         }
+        if value.kind() == Kind::Null {
+            return self.leave_out(key, value, LeftOut::Unavailable);
+        }
         if !self.state.decoder.commands.is_empty()
             && let Some(reported) = self.read_settable(key, value)
         {
@@ -138,7 +157,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             return Ok(());
         }
         match value.kind() {
-            Kind::Number if number::is_finite(value.raw()) => self.add(key, value.raw(), None),
+            Kind::Number if number::is_finite(value.raw()) => self.add(key, value.raw(), None, self.is_marked_invalid),
             Kind::Number => self.leave_out(key, value, LeftOut::NotFinite),
             _ => self.visit_text(key, value),
         }
@@ -177,7 +196,7 @@ impl<'a, 'b> Collector<'a, 'b> {
         match decoder.values.read(key, &value.text(), value.kind() == Kind::String) {
             Ok(number) => {
                 self.state.budget.count_number()?;
-                self.add(key, &number.json, number.unit)
+                self.add(key, &number.json, number.unit, false)
             }
             // Such as a cover that has stopped halfway.
             Err(LeftOut::Text) if decoder.family.is_some() && key == "state" => {
@@ -188,7 +207,13 @@ impl<'a, 'b> Collector<'a, 'b> {
         }
     }
 
-    fn add(&mut self, key: &str, number: &str, written_unit: Option<&str>) -> Result<(), String> {
+    fn add(
+        &mut self,
+        key: &str,
+        number: &str,
+        written_unit: Option<&str>,
+        is_marked_invalid: bool,
+    ) -> Result<(), String> {
         let decoder = self.state.decoder;
         let (fragment, series) = names(&self.fragment, &self.series);
         if self.is_suspect
@@ -198,9 +223,42 @@ impl<'a, 'b> Collector<'a, 'b> {
                 format!("`{}` is stored, but is not a reading", selector(fragment, series))
             });
         }
-        let unit = decoder.rules.unit(fragment, series).or(written_unit);
-        let unit = unit.or_else(|| decoder.family?.unit(fragment, series, key));
+        let unit = self.unit(key, written_unit);
+        // The last key does not always name the quantity, as in `ext_temperature/0`.
+        let key = if key == "value" || key.starts_with(|char: char| char.is_ascii_digit()) { fragment } else { key };
+        let named = NamedNumber { json: number, key, unit, family: decoder.family, is_marked_invalid };
+        if let Some(fault) = named.fault().filter(|_| !decoder.keeps_error_codes) {
+            let reason = || [&fault, ", or set `keepErrorCodes` to true"].concat();
+            self.state.notices.left_out("number", &selector(fragment, series), &reason);
+            self.add_unavailable();
+            return Ok(());
+        }
         self.collected.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
+    }
+
+    fn unit<'u>(&self, key: &str, written: Option<&'u str>) -> Option<&'u str>
+    where
+        'a: 'u,
+    {
+        let decoder = self.state.decoder;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        let unit = decoder.rules.unit(fragment, series).or(written);
+        unit.or_else(|| decoder.family?.unit(fragment, series, key))
+    }
+
+    /// See [`shelly_conditions`]. Returns false if the settings make events or numbers of the list's elements.
+    fn read_conditions(&mut self, conditions: &str, list: Value<'a>) -> bool {
+        let decoder = self.state.decoder;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        let is_event = decoder.rules.is_event(fragment, series);
+        if list.children().any(|element| is_event || decoder.values.read("", &element.text(), true).is_ok()) {
+            return false;
+        }
+        decoder.rules.watched.observe(fragment, series, &mut self.state.usage);
+        if decoder.rules.keeps(fragment, series) {
+            self.add_discrete(DiscreteValue::text(conditions));
+        }
+        true
     }
 
     fn add_event(&mut self, value: Value<'a>) {
@@ -217,6 +275,34 @@ impl<'a, 'b> Collector<'a, 'b> {
             self.state.remaining_discrete -= 1;
             self.collected.discrete.push((self.renamed(), value));
         }
+    }
+
+    /// The name is the one that a number would have.
+    fn add_unavailable(&mut self) {
+        if self.state.remaining_unavailable > 0 && !self.is_suspect {
+            self.state.remaining_unavailable -= 1;
+            let (fragment, series) = names(&self.fragment, &self.series);
+            let (fragment, series) = self.state.decoder.rules.rename(fragment, series);
+            self.collected.discrete.push((series_name(fragment, series), DiscreteValue::Unavailable));
+        }
+    }
+
+    /// Whether the lack of the current value says that a reading has failed.
+    fn is_failed_reading(&self, key: &str, value: Value<'a>, reason: LeftOut) -> bool {
+        let decoder = self.state.decoder;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        let mut pointers = decoder.target.pointers.iter().chain(&decoder.time);
+        if is_momentary(key) || decoder.rules.is_event(fragment, series) || pointers.any(|own| own.last_key() == key) {
+            return false;
+        }
+        if reason != LeftOut::Blank || self.unit(key, None).is_some() {
+            return true;
+        }
+        // A whole payload has no quotes that would tell a text from a number.
+        if value.is_same(self.state.payload) {
+            return decoder.family == Some(Family::Victron);
+        }
+        value.kind() == Kind::Unquoted || decoder.values.numeric_strings
     }
 
     /// The name of the current value, after `rename`.
@@ -237,6 +323,10 @@ impl<'a, 'b> Collector<'a, 'b> {
         if !reason.is_reading(word) {
             return Ok(());
         }
+        let has_no_value = matches!(reason, LeftOut::Unavailable | LeftOut::Blank | LeftOut::NotFinite);
+        if has_no_value && self.is_failed_reading(key, value, reason) {
+            self.add_unavailable();
+        }
         if matches!(reason, LeftOut::OnOff | LeftOut::Text) {
             let text = value.text();
             let text = text.trim_ascii();
@@ -244,6 +334,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             self.add_discrete(is_on.map_or_else(|| DiscreteValue::text(text), DiscreteValue::OnOff));
         }
         let is_expected = match (family, reason) {
+            (_, LeftOut::Unavailable | LeftOut::Blank) => true,
             // ESPHome's way of saying that a sensor has no value.
             (Some(Family::EspHome), LeftOut::NotFinite) => true,
             (Some(Family::EspHome), _) => false,

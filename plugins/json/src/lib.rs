@@ -43,6 +43,7 @@ const SETTINGS: &[&str] = &[
     "numericStrings",
     "numbersWithUnits",
     "decimalSeparator",
+    "keepErrorCodes",
     "commands",
 ];
 
@@ -58,6 +59,8 @@ pub struct Json {
     times: TimeReader,
     rules: SeriesRules,
     values: ValueReader,
+    /// Whether numbers such as -127 °C are readings.
+    keeps_error_codes: bool,
     commands: Commands,
 }
 
@@ -98,6 +101,7 @@ impl Json {
             times: TimeReader::parse(&settings)?,
             rules: SeriesRules::parse(&settings)?,
             values: ValueReader::parse(&settings, family.is_some())?,
+            keeps_error_codes: settings.flag("keepErrorCodes")?.unwrap_or(false),
             commands,
         })
     }

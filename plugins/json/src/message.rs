@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use readings::discrete::MAX_VALUES;
+use readings::discrete::{DiscreteValue, MAX_VALUES};
 use readings::document::{Document, Error, Kind, Pointer, Value};
 use readings::family::{Family, Layout, TopicKind};
 use readings::measurement::{Budget, Measurement, event, selector};
@@ -48,6 +48,7 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Decoded
     let is_by_wildcard = || message.wildcards.last().is_some_and(|levels| message.topic.ends_with(levels.as_str()));
     // The text in commands and logs would create devices that do not exist.
     let skips_discrete = matches!(topic_kind, TopicKind::NoReadings) && is_by_wildcard();
+    let max_values = if skips_discrete { 0 } else { MAX_VALUES };
     let mut state = MessageState {
         decoder,
         message,
@@ -56,7 +57,8 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Decoded
         layout: layout.filter(|_| decoder.family.is_some()),
         guessed: family.zip(layout).filter(|_| decoder.family.is_none()),
         budget: Budget::default(),
-        remaining_discrete: if skips_discrete { 0 } else { MAX_VALUES },
+        remaining_discrete: max_values,
+        remaining_unavailable: max_values,
         notices: Notices::new(message.host),
         usage: SelectorUsage::default(),
         previous: None,
@@ -112,7 +114,7 @@ struct Previous {
 pub(crate) struct MessageState<'a> {
     pub(crate) decoder: &'a Json,
     message: &'a RawMessage<'a>,
-    payload: Value<'a>,
+    pub(crate) payload: Value<'a>,
     is_utf8: bool,
     /// The layout of the topic, if `family` is set.
     pub(crate) layout: Option<&'a Layout<'a>>,
@@ -121,6 +123,8 @@ pub(crate) struct MessageState<'a> {
     pub(crate) budget: Budget,
     /// How many more on/off and text values the message may give.
     pub(crate) remaining_discrete: usize,
+    /// The same for unavailable values, which must not displace the others.
+    pub(crate) remaining_unavailable: usize,
     pub(crate) notices: Notices<'a>,
     pub(crate) usage: SelectorUsage,
     previous: Option<Previous>,
@@ -184,10 +188,14 @@ impl<'a> MessageState<'a> {
                 }
                 return Ok(None);
             }
+            // Venus OS clears the topics of a device that has disappeared.
+            if self.decoder.family == Some(Family::Victron) && payload.raw().is_empty() {
+                return Ok(Some(payload));
+            }
             return Ok(layout.root.map_or(Some(payload), |field| payload.field(field)));
         }
         let Some(pointer) = &self.decoder.root else { return Ok(Some(payload)) };
-        let root = payload.find(pointer);
+        let root = payload.find_nullable(pointer);
         if root.is_some() {
             self.message.host.confirm("root");
         } else if let Some(similar) = payload.find_similar(pointer) {
@@ -229,7 +237,10 @@ impl<'a> MessageState<'a> {
             // Status messages often share a topic with readings, and lack their fields.
             Err(_) => return Ok(()),
         };
-        self.declare_commands(&device, placeholders);
+        // A message without any value does not show that the device exists.
+        if has_objects || discrete.iter().any(|(_, value)| *value != DiscreteValue::Unavailable) {
+            self.declare_commands(&device, placeholders);
+        }
         if !discrete.is_empty() {
             self.message.host.report_values(&device, target.id_type.as_deref(), time, discrete);
         }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use readings::no_value::is_unavailable;
 use readings::number::{self, DecimalSeparator, Number, NumberError};
 use readings::settings::Settings;
 use readings::text::{boolean, excerpt, is_no_reading, is_one_of, push_number};
@@ -61,8 +62,12 @@ const DESCRIPTIONS: &[&str] = &[
 /// Why a value does not become a series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeftOut {
-    /// The device says that it has no value, or the text is a time. This needs no notice.
-    NoValue,
+    /// The text is a time or an identifier. This needs no notice.
+    NotAReading,
+    /// The device says that it has no value. This needs no notice either.
+    Unavailable,
+    /// An empty text or `none`. It says the same of a number, but a text value can have it as a state.
+    Blank,
     OnOff,
     Quoted,
     WithUnit,
@@ -76,7 +81,7 @@ impl LeftOut {
     pub(crate) fn subject(self) -> &'static str {
         match self {
             Self::OnOff => "boolean",
-            Self::NoValue | Self::Text => "text",
+            Self::NotAReading | Self::Unavailable | Self::Blank | Self::Text => "text",
             Self::Quoted | Self::WithUnit | Self::Ambiguous | Self::NotFinite => "number",
         }
     }
@@ -89,7 +94,9 @@ impl LeftOut {
             Self::WithUnit => "is a number with a unit; set `numbersWithUnits` to true to read it",
             Self::Ambiguous => "has a comma for decimals or for thousands; set `decimalSeparator` to `,` or `.`",
             Self::NotFinite => "is not a finite number; check the sensor",
-            Self::NoValue | Self::Text => "is text; give it a number in `states`, or list the name in `events`",
+            Self::NotAReading | Self::Unavailable | Self::Blank | Self::Text => {
+                "is text; give it a number in `states`, or list the name in `events`"
+            }
         };
         [&excerpt(text), " ", explanation, ", or add the name to `exclude`"].concat()
     }
@@ -97,7 +104,7 @@ impl LeftOut {
     /// Whether a value whose name ends in `word` is a reading, and not a time or a description of the device.
     pub(crate) fn is_reading(self, word: &str) -> bool {
         match self {
-            Self::NoValue => false,
+            Self::NotAReading => false,
             Self::Text => !is_one_of(word, IDENTIFIERS) && !is_one_of(word, DESCRIPTIONS),
             _ => !is_one_of(word, IDENTIFIERS),
         }
@@ -108,7 +115,7 @@ impl LeftOut {
 #[derive(Debug)]
 pub(crate) struct ValueReader {
     booleans: bool,
-    numeric_strings: bool,
+    pub(crate) numeric_strings: bool,
     numbers_with_units: bool,
     pub(crate) separator: DecimalSeparator,
     /// Each text with its number as JSON.
@@ -150,13 +157,16 @@ impl ValueReader {
             let number = if is_on { "1" } else { "0" };
             return if self.booleans { plain(number) } else { Err(LeftOut::OnOff) };
         }
-        if is_no_reading(text) || looks_like_time(text) {
-            return Err(LeftOut::NoValue);
+        if is_no_reading(text) {
+            return Err(if is_unavailable(text) { LeftOut::Unavailable } else { LeftOut::Blank });
+        }
+        if looks_like_time(text) {
+            return Err(LeftOut::NotAReading);
         }
         let may_be_plain = self.numeric_strings || !is_quoted;
         let is_identifier = is_identifier(key);
         if is_identifier && !may_be_plain {
-            return Err(LeftOut::NoValue);
+            return Err(LeftOut::NotAReading);
         }
         match number::parse(text, self.separator) {
             Ok(number) if number.unit.is_none() && may_be_plain => Ok(number),

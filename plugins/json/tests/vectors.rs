@@ -78,6 +78,20 @@ fn on_off_values_text_and_availability_are_reported() {
 }
 
 #[test]
+fn lack_of_a_value_is_reported() {
+    vectors::decoder("unavailable-values", Json::parse, objects);
+}
+
+#[test]
+fn nulls_are_limited_and_displace_no_text() {
+    let host = RecordingHost::default();
+    let payload = format!(r#"{{"a":{},"mode":"eco"}}"#, array("null", 5000));
+    Json::parse("{}").unwrap().decode(&vectors::raw_message(payload.as_bytes(), &host)).unwrap();
+    let values = host.values.take();
+    assert_eq!((values.len(), &values["client/mode"]), (readings::discrete::MAX_VALUES + 1, &json!("eco")));
+}
+
+#[test]
 fn byte_that_is_not_utf8_costs_no_value() {
     let host = RecordingHost::default();
     let message = vectors::raw_message(b"{\"t\":\"21.5 \xb0C\",\"unit\":\"\xb0C\",\"\xb5\":1}", &host);

@@ -1,4 +1,4 @@
-//! On/off and text values, which a decoder reports to the gateway besides its objects.
+//! On/off and text values, and the lack of a value, which a decoder reports to the gateway besides its objects.
 
 /// One more than the gateway takes from a message, so that it notices the excess.
 pub const MAX_VALUES: usize = 1001;
@@ -12,6 +12,8 @@ pub enum DiscreteValue {
     OnOff(bool),
     /// A short text.
     Text(String),
+    /// The source has said that it has no value of this name, which can also be that of a number.
+    Unavailable,
 }
 
 impl DiscreteValue {

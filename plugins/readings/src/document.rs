@@ -188,11 +188,17 @@ impl<'a> Value<'a> {
     /// Returns the value at `pointer`, unless it is null.
     #[must_use]
     pub fn find(self, pointer: &Pointer) -> Option<Self> {
+        self.find_nullable(pointer).filter(|value| value.kind() != Kind::Null)
+    }
+
+    /// Returns the value at `pointer`, even if it is null.
+    #[must_use]
+    pub fn find_nullable(self, pointer: &Pointer) -> Option<Self> {
         let step = |value: Self, key: &String| match value.kind() {
             Kind::Array => value.children().nth(key.parse().ok()?),
             _ => value.field(key),
         };
-        pointer.keys.iter().try_fold(self, step).filter(|value| value.kind() != Kind::Null)
+        pointer.keys.iter().try_fold(self, step)
     }
 
     /// Returns a pointer to a value that differs from `pointer` only in case, spaces or punctuation.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::document::Value;
+use crate::document::{Kind, Value};
 use crate::text::is_one_of;
 
 /// A family of devices that share a protocol.
@@ -23,6 +23,9 @@ const NAMES: [(&str, Family); 5] = [
     ("esphome", Family::EspHome),
     ("victron", Family::Victron),
 ];
+
+/// The text of an empty list of [`shelly_conditions`].
+pub const NO_CONDITIONS: &str = "none";
 
 /// What a topic means to a family.
 #[derive(Debug)]
@@ -119,9 +122,20 @@ impl Family {
         }
     }
 
+    /// Whether the device's factory name is that of a model that sleeps between reports. Its last will then follows
+    /// each report, and does not mean that it has failed.
+    #[must_use]
+    pub fn sleeps(self, device: &str) -> bool {
+        const MODELS: [&str; 7] = ["ht", "plusht", "flood", "dw", "smoke", "plussmoke", "button"];
+        let device = device.to_ascii_lowercase();
+        let model = device.strip_prefix("shelly").filter(|_| self == Self::Shelly);
+        model.is_some_and(|model| MODELS.iter().any(|sleeper| model.starts_with(sleeper)))
+    }
+
     /// Returns the unit that the protocol fixes for a value.
     pub fn unit(self, fragment: &str, series: &str, key: &str) -> Option<&'static str> {
         Some(match (self, key) {
+            (Self::Tasmota, "Power") if is_zigbee_behind_tasmota(fragment) => return None,
             (Self::Tasmota, "Power") | (Self::Shelly, "apower" | "act_power" | "power") => "W",
             (Self::Tasmota, "Voltage") | (Self::Shelly, "voltage") => "V",
             (Self::Tasmota, "Current") | (Self::Shelly | Self::Zigbee2Mqtt, "current") => "A",
@@ -138,6 +152,13 @@ impl Family {
             _ => return None,
         })
     }
+}
+
+/// Whether a field of Tasmota's `SENSOR` has the values of Zigbee devices, whose `Power` is their on/off state. With
+/// `SetOption100`, the field is the device's address.
+#[must_use]
+pub fn is_zigbee_behind_tasmota(field: &str) -> bool {
+    field.starts_with("Zb") || field.starts_with("0x")
 }
 
 fn without_number(name: &str) -> &str {
@@ -231,6 +252,19 @@ pub fn shelly_event(entry: Value<'_>) -> Option<(String, Cow<'_, str>)> {
     let text = entry.field("event")?.text();
     let is_wanted = !component.is_empty() && component != "sys" && !matches!(&*text, "" | "config_changed");
     is_wanted.then(|| (component.into_owned(), text))
+}
+
+/// Reads a Shelly's list of present conditions, such as `errors`, as the text of its first element.
+///
+/// A decoder does not know how long the list was, so it could not clear further elements. A notification removes the
+/// list with `null`, which means that all is well, and not that the value is unavailable.
+#[must_use]
+pub fn shelly_conditions(key: &str, list: Value<'_>) -> Option<String> {
+    if !matches!(key, "errors" | "flags") || !matches!(list.kind(), Kind::Array | Kind::Null) {
+        return None;
+    }
+    let conditions: Vec<_> = list.children().map(Value::text).collect();
+    Some(if conditions.is_empty() { NO_CONDITIONS.to_owned() } else { conditions.join(", ") })
 }
 
 /// `zigbee2mqtt/DEVICE`, where the device can have several levels.

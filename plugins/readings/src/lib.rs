@@ -9,6 +9,7 @@ pub mod document;
 pub mod family;
 pub mod json_rpc;
 pub mod measurement;
+pub mod no_value;
 pub mod notices;
 pub mod number;
 pub mod settings;
@@ -82,15 +83,25 @@ macro_rules! export_decoder {
             ) {
                 use tidegate::plugin::values::{DiscreteValue, NamedValue, report};
 
-                let convert = |(name, value)| {
-                    let value = match value {
-                        $crate::discrete::DiscreteValue::OnOff(is_on) => DiscreteValue::OnOff(is_on),
-                        $crate::discrete::DiscreteValue::Text(text) => DiscreteValue::Text(text),
-                    };
-                    NamedValue { name, value }
-                };
-                let values: Vec<_> = values.into_iter().map(convert).collect();
-                report(device, id_type, time, &values);
+                let mut known = Vec::new();
+                let mut unavailable = Vec::new();
+                for (name, value) in values {
+                    match value {
+                        $crate::discrete::DiscreteValue::OnOff(is_on) => {
+                            known.push(NamedValue { name, value: DiscreteValue::OnOff(is_on) });
+                        }
+                        $crate::discrete::DiscreteValue::Text(text) => {
+                            known.push(NamedValue { name, value: DiscreteValue::Text(text) });
+                        }
+                        $crate::discrete::DiscreteValue::Unavailable => unavailable.push(name),
+                    }
+                }
+                if !known.is_empty() {
+                    report(device, id_type, time, &known);
+                }
+                if !unavailable.is_empty() {
+                    tidegate::plugin::quality::report_unavailable(device, id_type, time, &unavailable);
+                }
             }
         }
 

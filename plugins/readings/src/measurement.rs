@@ -49,6 +49,17 @@ pub fn selector<'a>(fragment: &'a str, series: &str) -> Cow<'a, str> {
     if fragment == series { fragment.into() } else { [fragment, ".", series].concat().into() }
 }
 
+/// Returns the name of the value that [`Measurement::add`] makes of these names.
+#[must_use]
+pub fn series_name(fragment: &str, series: &str) -> String {
+    let fragment_suffix = if RESERVED_FRAGMENTS.contains(&fragment) { "_" } else { "" };
+    let series_suffix = if series == RESERVED_SERIES { "_" } else { "" };
+    if fragment_suffix.is_empty() && series_suffix.is_empty() {
+        return selector(fragment, series).into_owned();
+    }
+    selector(&[fragment, fragment_suffix].concat(), &[series, series_suffix].concat()).into_owned()
+}
+
 fn is_allowed_ascii(byte: u8) -> bool {
     static ALLOWED: [bool; 256] = {
         let mut allowed = [false; 256];

@@ -7,7 +7,7 @@ use crate::discrete::NamedValues;
 /// The gateway keeps 16 notices of a message. The rest is reserved for those about its time and its device.
 const MAX_VALUE_NOTICES: usize = 10;
 
-/// The gateway's interfaces `notices`, `sender` and `values`. Each call leaves the sandbox, so use few.
+/// The gateway's interfaces `notices`, `sender`, `values` and `quality`. Each call leaves the sandbox, so use few.
 pub trait Host: Debug {
     /// Reports a notice about the current message.
     fn report(&self, subject: &str, text: &str);
@@ -15,7 +15,7 @@ pub trait Host: Debug {
     fn confirm(&self, subject: &str);
     /// Returns the user that published the current message.
     fn user(&self) -> Option<String>;
-    /// Reports on/off and text values of the current message.
+    /// Reports on/off, text and unavailable values of the current message.
     fn report_values(&self, device: &str, id_type: Option<&str>, time: Option<i64>, values: NamedValues);
 }
 

@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 use kit::Decimal;
 use readings::discrete::DiscreteValue;
 use readings::document::{Document, Kind, Value, is_number};
-use readings::measurement::{Budget, Measurement, event, push_key, selector};
+use readings::measurement::{Budget, Measurement, event, push_key, selector, series_name};
 use readings::notices::{Expectation, Notices};
 use readings::number::DecimalSeparator;
 use readings::settings::Settings;
@@ -28,7 +28,8 @@ const MAX_RECORDS: usize = 2000;
 const FIRST_ABSOLUTE_TIME: f64 = (1 << 28) as f64;
 /// No time in seconds is this large, so a larger one is in a smaller unit.
 const MAX_SECONDS: f64 = 1e11;
-const SETTINGS: &[&str] = &["device", "trimDevice", "idType", "type", "trustTime", "decimalSeparator"];
+const SETTINGS: &[&str] =
+    &["device", "trimDevice", "idType", "type", "trustTime", "decimalSeparator", "keepErrorCodes"];
 
 /// The configured decoder.
 #[derive(Debug)]
@@ -36,6 +37,7 @@ pub struct Senml {
     target: Target,
     trusts_time: bool,
     separator: DecimalSeparator,
+    keeps_error_codes: bool,
 }
 
 impl Senml {
@@ -49,6 +51,7 @@ impl Senml {
             target: Target::parse(&settings, true)?,
             trusts_time: settings.flag("trustTime")?.unwrap_or(false),
             separator: settings.text("decimalSeparator", DecimalSeparator::parse)?.unwrap_or_default(),
+            keeps_error_codes: settings.flag("keepErrorCodes")?.unwrap_or(false),
         })
     }
 
@@ -122,23 +125,28 @@ struct Pack<'a> {
 impl<'a> Pack<'a> {
     fn add(&mut self, object: Value<'a>) -> Result<(), String> {
         let mut record = Record::parse(object, &mut self.base, self.decoder.separator)?;
+        if !self.decoder.keeps_error_codes && self.base.value.is_none() {
+            record.leave_out_error_code(self.base.unit.as_deref());
+        }
         if let Some(reason) = &record.left_out {
             let name = self.name(&record, None);
             self.notices.left_out("number", &name, &|| reason.clone());
+        }
+        if record.is_reading_unavailable || record.is_sum_unavailable {
+            self.report_unavailable(&record);
         }
         if record.reading.is_none() && record.sum.is_none() {
             match (&record.name, &self.base.value, &self.base.sum) {
                 // The record only sets base fields.
                 (None, ..) => return Ok(()),
-                _ if record.left_out.is_some() => return Ok(()),
+                _ if record.left_out.is_some() || record.is_reading_unavailable => return Ok(()),
                 (_, Some(_), _) => record.reading = Some(Reading::Number("0".into())),
                 (_, _, Some(_)) => record.sum = Some("0".into()),
                 _ => return Err("has none of `v`, `vb`, `vs`, `vd` and `s`".to_owned()),
             }
         }
         let (time, written_time) = self.time(&record);
-        let base_name = self.base.name.trim_matches([':', '/', '.', '-', '_']);
-        let placeholders = Placeholders { message: self.message, values: self.values, base_name };
+        let placeholders = Placeholders { message: self.message, values: self.values, base_name: self.base.device() };
         let device = self.decoder.target.device(placeholders, &mut self.notices)?;
         let unit = record.unit.as_deref().or(self.base.unit.as_deref());
         let name = self.name(&record, unit);
@@ -176,6 +184,24 @@ impl<'a> Pack<'a> {
             measurement.add((&fragment, &series), &sum, None, &mut self.budget)?;
         }
         Ok(())
+    }
+
+    /// A record without a device or a value is not a fault, so that the other records are stored.
+    fn report_unavailable(&mut self, record: &Record<'_>) {
+        let (time, _) = self.time(record);
+        let placeholders = Placeholders { message: self.message, values: self.values, base_name: self.base.device() };
+        let Ok(device) = self.decoder.target.device(placeholders, &mut self.notices) else { return };
+        let name = self.name(record, record.unit.as_deref().or(self.base.unit.as_deref()));
+        let (fragment, mut series) = split_name(&name);
+        let mut values = Vec::new();
+        if record.is_reading_unavailable {
+            values.push((series_name(&fragment, &series), DiscreteValue::Unavailable));
+        }
+        if record.is_sum_unavailable {
+            push_key("sum", &mut series);
+            values.push((series_name(&fragment, &series), DiscreteValue::Unavailable));
+        }
+        self.message.host.report_values(&device, self.decoder.target.id_type.as_deref(), Some(time), values);
     }
 
     /// Returns the part of the record's name that the device's id does not already contain.

@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 
 use readings::document::{Kind, Value};
+use readings::no_value::NamedNumber;
 use readings::number::{self, DecimalSeparator, Number, NumberError};
-use readings::text::{excerpt, is_one_of};
+use readings::text::{excerpt, is_no_reading, is_one_of};
 
 /// Names and units are copied for every record, so their length multiplies.
 const MAX_TEXT_BYTES: usize = 256;
@@ -23,6 +24,13 @@ pub(crate) struct Base<'a> {
     pub(crate) time: Option<Cow<'a, str>>,
     pub(crate) value: Option<Cow<'a, str>>,
     pub(crate) sum: Option<Cow<'a, str>>,
+}
+
+impl Base<'_> {
+    /// Returns the base name without the separators at its ends.
+    pub(crate) fn device(&self) -> &str {
+        self.name.trim_matches([':', '/', '.', '-', '_'])
+    }
 }
 
 /// The one value that a record can have besides its sum.
@@ -44,6 +52,10 @@ pub(crate) struct Record<'a> {
     pub(crate) sum: Option<Cow<'a, str>>,
     /// Why the record's value or sum is unreadable. That does not affect the other records.
     pub(crate) left_out: Option<String>,
+    /// Whether the device says that it has no value.
+    pub(crate) is_reading_unavailable: bool,
+    /// The same for the sum.
+    pub(crate) is_sum_unavailable: bool,
 }
 
 impl<'a> Record<'a> {
@@ -56,7 +68,22 @@ impl<'a> Record<'a> {
         for (label, value) in object.fields() {
             record.set(&label, value, base, separator).map_err(|error| format!("{} {error}", excerpt(&label)))?;
         }
+        // A `null` beside the value, as in `"v":null,"vs":"idle"`, is only an unused field.
+        record.is_reading_unavailable &= record.reading.is_none();
         Ok(record)
+    }
+
+    /// Makes a number such as -127 °C an unavailable value.
+    pub(crate) fn leave_out_error_code(&mut self, base_unit: Option<&str>) {
+        let Some(Reading::Number(json)) = &self.reading else { return };
+        let key = self.name.as_deref().unwrap_or_default();
+        let unit = self.unit.as_deref().or(base_unit);
+        let number = NamedNumber { json, key, unit, family: None, is_marked_invalid: false };
+        if let Some(fault) = number.fault() {
+            self.left_out = Some(fault + ", or set `keepErrorCodes` to true");
+            self.reading = None;
+            self.is_reading_unavailable = true;
+        }
     }
 
     fn set(
@@ -80,7 +107,11 @@ impl<'a> Record<'a> {
             "n" => self.name = Some(short_text(value)?),
             "u" => self.unit = Some(short_text(value)?),
             "t" => self.time = Some(number(value)?),
-            "s" => self.sum = self.measured(value, separator).map(|sum| sum.json),
+            "s" => {
+                self.sum = self.measured(value, separator).map(|sum| sum.json);
+                self.is_sum_unavailable = self.sum.is_none() && says_no_value(value);
+            }
+            "vs" | "vd" if value.kind() == Kind::Null => self.is_reading_unavailable = true,
             "v" | "vb" | "vs" | "vd" if self.reading.is_some() => return Err("is a second value".to_owned()),
             "v" => self.set_value(value, separator),
             "vb" => self.set_boolean(value),
@@ -92,7 +123,10 @@ impl<'a> Record<'a> {
     }
 
     fn set_value(&mut self, value: Value<'a>, separator: DecimalSeparator) {
-        let Some(Measured { json, unit }) = self.measured(value, separator) else { return };
+        let Some(Measured { json, unit }) = self.measured(value, separator) else {
+            self.is_reading_unavailable = says_no_value(value);
+            return;
+        };
         self.reading = Some(Reading::Number(json));
         if self.unit.is_none() {
             self.unit = unit.map(Cow::Owned);
@@ -104,6 +138,7 @@ impl<'a> Record<'a> {
         if is_one_of(&text, &["true", "1", "false", "0"]) {
             self.reading = Some(Reading::Boolean(is_one_of(&text, &["true", "1"])));
         } else {
+            self.is_reading_unavailable = says_no_value(value);
             self.left_out = Some(format!("{} is neither true nor false; correct the device", excerpt(&text)));
         }
     }
@@ -112,6 +147,7 @@ impl<'a> Record<'a> {
         let result = read_number(value, separator);
         if let Err(error) = result {
             let reason = match error {
+                NumberError::NotANumber if says_no_value(value) => "is not a number; check the sensor",
                 NumberError::NotANumber => "is not a number; a device must send text as `vs`",
                 NumberError::Ambiguous => "has a comma for decimals or for thousands; set `decimalSeparator`",
                 NumberError::NotFinite => "is not a finite number; check the sensor",
@@ -120,6 +156,12 @@ impl<'a> Record<'a> {
         }
         result.ok()
     }
+}
+
+/// Whether a field for a number has `null`, `NaN` or the like.
+fn says_no_value(value: Value<'_>) -> bool {
+    let text = value.text();
+    is_no_reading(text.trim_ascii()) || number::parse(&text, DecimalSeparator::default()) == Err(NumberError::NotFinite)
 }
 
 fn text(value: Value<'_>) -> Result<Cow<'_, str>, String> {

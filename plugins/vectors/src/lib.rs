@@ -71,7 +71,7 @@ struct DecoderMessage {
     /// A part of the text of each notice, by subject.
     #[serde(default)]
     notices: BTreeMap<String, String>,
-    /// The on/off and text values by `DEVICE/NAME`, if the case checks them.
+    /// The on/off and text values by `DEVICE/NAME`, if the case checks them. `null` is an unavailable value.
     values: Option<BTreeMap<String, Value>>,
     expected: Option<Vec<Value>>,
     error: Option<String>,
@@ -108,6 +108,7 @@ impl Host for RecordingHost {
             let value = match value {
                 DiscreteValue::OnOff(is_on) => json!(is_on),
                 DiscreteValue::Text(text) => json!(text),
+                DiscreteValue::Unavailable => Value::Null,
             };
             self.values.borrow_mut().insert(format!("{device}/{name}"), value);
         }

@@ -1,15 +1,15 @@
 //! The kinds of entities, with Home Assistant's defaults.
 
 use readings::document::Kind;
-use readings::text::excerpt;
+use readings::text::{excerpt, is_one_of};
 
 use super::options::Options;
 use crate::announcement::{display_text, shorten};
 use crate::command::CommandWriter;
 use crate::names::{label, value_name};
 use crate::state::{StateReader, ValueKind};
-use crate::template::{Datum, Template};
-use crate::wit::{AnnouncedEntity, AnnouncedValue, NumberRange, SettableKind};
+use crate::template::{Datum, IDENTITY, Template};
+use crate::wit::{AnnouncedEntity, AnnouncedValue, NumberRange, SettableKind, ValueClass, ValueFacts};
 
 const MAX_DECIMALS: u8 = 15;
 
@@ -29,6 +29,20 @@ pub(super) fn read(platform: &str, name: &str, options: &Options<'_>) -> Result<
         _ => Err(format!("entities of the kind {} are not supported", excerpt(platform))),
     };
     Ok(vec![entity?])
+}
+
+/// Returns `None` if the entity has neither a class nor an expiry. An odd option must not cost the entity.
+pub(super) fn facts(platform: &str, name: &str, options: &Options<'_>) -> Option<ValueFacts> {
+    let class = match (platform, display_text(options.get("state_class")).as_deref()) {
+        ("sensor", Some("total" | "total_increasing")) => Some(ValueClass::Counter),
+        ("sensor", Some("measurement")) => Some(ValueClass::Gauge),
+        ("sensor", _) if options.is("device_class", "enum") => Some(ValueClass::State),
+        ("select", _) => Some(ValueClass::State),
+        _ => None,
+    };
+    let expiry = options.number("expire_after").unwrap_or_default().filter(|seconds| *seconds > 0.0);
+    let max_age_seconds = expiry.map(|seconds| seconds.ceil() as u32);
+    (class.is_some() || max_age_seconds.is_some()).then(|| ValueFacts { name: name.to_owned(), class, max_age_seconds })
 }
 
 fn describe(name: &str, options: &Options<'_>) -> AnnouncedValue {
@@ -69,10 +83,17 @@ fn sensor(value: AnnouncedValue, options: &Options<'_>) -> Result<AnnouncedEntit
         ValueKind::Text
     } else if value.decimals.is_some() || display_text(options.get("state_class")).is_some() {
         ValueKind::Number(None)
+    } else if is_version(&value.name) && options.template("value_template")? == IDENTITY {
+        ValueKind::Text
     } else {
         ValueKind::NumberOrText
     };
     read_only(value, options, kind)
+}
+
+/// A bare payload has no quotes that would tell the version `2.10` from the number 2.1.
+fn is_version(name: &str) -> bool {
+    name.rsplit(['_', '-']).next().is_some_and(|word| is_one_of(word, &["version", "ver", "firmware", "fw"]))
 }
 
 fn binary_sensor(value: AnnouncedValue, options: &Options<'_>) -> Result<AnnouncedEntity, String> {

@@ -11,7 +11,7 @@ use self::options::Options;
 use crate::announcement::display_text;
 use crate::names::value_name;
 use crate::state::{StateReader, ValueKind};
-use crate::wit::{AnnouncedDevice, Announcement, TopicBinding};
+use crate::wit::{AnnouncedDevice, Announcement, TopicBinding, ValueFacts};
 
 /// The gateway's limits.
 const MAX_COMPONENTS: usize = 512;
@@ -35,7 +35,12 @@ impl<'a> Address<'a> {
     }
 }
 
-pub(crate) fn announce(address: Address<'_>, root: Value<'_>) -> Result<Announcement, String> {
+/// Adds the facts of the announced values to `facts`.
+pub(crate) fn announce(
+    address: Address<'_>,
+    root: Value<'_>,
+    facts: &mut Vec<ValueFacts>,
+) -> Result<Announcement, String> {
     let options = Options::new(Some(root))?;
     let mut announcement = Announcement::new(None);
     // The entity is about to be announced on another topic, and should find its name free.
@@ -45,10 +50,12 @@ pub(crate) fn announce(address: Address<'_>, root: Value<'_>) -> Result<Announce
     let device = read_device(address, &options)?;
     add_availability(&options, &mut announcement);
     if address.component == "device" {
-        add_components(&device, &options, &mut announcement)?;
+        add_components(&device, &options, &mut announcement, facts)?;
     } else {
         let id = if address.node.is_some() { address.object } else { without_device(address.object, &device) };
-        announcement.entities = entities::read(address.component, &value_name(&[id]), &options)?;
+        let name = value_name(&[id]);
+        announcement.entities = entities::read(address.component, &name, &options)?;
+        facts.extend(entities::facts(address.component, &name, &options));
     }
     if announcement.entities.is_empty() && !announcement.unusable.is_empty() {
         return Ok(Announcement { unusable: announcement.unusable, ..Announcement::new(None) });
@@ -60,6 +67,7 @@ fn add_components(
     device: &AnnouncedDevice,
     shared: &Options<'_>,
     announcement: &mut Announcement,
+    facts: &mut Vec<ValueFacts>,
 ) -> Result<(), String> {
     let components: Vec<_> = shared.get("components").into_iter().flat_map(Value::fields).collect();
     if !(1..=MAX_COMPONENTS).contains(&components.len()) {
@@ -67,7 +75,7 @@ fn add_components(
     }
     for (id, component) in components {
         let name = value_name(&[without_device(&id, device)]);
-        if let Err(reason) = add_component(&name, component, shared, announcement) {
+        if let Err(reason) = add_component(&name, component, shared, announcement, facts) {
             announcement.list_unusable(&name, &reason);
         }
     }
@@ -79,6 +87,7 @@ fn add_component(
     component: Value<'_>,
     shared: &Options<'_>,
     announcement: &mut Announcement,
+    facts: &mut Vec<ValueFacts>,
 ) -> Result<(), String> {
     let options = shared.nested(component)?;
     let platform = options.text("platform")?.ok_or("it has no `platform`")?;
@@ -87,6 +96,7 @@ fn add_component(
         return Ok(());
     }
     announcement.entities.extend(entities::read(&platform, name, &options)?);
+    facts.extend(entities::facts(&platform, name, &options));
     if announcement.reads.is_empty() {
         add_availability(&options, announcement);
     }

@@ -109,6 +109,7 @@ fn expand(abbreviation: &str) -> Option<&'static str> {
         "dev_cla" => "device_class",
         "en" => "enabled_by_default",
         "ent_cat" => "entity_category",
+        "exp_aft" => "expire_after",
         "ids" => "identifiers",
         "mf" => "manufacturer",
         "mdl" => "model",

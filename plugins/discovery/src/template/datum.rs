@@ -1,7 +1,8 @@
 //! The values that templates work with.
 
 use readings::document::{Kind, Value};
-use readings::text::push_number;
+use readings::number::{self, DecimalSeparator, NumberError};
+use readings::text::{is_no_reading, push_number};
 
 /// The limit on a text in an announcement. Longer texts in a state are cut.
 pub(crate) const MAX_TEXT_BYTES: usize = 2048;
@@ -20,10 +21,14 @@ impl Datum {
 
     pub(crate) fn from_json(value: Value<'_>) -> Self {
         match value.kind() {
-            Kind::Null => Self::new(Kind::Null, "None"),
+            Kind::Null => Self::null(),
             Kind::Boolean => Self::boolean(value.raw() == "true"),
             kind => Self::new(kind, &value.text()),
         }
+    }
+
+    pub(super) fn null() -> Self {
+        Self::new(Kind::Null, "None")
     }
 
     pub(super) fn boolean(is_true: bool) -> Self {
@@ -47,6 +52,17 @@ impl Datum {
             return Some(self.is_true().into());
         }
         self.text.trim().parse().ok().filter(|number: &f64| number.is_finite())
+    }
+
+    /// Whether it is what a device sends in place of a number that it does not have.
+    pub(crate) fn is_no_value(&self) -> bool {
+        is_no_reading(self.text.trim()) || self.is_not_finite()
+    }
+
+    /// ESPHome sends `nan` while a sensor has no value.
+    pub(crate) fn is_not_finite(&self) -> bool {
+        let is_word = !self.text.ends_with(|char: char| char.is_ascii_digit());
+        is_word && number::parse(&self.text, DecimalSeparator::default()) == Err(NumberError::NotFinite)
     }
 
     pub(super) fn is_true(&self) -> bool {

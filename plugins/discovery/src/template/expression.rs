@@ -1,7 +1,7 @@
 //! An expression in a template: `value`, a path in `value_json` or a literal, followed by filters.
 
 use readings::document::{Kind, Value, is_number};
-use readings::text::{excerpt, is_no_reading, push_string};
+use readings::text::{excerpt, push_string};
 
 use super::datum::Datum;
 
@@ -53,13 +53,17 @@ impl<'a> Expression<'a> {
 
     /// Returns `None` for what Jinja calls undefined.
     pub(super) fn evaluate(&self, variables: Variables<'_>) -> Result<Option<Datum>, String> {
-        let operand = match (&self.operand, variables.json) {
+        self.filters.iter().try_fold(self.operand(variables)?, |datum, filter| filter.apply(datum))
+    }
+
+    /// Returns the value before the filters.
+    pub(super) fn operand(&self, variables: Variables<'_>) -> Result<Option<Datum>, String> {
+        Ok(match (&self.operand, variables.json) {
             (Operand::Value, _) => Some(Datum::new(variables.value.0, variables.value.1)),
             (Operand::Literal(datum), _) => Some(datum.clone()),
             (Operand::Path(keys), Some(root)) => follow(keys, root)?,
             (Operand::Path(_), None) => None,
-        };
-        self.filters.iter().try_fold(operand, |datum, filter| filter.apply(datum))
+        })
     }
 }
 
@@ -113,7 +117,7 @@ impl Filter {
             (Self::Int(_), Some(number)) => Datum::number(number.trunc()),
             (Self::Round(decimals), Some(number)) => round(number, *decimals),
             (Self::Float(Some(fallback)) | Self::Int(Some(fallback)), None) => fallback.clone(),
-            (_, None) if is_no_reading(&datum.text) => return Ok(None),
+            (_, None) if datum.is_no_value() => return Ok(None),
             (_, None) => return Err(format!("{} is not a number", excerpt(&datum.text))),
         }))
     }
@@ -197,7 +201,7 @@ impl<'a> Parser<'a> {
         match self.take(|char| char.is_ascii_alphanumeric() || matches!(char, '-' | '.'))? {
             "true" | "True" => Some(Datum::boolean(true)),
             "false" | "False" => Some(Datum::boolean(false)),
-            "none" | "None" => Some(Datum::new(Kind::Null, "None")),
+            "none" | "None" => Some(Datum::null()),
             text => is_number(text).then(|| Datum::new(Kind::Number, text)),
         }
     }

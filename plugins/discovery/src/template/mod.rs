@@ -52,7 +52,17 @@ impl<'a> Template<'a> {
 
     /// Returns the value in a state message, or `None` if the message does not have it.
     pub(crate) fn read(&self, text: &str, json: Value<'_>) -> Result<Option<Datum>, String> {
-        self.render(Variables { value: (Kind::Unquoted, text), json: Some(json) })
+        let variables = Variables { value: (Kind::Unquoted, text), json: Some(json) };
+        let rendered = self.render(variables)?;
+        let is_blank = rendered.as_ref().is_none_or(|datum| datum.text.is_empty());
+        // After filters, a field without a value looks like a missing one.
+        let expression = match self {
+            Self::Choice(condition, ..) if rendered.is_none() => condition,
+            Self::Sequence(parts, _) if is_blank && !parts.is_empty() => &parts[0].1,
+            _ => return Ok(rendered),
+        };
+        let no_value = expression.operand(variables)?.filter(Datum::is_no_value);
+        Ok(no_value.map(|datum| if datum.text.is_empty() { datum } else { Datum::null() }))
     }
 
     /// Returns the payload of a command.

@@ -40,7 +40,10 @@ fn zigbee_entities_share_one_state() {
         site.publish("z/inside", json!({"temperature": 21.5, "contact": false, "mode": "none", "time": 3})),
         json!({"inside/temperature": [21.5, "°C"], "inside/contact": true, "inside/mode": "none", "inside/time_": 3})
     );
-    assert_eq!(site.publish("z/inside", json!({"temperature": null, "contact": null, "mode": null})), json!({}));
+    assert_eq!(
+        site.publish("z/inside", json!({"temperature": null, "contact": null, "mode": null})),
+        json!({"inside/temperature": null, "inside/contact": null, "inside/mode": null})
+    );
     assert_eq!(
         site.publish("z/inside", json!({"temperature": "hot", "mode": "off"})),
         json!({"inside/mode": "off", "notice": "`inside/temperature` is left out: `hot` is not a number"})
@@ -93,7 +96,7 @@ fn esphome_node_names_the_device() {
         json!({"name": "", "unit_of_meas": "%", "stat_t": state, "avty_t": "bed/status", "dev": device}),
     );
     assert_eq!(site.publish(state, "41.5"), json!({"bed/soil": [41.5, "%"]}));
-    assert_eq!(site.publish(state, "nan"), json!({}));
+    assert_eq!(site.publish(state, "nan"), json!({"bed/soil": null}));
     assert_eq!(site.publish("bed/status", "offline"), json!({"bed/online": false}));
     let device = site.announcements[topic].device.as_ref().unwrap();
     assert_eq!((&*device.id, device.model.as_deref()), ("a4cf12", Some("esp32dev")));
@@ -169,4 +172,101 @@ fn optimistic_switch_expects_no_report() {
         assert!(!settable.at_most_once, "off stays repeatable");
         assert!(site.set("gate", &OFF).contains("OFF"));
     }
+}
+
+/// Returns what an entity of the device `d` makes of a payload.
+fn read(kind: &str, name: &str, mut options: Value, payload: &str) -> Value {
+    let mut site = Site::new("homeassistant");
+    options["stat_t"] = json!("state");
+    options["cmd_t"] = json!("set");
+    assert_eq!(site.publish(&format!("homeassistant/{kind}/d/{name}/config"), options), json!({}));
+    site.publish("state", payload)
+}
+
+#[test]
+fn lack_of_a_value_is_reported_but_a_missing_field_is_not() {
+    let number = |template: &str| json!({"unit_of_meas": "%", "val_tpl": template});
+    let branch = json!({"val_tpl": "{% if value_json.v %}ON{% else %}OFF{% endif %}"});
+    let text = json!({"val_tpl": "{{ value_json.v | default('',True) | string }}"});
+    let unavailable = json!({"d/v": null});
+    let nothing = json!({});
+    let cases = [
+        ("sensor", number("{{value}}"), &["", "None", "unknown", "unavailable", "-inf"][..], &unavailable),
+        ("sensor", number("{{value_json.v|float|round(1)}}"), &[r#"{"v":null}"#, r#"{"v":NaN}"#], &unavailable),
+        ("sensor", number("{{value_json.v|int}}"), &[r#"{"v":""}"#], &unavailable),
+        ("sensor", number("{{value_json.v}}"), &["{}", ""], &nothing),
+        ("sensor", number("{{value_json.v|default('')}}"), &["{}"], &nothing),
+        ("sensor", json!({}), &["nan", "None", "unavailable"], &unavailable),
+        ("sensor", json!({}), &[""], &nothing),
+        ("sensor", text.clone(), &[r#"{"v":null}"#], &unavailable),
+        ("sensor", text, &["{}", r#"{"v":""}"#], &nothing),
+        ("binary_sensor", json!({}), &["None", "unknown"], &unavailable),
+        ("binary_sensor", json!({}), &[""], &nothing),
+        ("binary_sensor", branch.clone(), &[r#"{"v":null}"#], &unavailable),
+        ("binary_sensor", branch, &["{}"], &nothing),
+        ("binary_sensor", json!({"pl_off": "unknown"}), &["unknown"], &json!({"d/v": false})),
+        ("select", json!({"ops": ["unknown"]}), &["unknown"], &json!({"d/v": "unknown"})),
+    ];
+    for (kind, options, payloads, expected) in cases {
+        for payload in payloads {
+            assert_eq!(read(kind, "v", options.clone(), payload), *expected, "{options} {payload}");
+        }
+    }
+}
+
+#[test]
+fn null_is_no_failure_of_an_action_or_of_the_availability() {
+    let mut site = Site::new("homeassistant");
+    announce_zigbee(&mut site, "sensor", "action", json!({}));
+    announce_zigbee(&mut site, "sensor", "action_rate", json!({"unit_of_meas": "%"}));
+    assert_eq!(site.publish("z/inside", json!({"action": null, "action_rate": null})), json!({}));
+    assert_eq!(site.publish("z/inside/availability", json!({"state": null})), json!({}));
+}
+
+#[test]
+fn lost_probe_is_no_reading() {
+    let result = read("sensor", "freezer", json!({"unit_of_meas": "°C"}), "-127.00");
+    assert_eq!(result.get("d/freezer"), Some(&Value::Null));
+    assert_mentions(&result["notice"], "`d/freezer` is left out: `-127.00` is what a DS18B20 gives");
+    assert_eq!(read("sensor", "grid", json!({"unit_of_meas": "W"}), "-127"), json!({"d/grid": [-127, "W"]}));
+}
+
+#[test]
+fn ids_and_versions_stay_text() {
+    for (name, payload, expected) in [
+        ("card", "12A4", json!("12A4")),
+        ("card", "12E4", json!("12E4")),
+        ("firmware_version", "2.10", json!("2.10")),
+        ("ratio", "2.10", json!(2.1)),
+        ("ratio", "1e-05", json!(1e-5)),
+    ] {
+        assert_eq!(read("sensor", name, json!({}), payload)[format!("d/{name}")], expected);
+    }
+}
+
+#[test]
+fn class_and_expiry_are_passed_on() {
+    let mut site = Site::new("homeassistant");
+    let components = json!({
+        "gas": {"p": "sensor", "stat_cla": "total_increasing", "exp_aft": 3600},
+        "net": {"p": "sensor", "state_class": "total", "expire_after": "soon"},
+        "power": {"p": "sensor", "stat_cla": "measurement", "exp_aft": 0},
+        "phase": {"p": "sensor", "dev_cla": "enum"},
+        "mode": {"p": "select", "ops": ["a"]},
+        "door": {"p": "binary_sensor", "expire_after": "90"},
+        "plain": {"p": "sensor"},
+    });
+    site.publish("homeassistant/device/d/config", json!({"stat_t": "t", "cmd_t": "set", "cmps": components}));
+    site.publish("homeassistant/sensor/d/water/config", json!({"stat_t": "t", "stat_cla": "total"}));
+    let facts: Vec<_> = site.facts.values().map(|facts| (&*facts.name, facts.class, facts.max_age_seconds)).collect();
+    let expected = [
+        ("door", None, Some(90)),
+        ("gas", Some(ValueClass::Counter), Some(3600)),
+        ("mode", Some(ValueClass::State), None),
+        ("net", Some(ValueClass::Counter), None),
+        ("phase", Some(ValueClass::State), None),
+        ("power", Some(ValueClass::Gauge), None),
+        ("water", Some(ValueClass::Counter), None),
+    ];
+    assert_eq!(facts, expected);
 }

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use discovery::wit::{
-    AnnouncedEntity, AnnouncedValue, Announcement, Binding, DeviceValue, DiscreteValue, TimerRequest, ValueTraits,
+    AnnouncedEntity, AnnouncedValue, Announcement, Binding, DeviceValue, DiscreteValue, TimerRequest, ValueClass,
+    ValueFacts, ValueTraits,
 };
 use discovery::{DeviceValues, Discovery};
 use readings::measurement::selector;
@@ -26,18 +27,22 @@ struct Site {
     plugin: Discovery,
     announcements: BTreeMap<String, Announcement>,
     descriptions: BTreeMap<String, AnnouncedValue>,
+    facts: BTreeMap<String, ValueFacts>,
 }
 
 impl Site {
     fn new(format: &str) -> Self {
         let plugin = Discovery::parse(&json!({"format": format}).to_string()).unwrap();
-        Self { plugin, announcements: BTreeMap::new(), descriptions: BTreeMap::new() }
+        Self { plugin, announcements: BTreeMap::new(), descriptions: BTreeMap::new(), facts: BTreeMap::new() }
     }
 
-    /// Returns the values by `DEVICE/NAME`, the `notice`, and the reasons for what is `unusable NAME`.
+    /// Returns the values by `DEVICE/NAME`, the `notice`, and the reasons for what is `unusable NAME`. An unavailable
+    /// value is `null`.
     fn publish(&mut self, topic: &str, payload: impl Display) -> Value {
         let outcome = self.plugin.decode(topic, payload.to_string().as_bytes(), &self.bindings(topic));
         let mut result = json!({});
+        let facts = outcome.devices.values().flat_map(|values| &values.facts).chain(&outcome.facts);
+        self.facts.extend(facts.map(|facts| (facts.name.clone(), facts.clone())));
         for announcement in outcome.announcements {
             for unusable in &announcement.unusable {
                 result[format!("unusable {}", unusable.name)] = json!(unusable.reason);
@@ -79,6 +84,10 @@ impl Site {
         (value.label.as_deref().unwrap(), value.is_diagnostic)
     }
 
+    fn class(&self, name: &str) -> Option<ValueClass> {
+        self.facts.get(name)?.class
+    }
+
     fn traits(&self, name: &str) -> Option<ValueTraits> {
         self.announcements.values().flat_map(discovery::traits).find(|traits| traits.name == name)
     }
@@ -112,6 +121,9 @@ impl Site {
 /// Also checks that each on/off value, but for the availability, comes with its number.
 fn add_values(device: &str, values: &DeviceValues, result: &mut Value) {
     add_numbers(device, values, result);
+    for name in &values.unavailable {
+        result[format!("{device}/{name}")] = Value::Null;
+    }
     for named in &values.discrete {
         let shown = &mut result[format!("{device}/{}", named.name)];
         *shown = match &named.value {

@@ -38,7 +38,7 @@ fn sensors_describe_themselves() {
     });
     let expected = json!({
         "fan/Switch1": true, "fan/DS18B20.Temperature": [70.5, "°F"], "fan/ENERGY.Power_0": [8, "W"],
-        "fan/ENERGY.Voltage": [230, "V"],
+        "fan/ENERGY.Voltage": [230, "V"], "fan/AM2301.Humidity": null,
     });
     assert_eq!(site.publish("tasmota/discovery/A4CF12B3C4D5/sensors", json!({"sn": sensors, "ver": 1})), expected);
     assert_eq!(site.publish("tele/fan/SENSOR", sensors), expected);
@@ -92,4 +92,32 @@ fn relay_has_a_timer_if_the_firmware_does() {
     assert_eq!(site.set_with_timer("POWER10", &OFF, TEN_MINUTES), "cmnd/fan/TimedPower10 600000,OFF");
     assert_eq!(site.set_with_timer("POWER2", &OFF, CANCEL), "cmnd/fan/Backlog0 TimedPower2; Power2 OFF");
     assert!(site.traits("POWER1").is_none(), "cancelling its timer would cancel that of relay 10");
+}
+
+#[test]
+fn totals_are_counters() {
+    let (mut site, _) = announce(&json!({}));
+    let energy = json!({"Total": 5, "Today": [1, 2], "Yesterday": 2, "Period": 1, "Power": 8});
+    site.publish("tele/fan/SENSOR", json!({"ENERGY": energy, "COUNTER": {"C1": 7}, "SML": {"Total_in": 9}}));
+    assert!(site.facts.keys().eq(["COUNTER.C1", "ENERGY.Today_0", "ENERGY.Today_1", "ENERGY.Total", "SML.Total_in"]));
+    assert_eq!(site.class("ENERGY.Total"), Some(ValueClass::Counter));
+}
+
+#[test]
+fn power_of_a_zigbee_device_is_its_switch() {
+    let (mut site, _) = announce(&json!({}));
+    let received = json!({"ZbReceived": {"plug": {"Power": 1, "Power2": 0}}});
+    let expected = json!({"fan/ZbReceived.plug_Power": true, "fan/ZbReceived.plug_Power2": false});
+    assert_eq!(site.publish("tele/fan/SENSOR", received), expected);
+    assert_eq!(site.descriptions["ZbReceived.plug_Power"].unit, None);
+    assert_eq!(site.publish("tele/fan/SENSOR", json!({"0x4773": {"Power": 1}})), json!({"fan/0x4773.Power": true}));
+}
+
+#[test]
+fn will_of_a_sleeping_device_is_ignored() {
+    for (deep_sleep, after_will) in [(1, json!({})), (0, json!({"fan/online": false}))] {
+        let (mut site, _) = announce(&json!({"dslp": deep_sleep}));
+        assert_eq!(site.publish("tele/fan/LWT", "Online"), json!({"fan/online": true}));
+        assert_eq!(site.publish("tele/fan/LWT", "Offline"), after_will);
+    }
 }

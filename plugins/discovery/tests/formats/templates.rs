@@ -29,7 +29,7 @@ fn supported_templates_give_their_value() {
         (FILTERS, json!("Grü")),
         (BRANCH, json!("no")),
         ("{% if value_json['a b'] %}1{% else %}0{% endif %}", json!(1)),
-        ("{% if value_json.null %}1{% else %}0{% endif %}", json!({})),
+        ("{% if value_json.null %}1{% else %}0{% endif %}", Value::Null),
     ];
     for (template, expected) in cases {
         assert_eq!(render(template), expected, "{template}");

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use tidegate_base::raw_message::RawMessage;
+use tidegate_base::reading::{DiscreteValue, ValueClass};
 
 use super::*;
 
@@ -106,4 +107,33 @@ async fn announced_values_get_their_traits() {
     let decoder = Decoder::start("shelly").await;
     let outcome = decoder.decode("shelly1/status/switch:0", r#"{"output":true}"#, Vec::new()).await;
     assert!(outcome.announcements[1].entities[0].command.as_ref().unwrap().settable.has_timer);
+}
+
+#[tokio::test]
+async fn announced_and_described_values_get_their_facts() {
+    let decoder = Decoder::start("homeassistant").await;
+    let components = json!({"gas": {"p": "sensor", "stat_cla": "total", "exp_aft": 60}, "t": {"p": "sensor"}});
+    let outcome = decoder.announce(&json!({"stat_t": "t", "cmps": components})).await;
+    let facts = |value: &AnnouncedValue| (value.class, value.max_age_seconds);
+    let announced: Vec<_> = outcome.announcements[0].entities.iter().map(|entity| facts(&entity.value)).collect();
+    assert_eq!(announced, [(Some(ValueClass::Counter), Some(60)), (None, None)]);
+
+    let decoder = Decoder::start("shelly").await;
+    let outcome = decoder.decode("shelly1/status/pm1:0", r#"{"aenergy":{"total":5},"apower":1}"#, Vec::new()).await;
+    let described: Vec<_> = outcome.descriptions.iter().map(|(_, value)| facts(value)).collect();
+    assert_eq!(described, [(Some(ValueClass::Counter), None), (None, None)]);
+}
+
+#[tokio::test]
+async fn unavailable_values_share_the_limit_of_the_others() {
+    let plugins = start(&PluginLimits { call_ms: 10_000, ..PluginLimits::default() });
+    let plugin = plugins.load_built_in("json").await.unwrap().unwrap();
+    let instance = configure(&plugins, &plugin, r#"{"device":"d"}"#).await;
+    let payload = json!({"a": vec![Value::Null; 1000], "mode": "eco"}).to_string();
+    let outcome = Decoder(plugins, instance).decode("t", &payload, Vec::new()).await;
+    let [texts, unavailable] = &outcome.values[..] else { panic!("{:?}", outcome.values) };
+    assert_eq!(*texts.values, [("mode".to_owned(), DiscreteValue::Text("eco".to_owned()))]);
+    assert_eq!(unavailable.values.len(), 999);
+    assert_eq!(unavailable.values[0], ("a.0".to_owned(), DiscreteValue::Unavailable));
+    assert!(format!("{:?}", outcome.notices).contains("more than 1000"));
 }
