@@ -3,6 +3,7 @@
 //! # Exports
 //!
 //! - [`message`], [`raw_message`], [`reading`] and [`notification_frame`]: the data that passes through the gateway.
+//! - [`counter`] and [`units`]: the arithmetic that history and rules share.
 //! - [`json`], [`text`] and [`time`]: parsing and formatting. [`spec`] checks the structs that users fill in.
 //! - [`config`]: the settings. [`clock`]: the only source of the current time.
 //! - [`telemetry`]: logs and metrics. [`process`]: the data directory, memory and task supervision.
@@ -10,6 +11,7 @@
 
 pub mod clock;
 pub mod config;
+pub mod counter;
 pub mod fast_hash;
 pub mod generated_docs;
 pub mod json;
@@ -26,3 +28,4 @@ pub mod telemetry;
 pub mod text;
 pub mod time;
 pub mod tls;
+pub mod units;
