@@ -4,12 +4,14 @@ mod damage;
 mod equivalence;
 mod export;
 mod import;
+mod mending;
 pub(crate) mod query;
 mod random_requests;
 mod reads;
 mod retention;
 pub(crate) mod sample;
 mod sealing;
+mod statistics;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

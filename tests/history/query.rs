@@ -118,24 +118,18 @@ async fn a_meter_that_wrongly_reports_zero_is_not_counted_again() {
     assert_eq!(cells(&gateway, &format!("{query}&from=2026-03")).await, ["4", "3"]);
 }
 
-/// The cells for `aggregate=count,sum,min,max,first,last,increase`, from sorted times and numbers.
+/// The cells for `aggregate=count,sum,min,max,first,last`, from sorted times and numbers.
 fn expected_steps(readings: &[(i64, i64)], from_ms: i64, to_ms: i64, step_ms: i64) -> Vec<String> {
-    let mut steps: BTreeMap<i64, (Vec<i64>, i64)> = BTreeMap::new();
-    let mut previous = readings[0].1;
-    for &(time_ms, number) in readings {
-        if (from_ms..to_ms).contains(&time_ms) {
-            let (numbers, increase) = steps.entry(time_ms / step_ms).or_default();
-            numbers.push(number);
-            *increase += if 10 * number < 9 * previous { number } else { number - previous };
-        }
-        previous = number;
+    let mut steps: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
+    for &(time_ms, number) in readings.iter().filter(|(time_ms, _)| (from_ms..to_ms).contains(time_ms)) {
+        steps.entry(time_ms / step_ms).or_default().push(number);
     }
-    let format = |(numbers, increase): (Vec<i64>, i64)| {
+    let format = |numbers: Vec<i64>| {
         let count = numbers.len();
         let sum: i64 = numbers.iter().sum();
         let min = numbers.iter().min().unwrap();
         let max = numbers.iter().max().unwrap();
-        format!("{count},{sum},{min},{max},{},{},{increase}", numbers[0], numbers[count - 1])
+        format!("{count},{sum},{min},{max},{},{}", numbers[0], numbers[count - 1])
     };
     steps.into_values().map(format).collect()
 }
@@ -171,7 +165,7 @@ async fn random_periods_match_a_model_with_rows_chunks_and_late_data() {
                 selected.map(|(time_ms, number)| format!("{},{number}.0", time_text(*time_ms))).collect();
             assert_eq!(csv(&gateway, &query).await[1..], expected, "{query}");
             for step_ms in [MINUTE_MS, DAY_MS] {
-                let query = format!("{query}&step={step_ms}ms&aggregate=count,sum,min,max,first,last,increase");
+                let query = format!("{query}&step={step_ms}ms&aggregate=count,sum,min,max,first,last");
                 assert_eq!(cells(&gateway, &query).await, expected_steps(&model, from_ms, to_ms, step_ms), "{query}");
             }
         }
@@ -203,7 +197,9 @@ async fn states_start_at_from_and_fill_every_step() {
     assert_eq!([0, 1, 2].map(|index| &table["values"][index]["kind"]), ["boolean", "text", "number"]);
     assert_eq!([0, 1].map(|index| &table["rows"][index]["fan/mode"]), [&json!("eco"), &Value::Null]);
     history(&gateway, "value=fan/on&step=100ms").await.expect_error(422, "more than 2000000 steps");
-    history(&gateway, "value=fan/mode&step=1h&aggregate=mean").await.expect_error(422, "use count, first or last");
+    history(&gateway, "value=fan/mode&step=1h&aggregate=mean")
+        .await
+        .expect_error(422, "use count, first, last or average");
 
     // As after retention, only the current value is left.
     sqlx::query("DELETE FROM value_change").execute(&mut gateway.database().await).await.unwrap();

@@ -114,10 +114,14 @@ impl RandomRequests {
         let mut path = format!("/tidegate/v1/history?value=id:{device}/{}", self.choose(&["air.T", "meter.E"]));
         path += &self.sometimes(3, "value", &[&format!("id:{other_device}/air.H")]);
         path += &self.sometimes(2, "from", &[&time_text(from_ms)]);
-        path += &self.sometimes(2, "to", &[&time_text(to_ms + 1)]);
+        let end = self.sometimes(2, "to", &[&time_text(to_ms + 1)]);
+        path += &end;
+        // An average up to now would differ between two requests.
+        let has_ended = !end.is_empty() && to_ms < self.start_ms + DAYS * DAY_MS;
+        let all = format!("sum,count,first,last,increase{}", if has_ended { ",average" } else { "" });
         if !self.rng.one_in(4) {
             path += &self.sometimes(1, "step", &["1h", "1d", "1d", "1w", "1mo"]);
-            path += &self.sometimes(2, "aggregate", &["increase", "sum,count,first,last,increase"]);
+            path += &self.sometimes(2, "aggregate", &["increase", &all, &all]);
         }
         let zone = self.time_zone();
         path += &self.sometimes(5, "timeZone", &[zone]);

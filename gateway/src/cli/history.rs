@@ -11,7 +11,7 @@ use bytes::Bytes;
 use clap::Args;
 use http_body_util::BodyExt as _;
 use hyper::Method;
-use tidegate_admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH};
+use tidegate_admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH, NOTICE_PREFIX};
 
 use super::client::ClientArgs;
 use super::serve::ShutdownSignals;
@@ -36,7 +36,7 @@ pub(crate) struct HistoryArgs {
     /// Summarize the readings of each step, such as 15m, 1h, 1d or 1mo
     #[arg(long)]
     step: Option<String>,
-    /// Comma-separated list of mean, min, max, sum, count, first, last and increase; give it once, or once for each value
+    /// Comma-separated list of mean, average, min, max, sum, count, first, last and increase; give it once, or for each value
     #[arg(long, value_name = "LIST", requires = "step")]
     aggregate: Vec<String>,
     /// Device of the values, which are then only names; give it once, or once for each value
@@ -87,6 +87,7 @@ impl HistoryArgs {
         }
         query.append_pair("format", if self.json { "json" } else { &self.format });
         query.append_pair("skipDamaged", &self.skip_damaged.to_string());
+        query.append_pair("notices", "true");
         format!("{HISTORY_PATH}?{}", query.finish())
     }
 }
@@ -128,6 +129,28 @@ async fn save(args: &HistoryArgs, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Finds the notices at the end of CSV. A line of JSON never starts like one.
+#[derive(Default)]
+struct NoticeSplitter {
+    /// Whether a text cell with a line break is open.
+    is_quoted: bool,
+}
+
+impl NoticeSplitter {
+    /// Splits whole lines into those of the table and the notices.
+    fn split<'t>(&mut self, text: &'t str) -> (&'t str, &'t str) {
+        let mut length = 0;
+        for line in text.split_inclusive('\n') {
+            if !self.is_quoted && line.starts_with(NOTICE_PREFIX) {
+                break;
+            }
+            self.is_quoted ^= memchr::memchr_iter(b'"', line.as_bytes()).count() % 2 == 1;
+            length += line.len();
+        }
+        text.split_at(length)
+    }
+}
+
 /// Copies the response to a file or to standard output, and returns the number of lines.
 async fn download(args: &HistoryArgs, mut file: Option<&File>) -> anyhow::Result<usize> {
     let mut body = args.gateway.client()?.open_download(Method::GET, &args.path(), Bytes::new()).await?;
@@ -136,6 +159,7 @@ async fn download(args: &HistoryArgs, mut file: Option<&File>) -> anyhow::Result
     let mut pending = Vec::new();
     let mut line_count = 0;
     let mut failure = None;
+    let mut splitter = NoticeSplitter::default();
     loop {
         match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => pending.extend_from_slice(&frame.into_data().unwrap_or_default()),
@@ -144,11 +168,17 @@ async fn download(args: &HistoryArgs, mut file: Option<&File>) -> anyhow::Result
             _ => bail!("the history is incomplete: {}", failure.as_deref().unwrap_or("the connection was lost")),
         }
         let Some(last_break) = memchr::memrchr(b'\n', &pending) else { continue };
-        let text = String::from_utf8_lossy(&pending[..last_break]);
-        let lines: Vec<&str> = text.split('\n').collect();
+        let text = String::from_utf8_lossy(&pending[..=last_break]);
+        let (table, notices) = splitter.split(&text);
+        let lines: Vec<&str> = table.split_terminator('\n').collect();
         match &mut file {
-            Some(file) => file.write_all(&pending[..=last_break])?,
+            Some(file) => file.write_all(table.as_bytes())?,
+            None if lines.is_empty() => {}
             None => print(&lines)?,
+        }
+        for notice in notices.lines().filter_map(|line| line.strip_prefix(NOTICE_PREFIX)) {
+            show_progress("");
+            eprint(&format!("note: {notice}"));
         }
         line_count += lines.len();
         // A text cell with a line break could start like the failure, but it is followed by a quote.
@@ -159,5 +189,17 @@ async fn download(args: &HistoryArgs, mut file: Option<&File>) -> anyhow::Result
             show_progress(&format!("{line_count} lines"));
             progress_shown = Instant::now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_cell_cannot_pass_for_a_notice() {
+        let mut splitter = NoticeSplitter::default();
+        assert_eq!(splitter.split("1,\"a\n"), ("1,\"a\n", ""));
+        assert_eq!(splitter.split("NOTICE: b\nc\"\nNOTICE: d\n"), ("NOTICE: b\nc\"\n", "NOTICE: d\n"));
     }
 }

@@ -1,7 +1,8 @@
 //! Summarizes one value over one step.
 
+use tidegate_base::counter::Verdict;
 use tidegate_base::reading::DiscreteValue;
-use tidegate_store::chunk::SeriesStatistics;
+use tidegate_store::chunk::{CompensatedSum, SeriesStatistics};
 
 /// The largest power of ten that a float represents exactly.
 const MAX_EXACT_EXPONENT: i32 = 22;
@@ -9,7 +10,7 @@ const MAX_EXACT_EXPONENT: i32 = 22;
 /// The function that reduces a step to one cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aggregate {
-    /// The average of the readings. For an on/off value, the share of the time that it was on.
+    /// The mean of the readings. For an on/off value, the share of the time that it was on.
     Mean,
     /// The lowest reading. For an on/off value, 1 if it was on throughout, otherwise 0.
     Min,
@@ -23,14 +24,25 @@ pub enum Aggregate {
     First,
     /// The latest reading or state in the step.
     Last,
-    /// How much a counter has risen, allowing for resets. Only for numbers.
+    /// How much a counter has risen, allowing for resets and wrong readings. Only for numbers.
     Increase,
+    /// The mean over time, without gaps. For a text, the last one, unless the step lies in a gap.
+    Average,
 }
 
 impl Aggregate {
     /// Every variant, for parsing names and listing the choices.
-    pub const ALL: [Self; 8] =
-        [Self::Mean, Self::Min, Self::Max, Self::Sum, Self::Count, Self::First, Self::Last, Self::Increase];
+    pub const ALL: [Self; 9] = [
+        Self::Mean,
+        Self::Min,
+        Self::Max,
+        Self::Sum,
+        Self::Count,
+        Self::First,
+        Self::Last,
+        Self::Increase,
+        Self::Average,
+    ];
 
     /// How a query spells it, such as `mean`.
     pub fn name(self) -> &'static str {
@@ -43,6 +55,7 @@ impl Aggregate {
             Self::First => "first",
             Self::Last => "last",
             Self::Increase => "increase",
+            Self::Average => "average",
         }
     }
 }
@@ -58,11 +71,36 @@ pub enum TableCell<'a> {
     State(&'a DiscreteValue),
 }
 
+/// What a counter has counted in one step.
+pub struct Increase {
+    sum: CompensatedSum,
+    /// The largest absolute number in `sum`.
+    magnitude: f64,
+}
+
+impl Default for Increase {
+    fn default() -> Self {
+        Self { sum: CompensatedSum::new(0.0), magnitude: 0.0 }
+    }
+}
+
+impl Increase {
+    pub(super) fn add(&mut self, verdict: &Verdict) {
+        if verdict.from != verdict.to {
+            self.sum.add(-verdict.from);
+            self.sum.add(verdict.to);
+            self.magnitude = self.magnitude.max(verdict.from.abs()).max(verdict.to.abs());
+        }
+    }
+
+    pub(super) fn get(&self) -> Option<TableCell<'static>> {
+        round(self.sum.total(), self.magnitude).map(TableCell::Number)
+    }
+}
+
 /// The readings of a number in the current step.
 #[derive(Default)]
 pub(super) struct NumberStep {
-    /// Where a counter stood before the step.
-    pub(super) previous: Option<f64>,
     statistics: Option<SeriesStatistics>,
 }
 
@@ -71,12 +109,6 @@ impl NumberStep {
         match &mut self.statistics {
             Some(statistics) => statistics.merge(later),
             None => self.statistics = Some(*later),
-        }
-    }
-
-    pub(super) fn start_next(&mut self) {
-        if let Some(statistics) = self.statistics.take() {
-            self.previous = Some(statistics.counter_after(self.previous));
         }
     }
 
@@ -92,9 +124,7 @@ impl NumberStep {
             Aggregate::Count => statistics.count as f64,
             Aggregate::First => statistics.first.number,
             Aggregate::Last => statistics.last.number,
-            Aggregate::Increase => {
-                round(statistics.increase(self.previous), magnitude.max(self.previous.unwrap_or(0.0).abs()))?
-            }
+            Aggregate::Increase | Aggregate::Average => return None,
         };
         Some(TableCell::Number(number))
     }
@@ -102,7 +132,7 @@ impl NumberStep {
 
 /// Drops the decimals that operands of this magnitude do not have, so that 1000.3 - 1000.1 is 0.2. Returns `None` after
 /// an overflow.
-fn round(number: f64, magnitude: f64) -> Option<f64> {
+pub(super) fn round(number: f64, magnitude: f64) -> Option<f64> {
     let whole_digits = magnitude.max(number.abs()).log10().floor() + 1.0;
     let decimals = (f64::from(f64::DIGITS) - whole_digits) as i32;
     if !(1..=MAX_EXACT_EXPONENT).contains(&decimals) {
@@ -162,7 +192,7 @@ impl StateStep {
             Aggregate::Count => TableCell::Number(f64::from(self.changes)),
             Aggregate::First => TableCell::State(self.first.as_ref().unwrap_or(state)),
             Aggregate::Last => TableCell::State(state),
-            Aggregate::Sum | Aggregate::Increase => return None,
+            Aggregate::Sum | Aggregate::Increase | Aggregate::Average => return None,
         })
     }
 }

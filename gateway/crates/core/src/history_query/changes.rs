@@ -1,16 +1,19 @@
-//! Reads the changes of an on/off or text value.
+//! Reads the changes of an on/off or text value, and the gaps of any value.
 
 use std::ops::Range;
 use std::time::Instant;
 
 use rusqlite::Row;
+use tidegate_base::reading::DiscreteValue;
 use tidegate_store::chunk::Position;
 use tidegate_store::{Snapshot, StoreError};
 
+use super::average::GapEvent;
 use super::page::{EntryData, HistoryPage};
 
 // A current value outlives the history of its change, so both queries also read `discrete_value`.
-const PREVIOUS: &str = "SELECT time, id, json FROM value_change WHERE source = ?1 AND name = ?2 AND time < ?3
+const PREVIOUS: &str = "SELECT time, id, json FROM value_change
+     WHERE source = ?1 AND name = ?2 AND time < ?3 AND (?4 OR json != 'null')
      UNION ALL SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2 AND time < ?3
      ORDER BY 1 DESC, 2 DESC LIMIT 1";
 const CHANGES: &str = "SELECT time, id, json FROM value_change
@@ -20,20 +23,33 @@ const CHANGES: &str = "SELECT time, id, json FROM value_change
        AND NOT EXISTS (SELECT 1 FROM value_change WHERE source = ?1 AND name = ?2 AND time = own.time)
      ORDER BY 1, 2";
 
-/// Yields the last change before the period, and then those within it.
+/// What the changes mean for the value that they are read for.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum ChangeRole {
+    /// They are its states.
+    States,
+    /// They have the name of a number, and say when it has none.
+    Outages,
+    /// They say whether its device is online.
+    Availability,
+}
+
+/// Yields the last change before the period, and then those within it. If a state has become unavailable before the
+/// period, the change before that comes first.
 pub(super) struct ChangeCursor {
     device: i64,
     name: String,
     value: usize,
+    role: ChangeRole,
     next: Position,
     end_ms: i64,
     has_started: bool,
 }
 
 impl ChangeCursor {
-    pub(super) fn new(device: u64, name: String, value: usize, period: &Range<i64>) -> Self {
+    pub(super) fn new(device: u64, name: String, value: usize, role: ChangeRole, period: &Range<i64>) -> Self {
         let next = Position { time_ms: period.start, id: 0 };
-        Self { device: device.cast_signed(), name, value, next, end_ms: period.end, has_started: false }
+        Self { device: device.cast_signed(), name, value, role, next, end_ms: period.end, has_started: false }
     }
 
     /// Returns whether this was the last page.
@@ -45,16 +61,19 @@ impl ChangeCursor {
     ) -> Result<bool, StoreError> {
         let Position { time_ms, id } = self.next;
         if !self.has_started {
-            if let Some(row) = snapshot.prepare_cached(PREVIOUS)?.query((self.device, &self.name, time_ms))?.next()? {
-                self.add_row(row, page)?;
+            let last = self.load_previous(snapshot, true)?;
+            if self.role == ChangeRole::States && matches!(last, Some((_, Some(DiscreteValue::Unavailable)))) {
+                self.add(self.load_previous(snapshot, false)?, page);
             }
+            self.add(last, page);
             self.has_started = true;
         }
         let mut statement = snapshot.prepare_cached(CHANGES)?;
         let mut rows = statement.query((self.device, &self.name, time_ms, id.cast_signed(), self.end_ms))?;
         while let Some(row) = rows.next()? {
-            self.next = self.add_row(row, page)?;
-            self.next.id += 1;
+            let (position, state) = parse_row(row)?;
+            self.add(Some((position, state)), page);
+            self.next = Position { id: position.id + 1, ..position };
             if !page.can_grow(deadline) {
                 return Ok(false);
             }
@@ -62,11 +81,30 @@ impl ChangeCursor {
         Ok(true)
     }
 
-    fn add_row(&self, row: &Row<'_>, page: &mut HistoryPage) -> rusqlite::Result<Position> {
-        let position = Position { time_ms: row.get(0)?, id: row.get::<_, i64>(1)?.cast_unsigned() };
-        if let Ok(state) = serde_json::from_str(row.get_ref(2)?.as_str().unwrap_or_default()) {
-            page.push(position, self.value, EntryData::Change(state));
-        }
-        Ok(position)
+    fn load_previous(&self, snapshot: &Snapshot, accepts_outage: bool) -> Result<Option<StoredChange>, StoreError> {
+        let mut statement = snapshot.prepare_cached(PREVIOUS)?;
+        let mut rows = statement.query((self.device, &self.name, self.next.time_ms, accepts_outage))?;
+        Ok(rows.next()?.map(parse_row).transpose()?)
     }
+
+    fn add(&self, change: Option<StoredChange>, page: &mut HistoryPage) {
+        let Some((position, Some(state))) = change else { return };
+        let data = match (self.role, state) {
+            (ChangeRole::States, state) => EntryData::Change(state),
+            // An on/off value can come with its number.
+            (ChangeRole::Outages, DiscreteValue::OnOff(_)) => return,
+            (ChangeRole::Outages, _) => EntryData::Gap(GapEvent::Unavailable),
+            (ChangeRole::Availability, DiscreteValue::OnOff(false)) => EntryData::Gap(GapEvent::Offline),
+            (ChangeRole::Availability, _) => EntryData::Gap(GapEvent::Online),
+        };
+        page.push(position, self.value, data);
+    }
+}
+
+/// A damaged row has no state.
+type StoredChange = (Position, Option<DiscreteValue>);
+
+fn parse_row(row: &Row<'_>) -> rusqlite::Result<StoredChange> {
+    let position = Position { time_ms: row.get(0)?, id: row.get::<_, i64>(1)?.cast_unsigned() };
+    Ok((position, serde_json::from_str(row.get_ref(2)?.as_str().unwrap_or_default()).ok()))
 }

@@ -24,18 +24,18 @@ pub struct LatestReading {
 pub struct LatestReadings {
     /// By the index of the value.
     pub by_value: BTreeMap<usize, LatestReading>,
-    /// Whether a 0 is kept only if the series has no other number.
-    avoids_zero: bool,
+    /// If set, the search passes over this number and over 0.
+    skipped: Option<f64>,
 }
 
 impl LatestReadings {
-    fn is_preferred(&self, number: f64) -> bool {
-        !self.avoids_zero || number != 0.0
+    fn is_wanted(&self, number: f64) -> bool {
+        self.skipped.is_none_or(|skipped| number != skipped && number != 0.0)
     }
 
     /// Whether no reading up to `position` can replace the one that has been found.
     fn is_settled(&self, value: usize, position: Position) -> bool {
-        self.by_value.get(&value).is_some_and(|known| self.is_preferred(known.number) && known.position >= position)
+        self.by_value.get(&value).is_some_and(|known| known.position >= position)
     }
 
     fn are_settled(&self, series: &SeriesSet, position: Position) -> bool {
@@ -43,8 +43,7 @@ impl LatestReadings {
     }
 
     fn offer(&mut self, value: usize, position: Position, number: f64, unit: &str) {
-        let rank = (self.is_preferred(number), position);
-        if self.by_value.get(&value).is_none_or(|known| (self.is_preferred(known.number), known.position) <= rank) {
+        if self.is_wanted(number) && self.by_value.get(&value).is_none_or(|known| known.position <= position) {
             self.by_value.insert(value, LatestReading { position, number, unit: unit.to_owned() });
         }
     }
@@ -71,10 +70,10 @@ impl LatestSearch {
         Self { series, end_ms, rows: Some(chunks.clone()), chunks, found: LatestReadings::default(), damaged: None }
     }
 
-    /// Looks past readings of 0, as the increase of a counter does.
-    pub(super) fn for_counters(device: u64, series: SeriesSet, end_ms: i64) -> Self {
+    /// Searches for the last reading before a counter changed to `number`. Readings of 0 are no change.
+    pub(super) fn for_counter(device: u64, series: SeriesSet, end_ms: i64, number: f64) -> Self {
         let mut search = Self::new(device, series, end_ms);
-        search.found.avoids_zero = true;
+        search.found.skipped = Some(number);
         search
     }
 
@@ -131,11 +130,11 @@ impl LatestSearch {
         Ok(true)
     }
 
-    /// A summary has only the position of a series' last reading, and an earlier one may be preferred.
+    /// A summary has only the position of a series' last reading, and an earlier one may be wanted.
     fn needs_readings(&self, summary: &Summary, last: Position) -> bool {
         summary.series.iter().any(|series| {
-            !self.found.is_preferred(series.statistics.last.number)
-                && self.found.is_preferred(series.statistics.counter_after(None))
+            !self.found.is_wanted(series.statistics.last.number)
+                && series.statistics.min < series.statistics.max
                 && self.series.values_of(series.name()).any(|value| !self.found.is_settled(value, last))
         })
     }
@@ -144,8 +143,7 @@ impl LatestSearch {
         for (name, value) in self.series.entries() {
             let readings = chunk.series(name.borrowed())?;
             let end = readings.times().partition_point(|time_ms| *time_ms < self.end_ms);
-            let preferred = (0..end).rfind(|index| self.found.is_preferred(readings.point(*index).number));
-            if let Some(index) = preferred.or(end.checked_sub(1)) {
+            if let Some(index) = (0..end).rfind(|index| self.found.is_wanted(readings.point(*index).number)) {
                 let point = readings.point(index);
                 let position = Position { time_ms: point.time_ms, id: chunk.ids()?[readings.row(index)] };
                 self.found.offer(*value, position, point.number, readings.unit(index));

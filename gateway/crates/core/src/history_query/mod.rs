@@ -1,8 +1,9 @@
 //! Reads the history of chosen values, for `/tidegate/v1/history` and for trials of rules.
 //!
 //! ```text
-//! rows and chunks of a device ─▶ numbers ─┬─▶ reader (merges by time) ─▶ table (a row for each time or step)
-//! changes of a discrete value ─▶ changes ─┘
+//! rows and chunks of a device ─▶ numbers ───────────────┬─▶ reader (merges by time) ─▶ table (a row for each step)
+//! rows and chunks of a counter ─▶ numbers ─▶ increases ─┤
+//! changes of a discrete value, and gaps ─▶ changes ─────┘
 //! ```
 //!
 //! A cursor reads one page in one snapshot, and resumes from a position. So memory does not depend on the period, no
@@ -10,7 +11,9 @@
 //! deleted during a query may or may not be seen.
 
 pub mod aggregate;
+pub mod average;
 mod changes;
+mod increases;
 pub mod latest;
 mod numbers;
 pub mod page;

@@ -1,31 +1,93 @@
 //! Reads some series of one device from its rows and chunks.
 //!
 //! Only the columns of these series are decoded. With steps, readings are folded into statistics as they are read, and
-//! a chunk within one step is taken from its summary, unless late rows fall between its measurements.
+//! a chunk within one step is taken from its summary, unless late rows fall between its measurements. A
+//! chunk is also decoded if its unit needs converting, or if it may hide a gap in a value that is averaged.
 
 use std::ops::Range;
 use std::time::Instant;
 
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_store::chunk::{Chunk, ChunkError, Point, Position, SeriesReadings, SeriesStatistics};
+use tidegate_base::units::Conversion;
+use tidegate_store::chunk::{Chunk, ChunkError, Point, Position, SeriesReadings, SeriesStatistics, SeriesSummary};
 use tidegate_store::{Snapshot, StoreError};
 
+use super::average::{Breaks, Holding};
 use super::latest::LatestSearch;
-use super::page::{EntryData, HistoryPage};
-use super::series_set::SeriesSet;
+use super::page::{EntryData, HistoryPage, Notice};
+use super::series_set::{SeriesName, SeriesSet};
 use super::steps::Steps;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::history::rows::{MeasurementRef, for_each_row};
 use crate::history::selection::Selection;
 
+/// Which readings a cursor yields together, as statistics.
+pub(super) enum Grouping {
+    None,
+    /// Any within one step.
+    Steps(Steps),
+    /// Those of a chunk within one step, if they rise steadily or are all 0.
+    Runs(Steps),
+}
+
+/// How the readings of one value are treated.
+struct SeriesOptions {
+    /// The unit of the results, or `None` to convert nothing. An empty one becomes the first that a reading has.
+    unit: Option<String>,
+    /// The last unit that a reading had, and its conversion.
+    stored_unit: String,
+    conversion: Conversion,
+    holding: Option<Holding>,
+}
+
+impl SeriesOptions {
+    /// Converts a reading. A change of the unit adds a notice, which precedes the reading.
+    fn convert(&mut self, position: Position, value: usize, number: f64, unit: &str, page: &mut HistoryPage) -> f64 {
+        let Some(target) = self.unit.as_mut().filter(|_| !unit.is_empty()) else { return number };
+        if self.stored_unit != unit {
+            if target.is_empty() {
+                unit.clone_into(target);
+            }
+            self.conversion = Conversion::between(unit, target);
+            if !self.stored_unit.is_empty() || self.conversion != Conversion::Identity {
+                let notice = Notice::Unit { from: unit.to_owned(), to: target.clone(), conversion: self.conversion };
+                page.push(position, value, EntryData::Notice(Box::new(notice)));
+            }
+            unit.clone_into(&mut self.stored_unit);
+        }
+        self.conversion.apply(number)
+    }
+
+    /// Whether a chunk's statistics say all that its readings would.
+    fn accepts(&self, summary: &SeriesSummary, has_break: bool) -> bool {
+        let keeps_unit = *summary.unit == *self.stored_unit && self.conversion == Conversion::Identity;
+        let has_right_unit = self.unit.as_deref().is_none_or(|target| match summary.has_one_unit {
+            Some(true) => keeps_unit || (self.stored_unit.is_empty() && *summary.unit == *target),
+            Some(false) => false,
+            // An older chunk has only its last unit, which is taken for that of all readings if it has not changed.
+            None => keeps_unit,
+        });
+        let has_no_gap = self.holding.is_none_or(|holding| {
+            let max_age_ms = holding.max_age_ms.unwrap_or(i64::MAX);
+            !has_break && summary.statistics.course.is_some_and(|course| course.max_interval_ms <= max_age_ms)
+        });
+        has_right_unit && has_no_gap
+    }
+}
+
 pub(super) struct NumberCursor {
-    /// Not empty.
+    device: u64,
+    /// Not empty, once reading starts.
     series: SeriesSet,
+    /// By the index of the value.
+    options: FastHashMap<usize, SeriesOptions>,
+    /// The displayed names of the values that are averaged.
+    averaged: Vec<(String, Holding)>,
     /// The part of the period that has not been read.
     remaining: Selection,
-    steps: Option<Steps>,
+    grouping: Grouping,
     /// The search for the last readings before the period, until they have been yielded.
-    previous: Option<LatestSearch>,
+    pub(super) previous: Option<LatestSearch>,
     /// No unread row is before this. Pages of sealed history then need no query for rows, which costs more than a
     /// chunk.
     next_row: Position,
@@ -34,15 +96,44 @@ pub(super) struct NumberCursor {
 }
 
 impl NumberCursor {
-    pub(super) fn new(
-        device: u64,
-        series: SeriesSet,
-        period: &Range<i64>,
-        steps: Option<Steps>,
-        previous: Option<LatestSearch>,
-    ) -> Self {
-        let remaining = Selection::of_source(device).between(period.start, period.end - 1);
-        Self { series, remaining, steps, previous, next_row: Position::MIN, damaged_until: Position::MIN }
+    pub(super) fn new(device: u64, period: &Range<i64>, grouping: Grouping) -> Self {
+        Self {
+            device,
+            series: SeriesSet::default(),
+            options: FastHashMap::default(),
+            averaged: Vec::new(),
+            remaining: Selection::of_source(device).between(period.start, period.end - 1),
+            grouping,
+            previous: None,
+            next_row: Position::MIN,
+            damaged_until: Position::MIN,
+        }
+    }
+
+    pub(super) fn add_series(
+        &mut self,
+        name: SeriesName,
+        value: usize,
+        unit: Option<String>,
+        holding: Option<Holding>,
+    ) {
+        if let Some(holding) = holding {
+            self.averaged.push((name.borrowed().to_string(), holding));
+        }
+        let options = SeriesOptions { unit, stored_unit: String::new(), conversion: Conversion::Identity, holding };
+        self.options.insert(value, options);
+        self.series.insert(name, value);
+    }
+
+    /// Continues with another period.
+    pub(super) fn set_period(&mut self, period: &Range<i64>) {
+        self.remaining = Selection::of_source(self.device).between(period.start, period.end - 1);
+        self.next_row = Position::MIN;
+    }
+
+    /// Skips the part of the period before `position`.
+    pub(super) fn start_at(&mut self, position: Position) {
+        self.remaining.first = position;
     }
 
     /// Returns whether this was the last page. The entries of each value are in order, but the page is not sorted.
@@ -57,7 +148,9 @@ impl NumberCursor {
                 return Ok(false);
             }
             for (value, reading) in &search.found.by_value {
-                page.push(reading.position, *value, EntryData::Number { number: reading.number, text: 0..0 });
+                let Some(options) = self.options.get_mut(value) else { continue };
+                let number = options.convert(reading.position, *value, reading.number, &reading.unit, page);
+                page.push(reading.position, *value, EntryData::Number { number, text: 0..0 });
             }
             if let Some(chunk) = search.damaged {
                 self.add_damage(&chunk, page);
@@ -65,7 +158,9 @@ impl NumberCursor {
             self.previous = None;
         }
         let chunks = ChunkCursor::new(snapshot, &self.remaining)?;
-        let sink = ReadingSink { page, steps: self.steps.clone(), open_steps: FastHashMap::default() };
+        let breaks = Breaks::load(snapshot, self.device, &self.averaged, self.remaining.first.time_ms)?;
+        let steps = if let Grouping::Steps(steps) = &self.grouping { Some(steps.clone()) } else { None };
+        let sink = ReadingSink { page, steps, breaks, open_steps: FastHashMap::default() };
         PageScan { cursor: self, snapshot, deadline, sink, chunks, chunk: None, decoded: None }.run()
     }
 
@@ -112,7 +207,9 @@ impl PageScan<'_> {
     /// Returns whether the page can grow.
     fn read_row(&mut self, row: &MeasurementRef<'_>) -> bool {
         self.cursor.series.for_each_reading(row, &mut |value, reading| {
-            self.sink.add(row.position, value, reading.number, &|out| out.extend_from_slice(reading.text.as_bytes()));
+            let Some(options) = self.cursor.options.get_mut(&value) else { return };
+            let write_text = |out: &mut Vec<u8>| out.extend_from_slice(reading.text.as_bytes());
+            self.sink.add(row.position, value, options, reading.number, &reading.unit, &write_text);
         });
         self.cursor.remaining.resume_after(row.position);
         self.sink.page.can_grow(self.deadline)
@@ -145,17 +242,28 @@ impl PageScan<'_> {
 
     /// Returns whether the summary could stand for the whole chunk.
     fn read_summary(&mut self, chunk: &ChunkEntry, end: Position) -> Result<bool, StoreError> {
-        let Some(steps) = &mut self.sink.steps else { return Ok(false) };
+        let needs_runs = matches!(self.cursor.grouping, Grouping::Runs(_));
+        let (Grouping::Steps(steps) | Grouping::Runs(steps)) = &mut self.cursor.grouping else { return Ok(false) };
         let is_whole = self.cursor.remaining.first <= chunk.first && chunk.last < end;
         if !is_whole || !steps.containing(chunk.first.time_ms).contains(&chunk.last.time_ms) {
             return Ok(false);
         }
         let Some(summary) = chunk.summary(self.snapshot)? else { return Ok(false) };
+        let has_break = self.sink.breaks.next(chunk.first.time_ms) <= chunk.last.time_ms;
+        let mut found = Vec::new();
         for series in &summary.series {
             for value in self.cursor.series.values_of(series.name()) {
-                self.sink.open_steps.remove(&value);
-                self.sink.page.push(chunk.first, value, EntryData::Statistics(Box::new(series.statistics)));
+                let statistics = series.statistics;
+                let is_run = statistics.rises_steadily() || (statistics.min == 0.0 && statistics.max == 0.0);
+                if (needs_runs && !is_run) || !self.cursor.options[&value].accepts(series, has_break) {
+                    return Ok(false);
+                }
+                found.push((value, statistics));
             }
+        }
+        for (value, statistics) in found {
+            self.sink.open_steps.remove(&value);
+            self.sink.page.push(chunk.first, value, EntryData::Statistics(Box::new(statistics)));
         }
         Ok(true)
     }
@@ -178,6 +286,7 @@ impl PageScan<'_> {
         let end_row = positions.partition_point(|position| *position < end).min(first_row + max_rows);
         let last = *positions.get(first_row..end_row)?.last()?;
         for (value, readings) in series {
+            let options = self.cursor.options.get_mut(value)?;
             let start = readings.times().partition_point(|time_ms| *time_ms < positions[first_row].time_ms);
             for index in start..readings.len() {
                 let row = readings.row(index);
@@ -186,7 +295,8 @@ impl PageScan<'_> {
                 }
                 if row >= first_row {
                     let number = readings.point(index).number;
-                    self.sink.add(positions[row], *value, number, &|out| readings.write_text(index, out));
+                    let write_text = |out: &mut Vec<u8>| readings.write_text(index, out);
+                    self.sink.add(positions[row], *value, options, number, readings.unit(index), &write_text);
                 }
             }
         }
@@ -219,28 +329,45 @@ impl DecodedSeries {
 struct ReadingSink<'a> {
     page: &'a mut HistoryPage,
     steps: Option<Steps>,
-    /// For each value, the index of its newest entry, and the end of that entry's step.
+    breaks: Breaks,
+    /// For each value, the index of its newest entry, and the time before which readings can join that entry.
     open_steps: FastHashMap<usize, (usize, i64)>,
 }
 
 impl ReadingSink<'_> {
-    fn add(&mut self, position: Position, value: usize, number: f64, write_text: &dyn Fn(&mut Vec<u8>)) {
+    fn add(
+        &mut self,
+        position: Position,
+        value: usize,
+        options: &mut SeriesOptions,
+        stored: f64,
+        unit: &str,
+        write_text: &dyn Fn(&mut Vec<u8>),
+    ) {
+        let number = options.convert(position, value, stored, unit, self.page);
         let Some(steps) = &mut self.steps else {
             let start = self.page.texts.len() as u32;
-            write_text(&mut self.page.texts);
+            if number == stored {
+                write_text(&mut self.page.texts);
+            } else {
+                self.page.texts.extend_from_slice(number.to_string().as_bytes());
+            }
             let text = start..self.page.texts.len() as u32;
             self.page.push(position, value, EntryData::Number { number, text });
             return;
         };
         let point = Point { time_ms: position.time_ms, number };
+        let max_age_ms = options.holding.and_then(|holding| holding.max_age_ms).unwrap_or(i64::MAX);
         if let Some(&(index, end_ms)) = self.open_steps.get(&value)
             && point.time_ms < end_ms
             && let EntryData::Statistics(statistics) = &mut self.page.entries[index].data
+            && point.time_ms - statistics.last.time_ms <= max_age_ms
         {
             statistics.add(point);
             return;
         }
-        self.open_steps.insert(value, (self.page.entries.len(), steps.containing(point.time_ms).end));
+        let end_ms = steps.containing(point.time_ms).end.min(self.breaks.next(point.time_ms));
+        self.open_steps.insert(value, (self.page.entries.len(), end_ms));
         self.page.push(position, value, EntryData::Statistics(Box::new(SeriesStatistics::new(point))));
     }
 }

@@ -4,8 +4,13 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Instant;
 
+use tidegate_base::counter::CounterDoubt;
 use tidegate_base::reading::DiscreteValue;
+use tidegate_base::units::Conversion;
 use tidegate_store::chunk::{Position, SeriesStatistics};
+
+use super::aggregate::Increase;
+use super::average::GapEvent;
 
 /// One item in the history of a value.
 pub struct HistoryEntry {
@@ -28,14 +33,40 @@ pub enum EntryData {
     },
     /// Consecutive readings within one step.
     Statistics(Box<SeriesStatistics>),
-    /// An on/off or text value has taken this state.
+    /// What a counter has counted in one step.
+    Increase(Box<Increase>),
+    /// An on/off or text value has taken this state, or a value of any type has become unavailable.
     Change(DiscreteValue),
+    /// Only for a value whose average is needed.
+    Gap(GapEvent),
+    /// Something that the numbers do not show.
+    Notice(Box<Notice>),
     /// A chunk of the value's device cannot be read.
     Damaged {
         /// The time of the chunk's first measurement.
         first_ms: i64,
         /// The time of its last one.
         last_ms: i64,
+    },
+}
+
+/// Something that users should know about a value's results.
+pub enum Notice {
+    /// The following readings were stored in the unit `from`.
+    Unit {
+        /// The unit of the readings.
+        from: String,
+        /// The unit of the results.
+        to: String,
+        /// What has been done to the readings.
+        conversion: Conversion,
+    },
+    /// An increase is uncertain.
+    Counter {
+        /// The start of the step.
+        time_ms: i64,
+        /// What is uncertain.
+        doubt: CounterDoubt,
     },
 }
 
@@ -62,7 +93,12 @@ impl HistoryPage {
         self.entry_bytes += match &data {
             EntryData::Statistics(_) => size_of::<SeriesStatistics>(),
             EntryData::Change(state) => state.text_bytes(),
-            EntryData::Number { .. } | EntryData::Damaged { .. } => 0,
+            EntryData::Increase(_) => size_of::<Increase>(),
+            EntryData::Notice(notice) => match &**notice {
+                Notice::Unit { from, to, .. } => size_of::<Notice>() + from.len() + to.len(),
+                Notice::Counter { .. } => size_of::<Notice>(),
+            },
+            EntryData::Number { .. } | EntryData::Gap(_) | EntryData::Damaged { .. } => 0,
         };
         self.entries.push_back(HistoryEntry { position, value, data });
     }

@@ -8,32 +8,37 @@ use std::time::{Duration, Instant};
 use tidegate_store::chunk::Position;
 use tidegate_store::{Snapshot, StoreError};
 
-use super::changes::ChangeCursor;
+use super::average::Holding;
+use super::changes::{ChangeCursor, ChangeRole};
+use super::increases::IncreaseCursor;
 use super::latest::LatestSearch;
-use super::numbers::NumberCursor;
+use super::numbers::{Grouping, NumberCursor};
 use super::page::{HistoryEntry, HistoryPage};
 use super::series_set::{SeriesName, SeriesSet};
 use super::steps::Steps;
+use crate::discrete::ONLINE;
 
 /// For how long to use one snapshot. Well below the time after which a read that blocks the WAL is interrupted.
 pub const SNAPSHOT_TIME: Duration = Duration::from_millis(20);
 /// For the pages of all values together.
 const MAX_BUFFERED_BYTES: usize = 2 << 20;
 const MAX_BYTES_PER_VALUE: usize = 256 << 10;
+/// Gaps are rare, so their pages are this many times smaller.
+const GAP_PAGE_DIVISOR: usize = 8;
 /// A slow disk can cause interruptions. This many in a row, without a new entry, fail the query.
 const MAX_INTERRUPTIONS: u32 = 20;
 
-/// Where the history of a value is stored.
+/// Where the history of a value is stored, and what is needed of it.
 #[derive(Clone)]
 pub enum StoredValue {
-    /// If `needs_previous` is set, the history starts with the reading at which a counter stood before the period.
+    /// In measurements.
     Number {
         /// The id of the measurements' source.
         device: u64,
         /// The fragment and series within those measurements.
         name: SeriesName,
-        /// Required to compute the increase in the first step.
-        needs_previous: bool,
+        /// What to read.
+        needs: NumberNeeds,
     },
     /// The history starts with the last change before the period.
     Discrete {
@@ -41,11 +46,46 @@ pub enum StoredValue {
         device: u64,
         /// The key of the on/off or text value within that device.
         name: String,
+        /// Whether its states are texts, even those that look like on or off.
+        is_text: bool,
+        /// Set if the average is needed.
+        holding: Option<Holding>,
     },
+}
+
+/// What a query needs of a number.
+#[derive(Clone, Default)]
+pub struct NumberNeeds {
+    /// The readings, or with steps their statistics.
+    pub readings: bool,
+    /// Also the last reading before the period. The average needs it.
+    pub previous: bool,
+    /// The increase in each step.
+    pub increase: bool,
+    /// Set if the average is needed.
+    pub holding: Option<Holding>,
+    /// The unit to convert readings to, if any. An empty one stands for the first that a reading has.
+    pub unit: Option<String>,
+}
+
+impl StoredValue {
+    pub(super) fn device(&self) -> u64 {
+        match self {
+            Self::Number { device, .. } | Self::Discrete { device, .. } => *device,
+        }
+    }
+
+    pub(super) fn holding(&self) -> Option<Holding> {
+        match self {
+            Self::Number { needs, .. } => needs.holding,
+            Self::Discrete { holding, .. } => *holding,
+        }
+    }
 }
 
 enum ValueCursor {
     Numbers(Box<NumberCursor>),
+    Increases(Box<IncreaseCursor>),
     Changes(ChangeCursor),
 }
 
@@ -70,31 +110,49 @@ impl HistoryReader {
     pub fn new(values: Vec<StoredValue>, period: &Range<i64>, steps: Option<&Steps>) -> Self {
         let bytes_per_value = MAX_BYTES_PER_VALUE.min(MAX_BUFFERED_BYTES / values.len().max(1));
         let mut cursors = Vec::new();
-        let mut add_cursor = |cursor, value_count: usize| {
-            let page = HistoryPage::new(bytes_per_value * value_count);
-            cursors.push(BufferedCursor { cursor, page, is_last_page: false });
+        let mut add_cursor = |cursor, page_bytes: usize| {
+            cursors.push(BufferedCursor { cursor, page: HistoryPage::new(page_bytes), is_last_page: false });
         };
-        let mut all_series: BTreeMap<u64, SeriesSet> = BTreeMap::new();
+        let mut numbers: BTreeMap<u64, (NumberCursor, usize)> = BTreeMap::new();
         let mut with_previous: BTreeMap<u64, SeriesSet> = BTreeMap::new();
         for (index, value) in values.into_iter().enumerate() {
-            match value {
-                StoredValue::Number { device, name, needs_previous } => {
-                    if needs_previous && period.start > 0 {
-                        with_previous.entry(device).or_default().insert(name.clone(), index);
-                    }
-                    all_series.entry(device).or_default().insert(name, index);
+            let device = value.device();
+            let changes = |name, role| ValueCursor::Changes(ChangeCursor::new(device, name, index, role, period));
+            let is_availability = matches!(&value, StoredValue::Discrete { name, .. } if name == ONLINE);
+            if value.holding().is_some() && !is_availability {
+                add_cursor(changes(ONLINE.to_owned(), ChangeRole::Availability), bytes_per_value / GAP_PAGE_DIVISOR);
+            }
+            let (name, needs) = match value {
+                StoredValue::Number { name, needs, .. } => (name, needs),
+                StoredValue::Discrete { name, .. } => {
+                    add_cursor(changes(name, ChangeRole::States), bytes_per_value);
+                    continue;
                 }
-                StoredValue::Discrete { device, name } => {
-                    add_cursor(ValueCursor::Changes(ChangeCursor::new(device, name, index, period)), 1);
-                }
+            };
+            if needs.holding.is_some() {
+                let outages = changes(name.borrowed().to_string(), ChangeRole::Outages);
+                add_cursor(outages, bytes_per_value / GAP_PAGE_DIVISOR);
+            }
+            if let Some(steps) = steps.filter(|_| needs.increase) {
+                let unit = needs.unit.clone();
+                let cursor = IncreaseCursor::new(device, name.clone(), index, unit, period, steps, bytes_per_value);
+                add_cursor(ValueCursor::Increases(Box::new(cursor)), bytes_per_value);
+            }
+            if needs.previous && period.start > 0 {
+                with_previous.entry(device).or_default().insert(name.clone(), index);
+            }
+            if needs.readings {
+                let grouping = || steps.cloned().map_or(Grouping::None, Grouping::Steps);
+                let new_cursor = || (NumberCursor::new(device, period, grouping()), 0);
+                let (cursor, page_bytes) = numbers.entry(device).or_insert_with(new_cursor);
+                cursor.add_series(name, index, needs.unit, needs.holding);
+                *page_bytes += bytes_per_value;
             }
         }
-        for (device, series) in all_series {
-            let value_count = series.entries().len();
-            let previous =
-                with_previous.remove(&device).map(|series| LatestSearch::for_counters(device, series, period.start));
-            let cursor = NumberCursor::new(device, series, period, steps.cloned(), previous);
-            add_cursor(ValueCursor::Numbers(Box::new(cursor)), value_count);
+        for (device, (mut cursor, page_bytes)) in numbers {
+            let previous = with_previous.remove(&device);
+            cursor.previous = previous.map(|series| LatestSearch::new(device, series, period.start));
+            add_cursor(ValueCursor::Numbers(Box::new(cursor)), page_bytes);
         }
         Self { drained: (0..cursors.len()).collect(), cursors, heads: BinaryHeap::new(), interruptions: 0 }
     }
@@ -106,6 +164,7 @@ impl HistoryReader {
             page.clear();
             let result = match cursor {
                 ValueCursor::Numbers(cursor) => cursor.read(snapshot, page, deadline),
+                ValueCursor::Increases(cursor) => cursor.read(snapshot, page, deadline),
                 ValueCursor::Changes(cursor) => cursor.read(snapshot, page, deadline),
             };
             match result {

@@ -39,6 +39,10 @@ impl SeriesName {
 pub struct SeriesSet(Vec<(SeriesName, usize)>);
 
 impl SeriesSet {
+    pub(super) fn of(name: SeriesName, value: usize) -> Self {
+        Self(vec![(name, value)])
+    }
+
     /// Adds `name` for the query's value at index `value`.
     pub fn insert(&mut self, name: SeriesName, value: usize) {
         let index = self.0.partition_point(|(other, _)| *other <= name);

@@ -74,7 +74,7 @@ pub fn encode(source: u64, rows: &[ChunkRow]) -> Encoded {
 pub(crate) fn verify(source: u64, summary: &[u8], data: &[u8]) -> Result<EncodedChunk, ChunkError> {
     let chunk = Chunk::open(source, data.to_vec())?;
     let body_bytes = chunk.rows()?.iter().map(|row| row.body.len()).sum();
-    ensure(Summary::decode(source, summary)? == Summary::compute(&chunk, body_bytes)?)?;
+    ensure(Summary::decode(source, summary)?.agrees_with(Summary::compute(&chunk, body_bytes)?))?;
     EncodedChunk::new(chunk, summary.to_vec())
 }
 

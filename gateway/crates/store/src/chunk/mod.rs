@@ -17,9 +17,10 @@
 //! shape      = [type] [template] column-number*      one per cell, as signed difference from the one before
 //! column     = scale:u8 spellings scaled unscaled text-numbers
 //!
-//! summary    = deflated (body-bytes type-count ([type] rows)* series-count name* numbers*)
+//! summary    = deflated (body-bytes type-count ([type] rows)* series-count name* numbers* addition*)
 //! name       = [fragment] [series] [unit]
 //! numbers    = last-id statistics
+//! addition   = has-one-unit:u8 course                for every series, or in older chunks for none
 //! ```
 //!
 //! | part | described in |
@@ -27,10 +28,11 @@
 //! | `ids`, `times`, `shape-numbers`, and the four lists of a column | `integers.rs` |
 //! | `template` | `shape.rs` |
 //! | `spellings` | `column.rs` |
-//! | `statistics` | `statistics.rs` |
+//! | `statistics`, `course` | `statistics.rs` |
 //!
 //! The length of a list is not stored, because it follows from the parts before it. Chunks are kept for years: a change
 //! to what the decoder does needs a new version, while the encoder is free to choose differently within a version.
+//! Only the summary can grow at its end, because every release ignores what follows the parts that it knows.
 
 pub(crate) mod check;
 mod column;
@@ -54,6 +56,6 @@ pub use encoder::{Encoded, encode};
 pub(crate) use encoder::{EncodedChunk, verify};
 pub use readings::SeriesReadings;
 pub use row::{ChunkRow, MAX_BYTES, MAX_ROW_BYTES, MAX_ROWS, Position, RowFilter};
-pub use statistics::{CompensatedSum, Point, SeriesStatistics};
-pub use summary::Summary;
+pub use statistics::{CompensatedSum, Course, Point, SeriesStatistics};
+pub use summary::{SeriesSummary, Summary};
 pub use wire::ChunkError;

@@ -4,7 +4,10 @@
 //! statistics = count first-time duration edge edge min max sum sum-error resets resets-error
 //! edge       = float [float]                       the first or last number; after a 0, the nearest one that is not 0
 //! float      = decimals:u8 digits | 255 bits       the bits of the f64 in reverse order, as a varint
+//! course     = (max-interval * 2 + has-fall) area area-error
 //! ```
+//!
+//! The course is stored apart from the statistics, because older chunks lack it.
 
 use std::cmp::{max_by, min_by};
 
@@ -12,7 +15,7 @@ use super::decimal::{MAX_DECIMALS, PlainDecimal};
 use super::row::MAX_CELLS;
 use super::wire::{self, ChunkError, WireReader, ensure};
 
-/// A counter that falls below this share of its previous reading has been reset.
+/// A fall below this share of the previous reading is added to `resets`. The ratio is part of the format.
 const RESET_RATIO: f64 = 0.9;
 const BINARY_FLOAT: u8 = 255;
 
@@ -38,12 +41,47 @@ pub struct SeriesStatistics {
     pub first: Point,
     /// The newest reading.
     pub last: Point,
+    /// `None` if some of the readings are from a chunk that does not record it.
+    pub course: Option<Course>,
     /// The oldest and the newest number other than 0. Both are 0 if there is none.
     first_nonzero: f64,
     last_nonzero: f64,
     sum: CompensatedSum,
-    /// The sum of the readings that were followed by a reset.
+    /// The sum of the readings that were followed by a large fall.
     resets: CompensatedSum,
+}
+
+/// How a series gets from its first reading to its last.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Course {
+    /// The sum of each number times the milliseconds until the next reading.
+    pub area: CompensatedSum,
+    /// The longest time between two readings.
+    pub max_interval_ms: i64,
+    has_fall: bool,
+}
+
+impl Course {
+    fn followed_by(mut self, last: Point, next: Point, later: Self) -> Self {
+        let interval_ms = next.time_ms.saturating_sub(last.time_ms);
+        self.area.add_product(last.number, interval_ms);
+        self.area.merge(later.area);
+        self.max_interval_ms = self.max_interval_ms.max(interval_ms).max(later.max_interval_ms);
+        self.has_fall |= later.has_fall || next.number < last.number;
+        self
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        wire::write_unsigned(self.max_interval_ms.cast_unsigned() << 1 | u64::from(self.has_fall), out);
+        write_float(self.area.rounded, out);
+        write_float(self.area.error, out);
+    }
+
+    pub(super) fn read(reader: &mut WireReader<'_>) -> Result<Self, ChunkError> {
+        let bits = reader.unsigned()?;
+        let area = CompensatedSum { rounded: read_float(reader)?, error: read_float(reader)? };
+        Ok(Self { area, max_interval_ms: (bits >> 1).cast_signed(), has_fall: bits & 1 == 1 })
+    }
 }
 
 impl SeriesStatistics {
@@ -58,6 +96,7 @@ impl SeriesStatistics {
             max: number,
             first: point,
             last: point,
+            course: Some(Course { area: CompensatedSum::new(0.0), max_interval_ms: 0, has_fall: false }),
             first_nonzero: number,
             last_nonzero: number,
             sum,
@@ -84,7 +123,10 @@ impl SeriesStatistics {
         if self.first_nonzero == 0.0 {
             self.first_nonzero = later.first_nonzero;
         }
-        self.last_nonzero = later.counter_after(Some(self.last_nonzero));
+        if later.last_nonzero != 0.0 {
+            self.last_nonzero = later.last_nonzero;
+        }
+        self.course = self.course.zip(later.course).map(|(own, next)| own.followed_by(self.last, later.first, next));
         self.resets.merge(later.resets);
         self.last = later.last;
     }
@@ -103,28 +145,14 @@ impl SeriesStatistics {
         if mean.is_finite() { mean.max(self.min).min(self.max) } else { mean }
     }
 
-    /// Where a counter that stood at `previous` stands after these readings.
+    /// Whether the readings are above 0, and never fall.
     ///
-    /// Readings of 0 do not move it, because meters report 0 while they start or sleep. A real reset shows in the next
-    /// reading.
+    /// Without a course, this overlooks falls of up to 10 % that stay between the first reading and the last. They do
+    /// not change what a counter has counted.
     #[must_use]
-    pub fn counter_after(&self, previous: Option<f64>) -> f64 {
-        if self.last_nonzero == 0.0 { previous.unwrap_or(0.0) } else { self.last_nonzero }
-    }
-
-    /// How much a counter has counted since it stood at `previous`, or else since the first of these readings.
-    ///
-    /// A fall of more than 10 % is a reset: the counter started again at 0. A smaller fall is jitter, which counts as
-    /// negative and so cancels out with the next rise. The increases of adjacent periods add up to that of the whole.
-    #[must_use]
-    pub fn increase(&self, previous: Option<f64>) -> f64 {
-        let start = previous.unwrap_or(self.first.number);
-        let mut increase = self.resets;
-        increase.add(self.counter_after(previous));
-        if !is_reset(start, self.first_nonzero) {
-            increase.add(-start);
-        }
-        increase.total()
+    pub fn rises_steadily(&self) -> bool {
+        let has_fall = self.course.is_some_and(|course| course.has_fall) || self.resets.total() != 0.0;
+        !has_fall && self.min > 0.0 && self.min == self.first.number && self.max == self.last.number
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
@@ -151,6 +179,7 @@ impl SeriesStatistics {
             count,
             first: Point { time_ms: first_ms, number: first },
             last: Point { time_ms: last_ms, number: last },
+            course: None,
             first_nonzero,
             last_nonzero,
             min: read_float(reader)?,
@@ -161,7 +190,6 @@ impl SeriesStatistics {
     }
 }
 
-/// A counter that restarts at 0 is never negative, so a meter that runs backwards below 0 has not been reset.
 fn is_reset(previous: f64, next: f64) -> bool {
     next > 0.0 && next < previous * RESET_RATIO
 }
@@ -191,7 +219,14 @@ impl CompensatedSum {
         }
     }
 
-    fn merge(&mut self, other: Self) {
+    /// Includes a number that has held for some time.
+    pub fn add_product(&mut self, number: f64, duration_ms: i64) {
+        // Infinite terms with opposite signs would give NaN.
+        self.add((number * duration_ms as f64).clamp(f64::MIN, f64::MAX));
+    }
+
+    /// Includes another sum.
+    pub fn merge(&mut self, other: Self) {
         self.add(other.rounded);
         self.error += other.error;
     }

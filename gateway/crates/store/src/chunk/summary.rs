@@ -7,7 +7,7 @@ use tidegate_base::reading::ValueName;
 
 use super::decoder::Chunk;
 use super::row::{MAX_BYTES, MAX_CELLS, MAX_ROWS, RowFilter};
-use super::statistics::{Point, SeriesStatistics};
+use super::statistics::{Course, Point, SeriesStatistics};
 use super::wire::{self, ChunkError, WireReader, ensure};
 
 /// What a chunk contains. Types and series are in the order of their first appearance.
@@ -30,6 +30,8 @@ pub struct SeriesSummary {
     pub(crate) series: Box<str>,
     /// The unit of the last reading. Empty if it has none.
     pub unit: Box<str>,
+    /// Whether all readings have that unit. `None` if the chunk does not record it.
+    pub has_one_unit: Option<bool>,
     /// The id of the measurement with the last reading.
     pub last_id: u64,
     /// The statistics of all readings.
@@ -38,7 +40,9 @@ pub struct SeriesSummary {
 
 impl SeriesSummary {
     fn new(name: ValueName<'_>, unit: &str, last_id: u64, statistics: SeriesStatistics) -> Self {
-        Self { fragment: name.fragment.into(), series: name.series.into(), unit: unit.into(), last_id, statistics }
+        let fragment = name.fragment.into();
+        let has_one_unit = statistics.course.map(|_| true);
+        Self { fragment, series: name.series.into(), unit: unit.into(), has_one_unit, last_id, statistics }
     }
 
     /// The name of the value.
@@ -71,7 +75,24 @@ impl Summary {
             let last_id = reader.unsigned()?;
             series.push(SeriesSummary::new(name, unit, last_id, SeriesStatistics::read(reader)?));
         }
+        if !reader.is_empty() {
+            for series in &mut series {
+                series.has_one_unit = Some(reader.byte()? == 1);
+                series.statistics.course = Some(Course::read(reader)?);
+            }
+        }
         Ok(Self { body_bytes, kinds, series })
+    }
+
+    /// Whether this stored summary agrees with a computed one, in the parts that it has.
+    pub(super) fn agrees_with(&self, mut computed: Self) -> bool {
+        if self.series.iter().all(|series| series.has_one_unit.is_none()) {
+            for series in &mut computed.series {
+                series.has_one_unit = None;
+                series.statistics.course = None;
+            }
+        }
+        *self == computed
     }
 
     /// Finds a series by its name.
@@ -110,6 +131,12 @@ impl Summary {
             wire::write_unsigned(series.last_id, out);
             series.statistics.write(out);
         }
+        for series in &self.series {
+            if let Some((has_one_unit, course)) = series.has_one_unit.zip(series.statistics.course) {
+                out.push(u8::from(has_one_unit));
+                course.write(out);
+            }
+        }
         wire::frame(source, &wire::deflate(out))
     }
 
@@ -139,6 +166,7 @@ impl Summary {
                     known.last_id = position.id;
                     if *known.unit != *series.unit {
                         known.unit = Box::from(&*series.unit);
+                        known.has_one_unit = Some(false);
                     }
                 } else {
                     // A body names a fragment once, but the summary repeats it for each series.

@@ -36,7 +36,8 @@ use crate::api::devices::TAG;
 use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
-const LIMITS: StreamLimits = StreamLimits {
+/// Deletions of readings count as queries too.
+pub(crate) const QUERY_LIMITS: StreamLimits = StreamLimits {
     per_user: 4,
     per_tenant: 6,
     total: 8,
@@ -69,7 +70,8 @@ fn describe_get() -> Operation {
         .parameter(Parameter::query("step", "Gives one row for each step, such as `15m`, `1d` or `1mo`."))
         .parameter(per_value(
             "aggregate",
-            "A comma-separated list of `mean`, `min`, `max`, `sum`, `count`, `first`, `last` and `increase`.",
+            "A comma-separated list of `mean`, `min`, `max`, `sum`, `count`, `first`, `last`, `increase` and \
+             `average`.",
         ))
         .parameter(per_value("device", "The device, if `value` is only a name."))
         .parameter(per_value("fragment", "The fragment, if `value` names only the series."))
@@ -77,6 +79,7 @@ fn describe_get() -> Operation {
         .parameter(Parameter::query("format", "The default is `json`.").schema(formats))
         .parameter(Parameter::query("limit", "Stops after this many rows.").schema(schema::<u64>()))
         .parameter(Parameter::flag("skipDamaged", "Leaves out damaged history instead of failing."))
+        .parameter(Parameter::flag("notices", "Ends CSV with a line for each notice, which starts with `NOTICE: `."))
         .response(
             200,
             "The table, oldest row first. A failure after the start aborts the response.",
@@ -95,8 +98,9 @@ async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resul
     let now_ms = app.clock.now_ms();
     let request = HistoryRequest::parse(&query, app.rules.calendar(&caller.principal.tenant).zone(), now_ms)?;
     // Dashboards send the queries of all their panels at once, so those beyond the limit wait.
-    let permit = app.history_queries.acquire_within(&caller.principal, &LIMITS, app.long_reads.time_limit()).await?;
-    let values = values::resolve(&app, &caller, &request).await?;
+    let permit =
+        app.history_queries.acquire_within(&caller.principal, &QUERY_LIMITS, app.long_reads.time_limit()).await?;
+    let values = values::resolve(&app, &caller, &request, now_ms).await?;
     let stored = values.iter().map(|value| value.stored.clone()).collect();
     let export = Box::new(HistoryExport {
         table: HistoryTable::new(stored, &request.period(), request.steps.clone(), now_ms),
@@ -193,7 +197,7 @@ impl HistoryExport {
                     self.writer.write_row(&times, &self.table);
                 }
                 event @ (TableEvent::Row(_) | TableEvent::End) => {
-                    self.writer.finish(matches!(event, TableEvent::Row(_)), self.damaged_chunks);
+                    self.writer.finish(&self.values, matches!(event, TableEvent::Row(_)), self.damaged_chunks);
                     return Ok(true);
                 }
                 TableEvent::Damaged { .. } if self.skips_damaged => self.damaged_chunks += 1,
@@ -207,6 +211,7 @@ impl HistoryExport {
                     );
                     return Err(Problem::internal(message).into());
                 }
+                TableEvent::Notice(value, notice) => self.writer.notices.add(value, *notice),
                 TableEvent::Paused => break,
             }
         }

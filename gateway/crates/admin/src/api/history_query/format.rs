@@ -12,6 +12,8 @@ use tidegate_core::history_query::table::HistoryTable;
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::json_response::to_json;
 
+use super::NOTICE_PREFIX;
+use super::notices::Notices;
 use super::parameters::HistoryRequest;
 use super::response::{HistoryHeader, HistoryValue, ValueKind};
 use super::values::ResolvedValue;
@@ -28,7 +30,9 @@ pub(super) struct TableWriter {
     /// What has not been sent yet.
     pub(super) out: Vec<u8>,
     pub(super) row_count: u64,
+    pub(super) notices: Notices,
     is_csv: bool,
+    appends_notices: bool,
     has_steps: bool,
     zone: TimeZone,
     columns: Vec<TableColumn>,
@@ -50,8 +54,16 @@ impl TableWriter {
             }
         }
         let header = if is_csv { csv_header(values).into_bytes() } else { json_header(request, values) };
-        let has_steps = request.steps.is_some();
-        Self { out: header, row_count: 0, is_csv, has_steps, zone: request.zone.clone(), columns }
+        Self {
+            out: header,
+            row_count: 0,
+            notices: Notices::default(),
+            is_csv,
+            appends_notices: request.appends_notices,
+            has_steps: request.steps.is_some(),
+            zone: request.zone.clone(),
+            columns,
+        }
     }
 
     pub(super) fn write_row(&mut self, times: &Range<i64>, table: &HistoryTable) {
@@ -87,12 +99,31 @@ impl TableWriter {
         self.row_count += 1;
     }
 
-    pub(super) fn finish(&mut self, is_truncated: bool, damaged_chunks: u64) {
+    pub(super) fn finish(&mut self, values: &[ResolvedValue], is_truncated: bool, damaged_chunks: u64) {
+        let notices = self.notices.describe(values, &self.zone);
         if !self.is_csv {
-            let end = format!("\n],\"truncated\":{is_truncated},\"damagedChunks\":{damaged_chunks}}}\n");
+            let end = format!("\n],\"truncated\":{is_truncated},\"damagedChunks\":{damaged_chunks}");
             self.out.extend_from_slice(end.as_bytes());
+            if !notices.is_empty() {
+                self.out.extend_from_slice(br#","notices":"#);
+                self.out.extend_from_slice(&to_json(&notices));
+            }
+            self.out.extend_from_slice(b"}\n");
+        } else if self.appends_notices {
+            for notice in notices {
+                let time = notice.time.map(|time| format!(" at {time}")).unwrap_or_default();
+                let line = format!("{NOTICE_PREFIX}{}{time}: {}", notice.value, notice.text);
+                self.out.extend_from_slice(line.replace(['\n', '\r', '"'], " ").as_bytes());
+                self.out.push(b'\n');
+            }
         }
     }
+}
+
+pub(super) fn local_text(time_ms: i64, zone: &TimeZone) -> String {
+    let mut text = Vec::new();
+    write_local(time_ms, zone, &mut text);
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 fn write_state(state: &DiscreteValue, kind: ValueKind, is_csv: bool, out: &mut Vec<u8>) {
@@ -112,6 +143,8 @@ fn write_state(state: &DiscreteValue, kind: ValueKind, is_csv: bool, out: &mut V
             out.extend_from_slice(cell.as_bytes());
         }
         DiscreteValue::Text(text) => json::write_string(text, out),
+        DiscreteValue::Unavailable if is_csv => {}
+        DiscreteValue::Unavailable => out.extend_from_slice(b"null"),
     }
 }
 
@@ -125,11 +158,7 @@ fn csv_header(values: &[ResolvedValue]) -> String {
 }
 
 fn json_header(request: &HistoryRequest, values: &[ResolvedValue]) -> Vec<u8> {
-    let local = |time_ms| {
-        let mut text = Vec::new();
-        write_local(time_ms, &request.zone, &mut text);
-        String::from_utf8_lossy(&text).into_owned()
-    };
+    let local = |time_ms| local_text(time_ms, &request.zone);
     let mut out = to_json(&HistoryHeader {
         time_zone: request.zone.iana_name().unwrap_or("UTC").to_owned(),
         from: request.from_ms.map(local),

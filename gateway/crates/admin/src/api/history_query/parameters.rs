@@ -18,7 +18,7 @@ pub(super) const MAX_VALUES: usize = 200;
 const MAX_NAME_BYTES: usize = 1024;
 const MAX_ECHO_CHARS: usize = 80;
 const PER_VALUE: [&str; 4] = ["value", "device", "fragment", "aggregate"];
-const PER_QUERY: [&str; 7] = ["from", "to", "step", "timeZone", "format", "limit", "skipDamaged"];
+const PER_QUERY: [&str; 8] = ["from", "to", "step", "timeZone", "format", "limit", "skipDamaged", "notices"];
 
 #[derive(Debug)]
 pub(super) struct RequestedValue {
@@ -41,6 +41,8 @@ pub(super) struct HistoryRequest {
     pub(super) is_csv: bool,
     pub(super) max_rows: Option<u64>,
     pub(super) skips_damaged: bool,
+    /// JSON has the notices in any case.
+    pub(super) appends_notices: bool,
 }
 
 impl HistoryRequest {
@@ -88,6 +90,7 @@ impl HistoryRequest {
             is_csv,
             max_rows,
             skips_damaged: parse_flag(query, "skipDamaged")?,
+            appends_notices: parse_flag(query, "notices")?,
         })
     }
 

@@ -19,6 +19,23 @@ pub struct HistoryResponse {
     pub truncated: bool,
     /// How many chunks `skipDamaged` has left out.
     pub damaged_chunks: u64,
+    /// Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<HistoryNotice>,
+}
+
+/// Something that the numbers do not show, such as a change of unit, or a jump that is not counted.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct HistoryNotice {
+    /// The name of the value.
+    pub(super) value: String,
+    /// The start of the last step that it concerns, if it is about single steps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub(super) time: Option<String>,
+    /// For people to read.
+    pub(super) text: String,
 }
 
 /// The period and the values of a table.

@@ -8,12 +8,13 @@ use tidegate_base::reading::ValueName;
 use tidegate_base::text::{join_with_or, suggestion};
 use tidegate_core::App;
 use tidegate_core::devices::address::value_address;
-use tidegate_core::devices::{listing, value_names};
+use tidegate_core::devices::{descriptions, listing, value_names};
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::aggregate::Aggregate;
-use tidegate_core::history_query::aggregate::Aggregate::{Count, First, Increase, Last, Max, Mean, Min};
+use tidegate_core::history_query::aggregate::Aggregate::{Average, Count, First, Increase, Last, Max, Mean, Min};
+use tidegate_core::history_query::average::Holding;
 use tidegate_core::history_query::latest::LatestSearch;
-use tidegate_core::history_query::reader::{SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::series_set::{SeriesName, SeriesSet};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
@@ -22,14 +23,15 @@ use tidegate_store::{Snapshot, StoreError};
 use super::parameters::{HistoryRequest, RequestedValue};
 use super::response::ValueKind;
 
-/// A state fills every step, so unlike with numbers, the stored data does not limit the size of the response.
-const MAX_STATE_STEPS: i64 = 2_000_000;
+/// A state or an average fills every step, so the stored data does not limit the size of the response.
+const MAX_FILLED_STEPS: i64 = 2_000_000;
 /// Whether a discrete value is a text, and the time of its first change. Decoders read the choice `off` as on/off, so
 /// the current state alone does not show the kind.
 const DISCRETE: &str = "SELECT max(json_type(json) = 'text'),
        ifnull((SELECT min(time) FROM value_change WHERE source = ?1 AND name = ?2), min(time))
      FROM (SELECT time, json FROM discrete_value WHERE source = ?1 AND name = ?2 UNION ALL
-       SELECT * FROM (SELECT time, json FROM value_change WHERE source = ?1 AND name = ?2 ORDER BY time DESC LIMIT 100))";
+       SELECT * FROM (SELECT time, json FROM value_change WHERE source = ?1 AND name = ?2 ORDER BY time DESC LIMIT 100))
+     WHERE json != 'null'";
 
 pub(super) struct ResolvedValue {
     /// `DEVICE/VALUE`, with the device as the client has addressed it.
@@ -55,13 +57,25 @@ pub(super) async fn resolve(
     app: &App,
     caller: &Caller,
     request: &HistoryRequest,
+    now_ms: i64,
 ) -> Result<Vec<ResolvedValue>, ApiError> {
     let all_candidates = find_candidates(app, caller, &request.values).await?;
+    let tenant = &caller.principal.tenant;
+    let averaged = request.values.iter().zip(&all_candidates).filter(|(value, _)| value.aggregates.contains(&Average));
+    let averaged: Vec<u64> = averaged.map(|(_, candidates)| candidates.device).collect();
+    let described =
+        if averaged.is_empty() { BTreeMap::new() } else { descriptions::load(app, tenant, &averaged).await? };
     let mut values = Vec::new();
     let mut column_names = BTreeSet::new();
     for (requested, candidates) in request.values.iter().zip(all_candidates) {
         let address = value_address(&requested.device, &candidates.name);
-        let (stored, kind) = choose(app, request, requested, &address, candidates).await?;
+        let description = described.get(&candidates.device).and_then(|device| device.values.get(&candidates.name));
+        let max_age_ms = description.and_then(|value| value.max_age_seconds).map(|seconds| i64::from(seconds) * 1000);
+        let holding = requested.aggregates.contains(&Average).then_some(Holding { max_age_ms, now_ms });
+        let settings = app.device_settings.of_device(tenant, candidates.device);
+        let unit = settings.and_then(|settings| settings.values.get(&candidates.name)?.unit.clone());
+        let (stored, kind) = choose(app, request, requested, &address, candidates, holding).await?;
+        let unit = unit.filter(|_| kind == ValueKind::Number).unwrap_or_default();
         let columns = match request.steps {
             Some(_) => aggregate_columns(&address, kind, &requested.aggregates)?,
             None => vec![(address.clone(), None)],
@@ -73,11 +87,9 @@ pub(super) async fn resolve(
                 )));
             }
         }
-        values.push(ResolvedValue { address, stored, kind, unit: String::new(), columns });
+        values.push(ResolvedValue { address, stored, kind, unit, columns });
     }
-    if !request.is_csv {
-        add_units(app, &mut values, request.period().end).await?;
-    }
+    add_units(app, &mut values, request.period().end).await?;
     Ok(values)
 }
 
@@ -110,6 +122,7 @@ async fn choose(
     requested: &RequestedValue,
     address: &str,
     Candidates { device, name, mut series, discrete }: Candidates,
+    holding: Option<Holding>,
 ) -> Result<(StoredValue, ValueKind), ApiError> {
     if let Some(fragment) = &requested.fragment {
         series.retain(|series| series.fragment == *fragment);
@@ -118,8 +131,10 @@ async fn choose(
         && (series.is_empty()
             || value_names::announced_on_off(&app.store, &[device]).await?.contains(&(device, name.clone())))
     {
-        check_state_steps(request, address, first_ms, app.clock.now_ms())?;
-        return Ok((StoredValue::Discrete { device, name }, kind));
+        check_filled_steps(request, address, first_ms, app.clock.now_ms())?;
+        // Only the changes of a state are stored, so its age is unknown.
+        let holding = holding.map(|holding| Holding { max_age_ms: None, ..holding });
+        return Ok((StoredValue::Discrete { device, name, is_text: kind == ValueKind::Text, holding }, kind));
     }
     if let [SeriesName { fragment, series }, _, ..] = &series[..] {
         let message = format!(
@@ -140,16 +155,39 @@ async fn choose(
         }
     }
     let name = series.pop().unwrap_or(SeriesName { fragment: name.clone(), series: name });
-    let needs_previous = requested.aggregates.contains(&Increase);
-    Ok((StoredValue::Number { device, name, needs_previous }, ValueKind::Number))
+    let needs = NumberNeeds {
+        readings: requested.aggregates != [Increase],
+        previous: holding.is_some(),
+        increase: requested.aggregates.contains(&Increase),
+        holding,
+        unit: Some(String::new()),
+    };
+    if let Some(Holding { now_ms, .. }) = holding
+        && check_filled_steps(request, address, 0, now_ms).is_err()
+        && let Some(first_ms) = find_first_reading(app, device, name.clone(), request.period().end).await?
+    {
+        check_filled_steps(request, address, first_ms, now_ms)?;
+    }
+    Ok((StoredValue::Number { device, name, needs }, ValueKind::Number))
 }
 
-fn check_state_steps(request: &HistoryRequest, address: &str, first_ms: i64, now_ms: i64) -> Result<(), ApiError> {
+async fn find_first_reading(app: &App, device: u64, name: SeriesName, end_ms: i64) -> Result<Option<i64>, StoreError> {
+    let value = StoredValue::Number { device, name, needs: NumberNeeds { readings: true, ..NumberNeeds::default() } };
+    let mut reader = HistoryReader::new(vec![value], &(0..end_ms), None);
+    let mut is_filled = false;
+    while !is_filled {
+        let fill = move |snapshot: &Snapshot| Ok((reader.fill(snapshot, Instant::now() + SNAPSHOT_TIME)?, reader));
+        (is_filled, reader) = app.long_reads.read_step(fill).await?;
+    }
+    Ok(reader.pop().map(|(entry, _)| entry.position.time_ms))
+}
+
+fn check_filled_steps(request: &HistoryRequest, address: &str, first_ms: i64, now_ms: i64) -> Result<(), ApiError> {
     let period = request.period();
     let duration_ms = period.end.min(now_ms) - period.start.max(first_ms);
-    if request.steps.as_ref().is_some_and(|steps| duration_ms / steps.typical_ms() > MAX_STATE_STEPS) {
+    if request.steps.as_ref().is_some_and(|steps| duration_ms / steps.typical_ms() > MAX_FILLED_STEPS) {
         return Err(ApiError::unprocessable(format!(
-            "step: {address} would fill more than {MAX_STATE_STEPS} steps; use a longer step or a shorter period"
+            "step: {address} would fill more than {MAX_FILLED_STEPS} steps; use a longer step or a shorter period"
         )));
     }
     Ok(())
@@ -162,8 +200,8 @@ fn aggregate_columns(
 ) -> Result<Vec<(String, Option<Aggregate>)>, ApiError> {
     let (default, supported): (&[Aggregate], &[Aggregate]) = match kind {
         ValueKind::Number => (&[Mean, Min, Max], &Aggregate::ALL),
-        ValueKind::OnOff => (&[Mean], &[Mean, Min, Max, Count, First, Last]),
-        ValueKind::Text => (&[Last], &[Count, First, Last]),
+        ValueKind::OnOff => (&[Mean], &[Mean, Min, Max, Count, First, Last, Average]),
+        ValueKind::Text => (&[Last], &[Count, First, Last, Average]),
     };
     if let Some(other) = chosen.iter().find(|aggregate| !supported.contains(aggregate)) {
         return Err(ApiError::unprocessable(format!(
@@ -180,7 +218,7 @@ fn aggregate_columns(
     })
 }
 
-/// Gives each number the unit of its last reading before `end_ms`.
+/// Chooses the unit of its last reading before `end_ms` for each number. A unit that the user has set only labels it.
 async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Result<(), StoreError> {
     let mut all_series: BTreeMap<u64, SeriesSet> = BTreeMap::new();
     for (index, value) in values.iter().enumerate() {
@@ -197,7 +235,13 @@ async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Resu
             (is_finished, search) = app.long_reads.read_step(advance).await?;
         }
         for (index, reading) in search.found.by_value {
-            values[index].unit = reading.unit;
+            let ResolvedValue { stored, unit, .. } = &mut values[index];
+            if unit.is_empty() {
+                unit.clone_from(&reading.unit);
+            }
+            if let StoredValue::Number { needs, .. } = stored {
+                needs.unit = Some(reading.unit);
+            }
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Sums, and the increase of counters.
+//! Sums, and the course of a series.
 
 use super::samples::SampleRng;
 use crate::chunk::statistics::{Point, SeriesStatistics};
@@ -11,42 +11,37 @@ fn summarize(numbers: &[f64]) -> SeriesStatistics {
 }
 
 #[test]
-fn the_increase_survives_resets_and_ignores_jitter() {
-    let cases: [(Option<f64>, &[f64], f64); 7] = [
-        (None, &[100.0], 0.0),
-        (Some(98.0), &[100.0, 105.0], 7.0),
-        (None, &[100.0, 105.0, 2.0, 3.0], 8.0),
-        (Some(100.0), &[2.0, 3.0], 3.0),
-        (None, &[100.0, 99.5, 100.0, 99.5, 101.0], 1.0),
-        (None, &[100.0, 90.0], -10.0),
-        (None, &[1.0, -2.0, -5.0], -6.0),
+fn a_steady_rise_has_no_zero_and_no_fall() {
+    let cases: [(&[f64], bool, bool); 6] = [
+        (&[100.0, 100.0, 105.0], true, true),
+        (&[100.0, 103.0, 102.0, 105.0], false, true),
+        (&[100.0, 200.0, 110.0, 300.0], false, false),
+        (&[100.0, 106.0, 105.0], false, false),
+        (&[100.0, 99.0, 105.0], false, false),
+        (&[0.0, 1.0, 2.0], false, false),
     ];
-    for (previous, numbers, increase) in cases {
-        assert_eq!(summarize(numbers).increase(previous), increase, "{previous:?} {numbers:?}");
+    for (numbers, with_course, without_course) in cases {
+        let mut statistics = summarize(numbers);
+        assert_eq!(statistics.rises_steadily(), with_course, "{numbers:?}");
+        statistics.course = None;
+        assert_eq!(statistics.rises_steadily(), without_course, "{numbers:?}");
     }
 }
 
 #[test]
-fn zeros_are_skipped_wherever_the_readings_are_split() {
-    let numbers = [0.0, 0.0, 100.0, 0.0, 101.0, 0.0, -0.0, 103.0, 0.0, 2.0, 0.0];
-    for (start, expected) in [(None, 105.0), (Some(99.0), 6.0)] {
-        for length in 1..=numbers.len() {
-            let parts = Vec::from_iter(numbers.chunks(length).map(summarize));
-            let mut merged = parts[0];
-            let mut total = merged.increase(start);
-            for part in &parts[1..] {
-                total += part.increase(Some(merged.counter_after(start)));
-                merged.merge(part);
-            }
-            assert_eq!((total, merged.increase(start)), (expected, expected), "{length}");
-        }
-    }
+fn the_course_holds_each_number_until_the_next() {
+    let [mut first, mut second] =
+        [(0, 2.0), (40, 1.0)].map(|(time_ms, number)| SeriesStatistics::new(Point { time_ms, number }));
+    first.add(Point { time_ms: 10, number: 5.0 });
+    second.add(Point { time_ms: 45, number: 9.0 });
+    first.merge(&second);
+    let course = first.course.unwrap();
+    assert_eq!((course.area.total(), course.max_interval_ms), (175.0, 30));
 }
 
 #[test]
 fn merging_gives_the_same_results_as_adding() {
-    let results =
-        |all: SeriesStatistics| (all.count, all.min, all.max, all.first, all.last, all.sum(), all.increase(None));
+    let results = |all: SeriesStatistics| (all.count, all.min, all.max, all.first, all.last, all.sum());
     let rng = &mut SampleRng(1);
     for _ in 0..200 {
         let numbers = Vec::from_iter((0..100).map(|_| rng.below(100_000) as f64 / 100.0 - 50.0));

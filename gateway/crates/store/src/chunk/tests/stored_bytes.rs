@@ -46,7 +46,7 @@ fn version_1_stays_readable() {
     assert_eq!(verify(SOURCE, &summary, &data).unwrap().count, 120);
     assert_eq!(Chunk::open(SOURCE, data).unwrap().rows().unwrap(), sample_rows());
     let energy = Summary::decode(SOURCE, &summary).unwrap().find(ENERGY).unwrap().statistics;
-    assert_eq!((energy.max, energy.sum(), energy.increase(None)), (24_750.0, 1_285_000.0, 29_500.0));
+    assert_eq!((energy.max, energy.sum(), energy.course), (24_750.0, 1_285_000.0, None));
 }
 
 #[test]

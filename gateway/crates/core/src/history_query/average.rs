@@ -1,0 +1,166 @@
+//! The average over time: each reading holds until the next, unless a gap begins first.
+//!
+//! A gap begins when the value becomes unavailable, its device goes offline, or its reading exceeds the maximum age. The
+//! next reading ends it. So does the device's return, because a sensor that reports only changes may have nothing new.
+
+use tidegate_store::chunk::{CompensatedSum, Point, SeriesStatistics};
+use tidegate_store::{Snapshot, StoreError};
+
+use crate::discrete::ONLINE;
+
+/// For each name and page.
+const MAX_BREAKS: usize = 256;
+
+/// For how long the readings of a value hold.
+#[derive(Clone, Copy, Debug)]
+pub struct Holding {
+    /// `None` if silence means that nothing has changed.
+    pub max_age_ms: Option<i64>,
+    /// Nothing holds beyond this time.
+    pub now_ms: i64,
+}
+
+/// What begins or ends a gap, apart from readings and their age.
+#[derive(Clone, Copy, Debug)]
+pub enum GapEvent {
+    /// The source has said that it has no value.
+    Unavailable,
+    /// The device has gone offline.
+    Offline,
+    /// The device is back.
+    Online,
+}
+
+/// The times at which a gap may begin or end. Readings on both sides of one must not be summarized together.
+pub(super) struct Breaks {
+    /// Ascending.
+    times: Vec<i64>,
+    /// Later ones have not been loaded.
+    known_until_ms: i64,
+}
+
+impl Breaks {
+    pub(super) fn load(
+        snapshot: &Snapshot,
+        device: u64,
+        values: &[(String, Holding)],
+        from_ms: i64,
+    ) -> Result<Self, StoreError> {
+        let mut breaks = Self { times: Vec::new(), known_until_ms: i64::MAX };
+        let Some((_, holding)) = values.first() else { return Ok(breaks) };
+        let sql = "SELECT time FROM value_change WHERE source = ? AND name = ? AND time >= ? ORDER BY time LIMIT ?";
+        let mut statement = snapshot.prepare_cached(sql)?;
+        for name in values.iter().map(|(name, _)| name.as_str()).chain([ONLINE]) {
+            let rows =
+                statement.query_map((device.cast_signed(), name, from_ms, MAX_BREAKS as i64), |row| row.get(0))?;
+            let times = rows.collect::<rusqlite::Result<Vec<i64>>>()?;
+            if times.len() == MAX_BREAKS {
+                breaks.known_until_ms = breaks.known_until_ms.min(times[MAX_BREAKS - 1]);
+            }
+            breaks.times.extend(times);
+        }
+        breaks.times.push(holding.now_ms);
+        breaks.times.sort_unstable();
+        Ok(breaks)
+    }
+
+    /// A time before which there is no break, from `time_ms` on.
+    pub(super) fn next(&self, time_ms: i64) -> i64 {
+        let index = self.times.partition_point(|other_ms| *other_ms < time_ms);
+        self.times.get(index).copied().unwrap_or(i64::MAX).min(self.known_until_ms)
+    }
+}
+
+/// The average of one value in the current step.
+pub(super) struct AverageStep {
+    max_age_ms: Option<i64>,
+    /// The end of the period, but not in the future.
+    end_ms: i64,
+    /// The last reading, unless the value has become unavailable since.
+    held: Option<Point>,
+    is_offline: bool,
+    counted_until_ms: i64,
+    area: CompensatedSum,
+    known_ms: i64,
+    /// The largest absolute number that may be in `area`.
+    magnitude: f64,
+    /// The last reading within the step.
+    latest: Option<f64>,
+}
+
+impl AverageStep {
+    pub(super) fn new(holding: Holding, from_ms: i64, to_ms: i64) -> Self {
+        Self {
+            max_age_ms: holding.max_age_ms,
+            end_ms: to_ms.min(holding.now_ms),
+            held: None,
+            is_offline: false,
+            counted_until_ms: from_ms,
+            area: CompensatedSum::new(0.0),
+            known_ms: 0,
+            magnitude: 0.0,
+            latest: None,
+        }
+    }
+
+    pub(super) fn start_next(&mut self, start_ms: i64) {
+        self.counted_until_ms = start_ms;
+        self.area = CompensatedSum::new(0.0);
+        self.known_ms = 0;
+        self.magnitude = 0.0;
+        self.latest = None;
+    }
+
+    /// Adds readings between which no gap begins.
+    pub(super) fn add(&mut self, readings: &SeriesStatistics) {
+        let SeriesStatistics { first, last, min, max, .. } = *readings;
+        self.count_until(first.time_ms);
+        if let Some(course) = readings.course.filter(|_| last.time_ms <= self.end_ms) {
+            self.area.merge(course.area);
+            self.known_ms += last.time_ms - first.time_ms;
+        }
+        self.counted_until_ms = self.counted_until_ms.max(last.time_ms);
+        self.magnitude = self.magnitude.max(min.abs()).max(max.abs());
+        self.held = Some(last);
+        self.latest = Some(last.number);
+        self.is_offline = false;
+    }
+
+    pub(super) fn apply(&mut self, time_ms: i64, event: GapEvent) {
+        self.count_until(time_ms);
+        match event {
+            GapEvent::Unavailable => self.held = None,
+            GapEvent::Offline => self.is_offline = true,
+            GapEvent::Online => self.is_offline = false,
+        }
+    }
+
+    /// The number that holds, and until when at most.
+    fn holding(&self) -> Option<(f64, i64)> {
+        let held = self.held.filter(|_| !self.is_offline)?;
+        let expiry_ms = self.max_age_ms.map_or(i64::MAX, |max_age_ms| held.time_ms.saturating_add(max_age_ms));
+        Some((held.number, expiry_ms.min(self.end_ms)))
+    }
+
+    pub(super) fn holds_at(&self, time_ms: i64) -> bool {
+        self.holding().is_some_and(|(_, until_ms)| time_ms < until_ms)
+    }
+
+    pub(super) fn count_until(&mut self, time_ms: i64) {
+        if let Some((number, until_ms)) = self.holding() {
+            let duration_ms = time_ms.min(until_ms) - self.counted_until_ms;
+            if duration_ms > 0 {
+                self.area.add_product(number, duration_ms);
+                self.known_ms += duration_ms;
+                self.magnitude = self.magnitude.max(number.abs());
+            }
+        }
+        self.counted_until_ms = self.counted_until_ms.max(time_ms);
+    }
+
+    /// The average, and the magnitude of its operands. A reading that has not held for any time is still shown.
+    pub(super) fn get(&self) -> Option<(f64, f64)> {
+        let average = if self.known_ms > 0 { self.area.total() / self.known_ms as f64 } else { self.latest? };
+        Some((average, self.magnitude))
+    }
+}
