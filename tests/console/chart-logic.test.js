@@ -5,7 +5,7 @@ import { test } from "node:test";
 
 import { barPath, linePaths, pointAt } from "../../gateway/console/lib/chart/shapes.js";
 import { DAY_MS, fromWall, timeTicks, wholePeriods } from "../../gateway/console/lib/chart/time.js";
-import { linePoints, shareOn, stepPoints } from "../../gateway/console/lib/history/series.js";
+import { linePoints, shareOn, stepPoints, withGaps } from "../../gateway/console/lib/history/series.js";
 import {
   barPeriod, chartAddress, isoTime, joinKey, parseAddress, splitKey, stepFor, zoomed,
 } from "../../gateway/console/lib/history/spec.js";
@@ -61,13 +61,25 @@ test("long ranges use steps that the summaries of days can serve", () => {
   assert.deepEqual(spans.map((span) => barPeriod(span)), ["hour", "day", "day", "week", "month"]);
 });
 
-test("a gap depends on how often the device usually reports", () => {
-  const gaps = (starts, count) =>
-    linePoints(starts.map((start) => ({ start, end: start + 1, cells: [1, 1, 1, count] })))
-      .flatMap(([time, value]) => (value === null ? time : []));
-  assert.deepEqual(gaps([0, 1, 2, 4, 5], 1440), [3]);
-  assert.deepEqual(gaps([0, 1, 2, 4, 5], 1), []);
-  assert.deepEqual(gaps([0, 10, 20, 30, 200, 210], 1), [31]);
+test("a line has the gateway's gaps, and those of a regular device that falls silent", () => {
+  /** Each character is a step: a digit counts its readings, a dash holds the last one, and a space is a gap. */
+  const stepsOf = (text, factor = 1) => [...text].flatMap((char, start) =>
+    (char === " " ? [] : { start, end: start + 1, cells: char === "-" ? [1, null, null, null] : [1, 1, 1, char * factor] }));
+  const gaps = (...rows) => linePoints(...rows).flatMap(([time, value]) => (value === null ? time : []));
+  assert.deepEqual(gaps(stepsOf("111-11", 1440)), [3]);
+  assert.deepEqual(gaps(stepsOf("111-11")), []);
+  assert.deepEqual(gaps(stepsOf("1-1-1-1-1------------1")), [9]);
+  assert.deepEqual(gaps(stepsOf("1--- 1")), [4]);
+  assert.equal(linePoints(stepsOf("1-----91411------------1--")).length, 26, "only changes are reported");
+  const readings = [0.5, 3.5].map((time) => ({ start: time, end: time, cells: [1] }));
+  assert.deepEqual(gaps(stepsOf("1- 1"), readings), [2]);
+});
+
+test("a state is interrupted by a gap, which does not count as off", () => {
+  const steps = [0, 10, 40].map((start) => ({ start, end: start + 10, cells: [] }));
+  const points = withGaps([[0, 0], [10, 1], [70, null]], steps);
+  assert.deepEqual(points, [[0, 0], [10, 1], [20, null], [40, 1], [50, null]]);
+  assert.equal(shareOn(points), 2 / 3);
 });
 
 test("the line, its band and the cursor leave a gap empty", () => {

@@ -16,6 +16,7 @@ const FOUR_DAYS = `from=${timeAt(0)}&to=${timeAt(96)}`;
 async function createHistory(gateway) {
   await gateway.api("PUT", "/tidegate/v1/site", {
     site: { timeZone: "Asia/Tokyo" },
+    devices: { gas: { values: { pulses: { class: "counter", unit: "L" } } } },
     inputs: { site: { topic: "site/+", decoder: { plugin: "json", settings: { device: "{1}" } } } },
     rules: { door: { values: { open: "shed/open" }, when: "open", then: [{ publish: "bell", payload: "ring" }] } },
   });
@@ -30,6 +31,10 @@ async function createHistory(gateway) {
   for (let hour = -1; hour < 96; hour++) {
     measurements.push(reading(fan, hour, "energy", 100 + hour / 2, "kWh"));
     if (hour < 48 || hour >= 72) measurements.push(reading(inside, hour, "temperature", 20, "°C"));
+  }
+  const gas = await create("gas", "Gas");
+  for (const [hour, count] of [2400, 2400.5, 4200.5, 2401, 2401.5, 9000].entries()) {
+    measurements.push(reading(gas, hour, "pulses", count));
   }
   await gateway.api("POST", "/measurement/measurements", { measurements });
   const alarm = { source: { id: inside }, type: "heat", severity: "MAJOR", text: AWKWARD_TEXT, time: timeAt(10) };
@@ -158,5 +163,15 @@ test("charts", async (t) => {
     }
     await seeCount(".chart", 3);
     await see("eco", page.locator(".chart-y"));
+  });
+
+  await t.test("a counter starts as bars without its spike, and a notice names what is not counted", async () => {
+    await visit(page, `#/charts?value=inside/temperature&${FOUR_DAYS}`);
+    await click("Add a value");
+    await label("Search devices and values").fill("pulses");
+    await seeCount(".value-picker .button", 1);
+    await page.locator(".value-picker .button").click();
+    await see("1.5 L in total");
+    await see(/Gas: Pulses .*the jump from 2401.5 to 9000 is not counted/);
   });
 });

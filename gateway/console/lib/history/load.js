@@ -1,8 +1,8 @@
 // Loads what a chart shows from the history API.
 
 import { request } from "../api.js";
-import { DAY_MS, HOUR_MS } from "../chart/time.js";
-import { LINE_AGGREGATES, linePoints, rowsOf, stepPoints, toPoint } from "./series.js";
+import { DAY_MS, HOUR_MS, periodText } from "../chart/time.js";
+import { LINE_AGGREGATES, linePoints, rowsOf, stepPoints, toPoint, withGaps } from "./series.js";
 import { PERIOD_STEPS, barPeriod, isoTime, lengthOf, spanOf, stepFor } from "./spec.js";
 
 /** @import { ChartSpec, Span } from "./spec.js" */
@@ -14,17 +14,12 @@ import { PERIOD_STEPS, barPeriod, isoTime, lengthOf, spanOf, stepFor } from "./s
  * @property {"line" | "steps" | "bars"} style
  * @property {number} [colour]
  */
-/**
- * @typedef {Source & {points: import("../chart/shapes.js").Point[], texts?: string[], countsReports?: boolean}} Track
- *   With `countsReports`, the height of a step is a share of the reports, not of the time.
- */
+/** @typedef {Source & {points: import("../chart/shapes.js").Point[], texts?: string[]}} Track */
 
 const HISTORY = "/tidegate/v1/history";
 /** More readings or changes than this are summarized. */
 const MAX_READINGS = 1500;
 const MAX_READINGS_SPAN_MS = HOUR_MS;
-/** How far before the range to look for a state that is stored as a number. */
-const STATE_LOOKBACK_MS = 30 * DAY_MS;
 /** Years of measurements that are not sealed yet take long to read on a small box. */
 export const QUERY_TIMEOUT_MS = 300_000;
 
@@ -57,6 +52,17 @@ export function queryHistory(sources, parameters, signal) {
 
 /** @param {Span} span */
 export const timeParameters = ({ start, end }) => ({ from: isoTime(start), to: isoTime(end) });
+
+/**
+ * A range that ends before a change of unit has the old unit.
+ * @param {any} response
+ * @param {number} index
+ * @param {Source} source
+ * @returns {Source}
+ */
+function inUnitOf({ values }, index, source) {
+  return { ...source, reading: { ...source.reading, unit: values[index].unit ?? source.reading.unit } };
+}
 
 /** The data of one chart. */
 export class ChartHistory {
@@ -131,21 +137,26 @@ export class ChartHistory {
     if (response.damagedChunks > 0) {
       this.problems.add("Some readings are missing, because stored history is damaged. Run tidegate check.");
     }
+    for (const { value, time, text } of response.notices ?? []) {
+      const index = response.values.findIndex((/** @type {{name: string}} */ { name }) => name === value);
+      const step = response.rows.find((/** @type {{time: string}} */ row) => row.time === time);
+      const when = step ? ` (${periodText(Date.parse(time), Date.parse(step.end), this.timeZone)})` : "";
+      this.problems.add(`${sources[index].name}${when}: ${text}.`);
+    }
     return response;
   }
 
   /**
-   * Returns the readings if there are few, and otherwise their aggregates.
+   * Returns the steps, which also show the gaps, and the readings if there are few.
    * @param {Source[]} sources
    * @param {string} aggregate
    * @param {boolean} mayBeFew
    */
-  async readingsOrSteps(sources, aggregate, mayBeFew) {
+  async stepsAndReadings(sources, aggregate, mayBeFew) {
     const times = timeParameters(this.span);
     const readings = mayBeFew && await this.query(sources, { ...times, limit: MAX_READINGS });
-    if (readings && !readings.truncated) return readings;
-    const isText = readings && readings.values[0].kind === "text";
-    return this.query(sources, { ...times, step: stepFor(this.span), aggregate: isText ? "last" : aggregate });
+    const steps = await this.query(sources, { ...times, step: stepFor(this.span), aggregate });
+    return { steps, readings: readings && !readings.truncated ? readings : undefined };
   }
 
   /**
@@ -153,9 +164,12 @@ export class ChartHistory {
    * @param {boolean} isShort
    */
   async loadLines(sources, isShort) {
-    const response = await this.readingsOrSteps(sources, LINE_AGGREGATES, isShort);
-    if (response.step) this.step = stepFor(this.span);
-    this.tracks.push(...sources.map((source, index) => ({ ...source, points: linePoints(rowsOf(response, index)) })));
+    const { steps, readings } = await this.stepsAndReadings(sources, LINE_AGGREGATES, isShort);
+    if (!readings) this.step = stepFor(this.span);
+    for (const [index, source] of sources.entries()) {
+      const points = linePoints(rowsOf(steps, index), readings && rowsOf(readings, index));
+      this.tracks.push({ ...inUnitOf(steps, index, source), points });
+    }
   }
 
   /** @param {Source[]} sources */
@@ -168,7 +182,7 @@ export class ChartHistory {
     const response = await this.query(sources, { ...times, step, aggregate: "increase" });
     for (const [index, source] of sources.entries()) {
       const rows = rowsOf(response, index).filter((row) => row.end > start && row.start < end);
-      this.tracks.push({ ...source, points: rows.map(toPoint) });
+      this.tracks.push({ ...inUnitOf(response, index, source), points: rows.map(toPoint) });
     }
   }
 
@@ -177,21 +191,20 @@ export class ChartHistory {
    * @param {number} now
    */
   async loadSteps(source, now) {
-    const { start, end } = this.span;
-    const response = await this.readingsOrSteps([source], "mean,last", true);
-    const isNumber = response.values[0].kind === "number";
+    const responses = await this.stepsAndReadings([source], "average,last", true);
+    const isNumber = responses.steps.values[0].kind === "number";
     // A sensor that now reports a text such as "unavailable" keeps its line.
     if (isNumber && typeof source.reading.value === "string") {
       return this.loadLines([{ ...source, style: "line" }], false);
     }
-    const rows = rowsOf(response, 0);
-    // The gateway does not know that this number is a state, so it does not add the state at the start.
-    if (isNumber && start > 0 && !(rows[0]?.start <= start)) {
-      const times = timeParameters({ start: start - STATE_LOOKBACK_MS, end: start });
-      const earlier = rowsOf(await this.query([source], { ...times, step: "1y", aggregate: "last" }), 0).at(-1);
-      if (earlier) rows.unshift({ ...earlier, start, end: start });
+    const steps = rowsOf(responses.steps, 0);
+    const rows = responses.readings ? rowsOf(responses.readings, 0) : steps;
+    // The gateway does not know that this number is a state, so only its average has the state at the start.
+    if (responses.readings && steps[0]?.cells[1] === null) {
+      const start = Math.max(steps[0].start, this.span.start);
+      rows.unshift({ start, end: start, cells: [steps[0].cells[0]] });
     }
-    const countsReports = isNumber && response.step !== null;
-    this.tracks.push({ ...source, countsReports, ...stepPoints(rows, Math.min(end, now)) });
+    const { points, texts } = stepPoints(rows, Math.min(this.span.end, now));
+    this.tracks.push({ ...source, texts, points: withGaps(points, steps) });
   }
 }

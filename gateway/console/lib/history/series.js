@@ -3,9 +3,11 @@
 /** @import { Point } from "../chart/shapes.js" */
 /** @typedef {{start: number, end: number, cells: any[]}} Row A reading, or a step with one cell for each aggregate. */
 
-export const LINE_AGGREGATES = "mean,min,max,count";
-/** A silence is a gap if it is this many times as long as is usual for the value. */
+export const LINE_AGGREGATES = "average,min,max,count";
+/** The silence of a device that reports at regular times is a gap if it is this many times as long as usual. */
 const GAP_FACTOR = 5;
+/** Fewer readings do not show whether they are regular. */
+const MIN_REGULAR_ROWS = 5;
 
 /**
  * The rows in which one of the values has data.
@@ -22,22 +24,57 @@ export function rowsOf({ rows, values }, index) {
 /** @type {(numbers: number[], share: number) => number} */
 const quantile = (numbers, share) => [...numbers].sort((a, b) => a - b)[Math.floor(share * (numbers.length - 1))];
 
-/** @type {(row: Row) => Point} */
-export const toPoint = ({ start, end, cells: [value, min, max] }) =>
-  [(start + end) / 2, value, { start, end, min, max }];
+/**
+ * The band includes the average, which a reading from an earlier step can pull outside the step's own readings.
+ * @param {Row} row
+ * @returns {Point}
+ */
+export function toPoint({ start, end, cells: [value, min, max] }) {
+  const band = typeof min === "number" && { min: Math.min(min, value), max: Math.max(max, value) };
+  return [(start + end) / 2, value, { start, end, ...band }];
+}
 
 /**
- * Interrupts the line where the device was silent for much longer than usual.
- * @param {Row[]} rows Readings, or steps with `LINE_AGGREGATES`.
+ * The times for which the gateway has no average, because the value was unavailable, offline or too old.
+ * @param {Row[]} steps
+ */
+function gapsOf(steps) {
+  const starts = [-Infinity, ...steps.map(({ end }) => end)];
+  const between = starts.map((start, index) => ({ start, end: steps[index]?.start ?? Infinity }));
+  return between.filter(({ start, end }) => start < end);
+}
+
+/**
+ * The longest silence that is no gap. There is no limit for a sensor that reports only changes.
+ * @param {Row[]} rows Those with readings.
+ */
+function silenceLimit(rows) {
+  const distances = rows.slice(1).map(({ start }, index) => start - rows[index].start);
+  const counts = rows.map(({ cells }) => cells[3] ?? 1);
+  const usualDistance = quantile(distances, 0.9);
+  const usualCount = quantile(counts, 0.25);
+  const isRegular = rows.length >= MIN_REGULAR_ROWS && usualDistance <= 2 * quantile(distances, 0.1) &&
+    quantile(counts, 0.75) <= 1.25 * usualCount + 1;
+  return isRegular ? (GAP_FACTOR * usualDistance) / usualCount : Infinity;
+}
+
+/**
+ * Holds a sensor that reports only changes, and interrupts the line at gaps.
+ * @param {Row[]} steps With `LINE_AGGREGATES`.
+ * @param {Row[]} [readings] To be drawn in place of the steps that contain them.
  * @returns {Point[]}
  */
-export function linePoints(rows) {
-  // The quartiles suit a sensor that reports only changes, whose quiet hours are no gaps.
-  const usualDistance = quantile(rows.slice(1).map(({ start }, index) => start - rows[index].start), 0.75);
-  const usualCount = quantile(rows.map(({ cells }) => cells[3] ?? 1), 0.25);
-  const limit = (GAP_FACTOR * usualDistance) / usualCount;
-  return rows.flatMap((row, index) =>
-    (rows[index + 1]?.start - row.end > limit ? [toPoint(row), [row.end, null]] : [toPoint(row)]));
+export function linePoints(steps, readings) {
+  const reported = readings ?? steps.filter(({ cells }) => cells[3]);
+  const limit = silenceLimit(reported);
+  const held = limit === Infinity ? steps.filter(({ cells }) => !cells[3]) : [];
+  const rows = [...reported, ...held].sort((a, b) => a.start - b.start);
+  const gaps = gapsOf(steps);
+  return rows.flatMap((row, index) => {
+    const next = rows[index + 1]?.start;
+    const hasGap = next - row.end > limit || gaps.some(({ start }) => row.start < start && start <= next);
+    return hasGap ? [toPoint(row), [row.end, null]] : [toPoint(row)];
+  });
 }
 
 /**
@@ -55,10 +92,27 @@ export function stepPoints(rows, end) {
   for (const [index, row] of rows.entries()) {
     points.push([row.start, level(row.cells[0])]);
     const next = rows[index + 1]?.start ?? end;
-    if (row.start < row.end && row.end < next) points.push([row.end, level(row.cells.at(-1))]);
+    if (row.start < row.end && row.end < next) points.push([row.end, level(row.cells.at(-1) ?? row.cells[0])]);
   }
   if (rows.length > 0) points.push([Math.max(end, rows[rows.length - 1].start), null]);
   return { points, texts };
+}
+
+/**
+ * Interrupts a state where the gateway has no average.
+ * @param {Point[]} points From `stepPoints`.
+ * @param {Row[]} steps
+ */
+export function withGaps(points, steps) {
+  return gapsOf(steps).reduce((kept, { start, end }) => {
+    const before = kept.filter(([time]) => time < start);
+    const held = kept.filter(([time]) => time <= end).at(-1)?.[1] ?? null;
+    /** @type {Point[]} */
+    const edges = [];
+    if ((before.at(-1)?.[1] ?? null) !== null) edges.push([start, null]);
+    if (held !== null) edges.push([end, held]);
+    return [...before, ...edges, ...kept.filter(([time]) => time > end)];
+  }, points);
 }
 
 /**
@@ -66,6 +120,12 @@ export function stepPoints(rows, end) {
  * @param {Point[]} points Steps.
  */
 export function shareOn(points) {
-  const onTimes = points.slice(1).map(([time], index) => (time - points[index][0]) * Number(points[index][1]));
-  return onTimes.reduce((sum, time) => sum + time, 0) / Math.max(points[points.length - 1][0] - points[0][0], 1);
+  let onTime = 0;
+  let knownTime = 0;
+  for (const [index, [time, value]] of points.slice(0, -1).entries()) {
+    if (value === null) continue;
+    knownTime += points[index + 1][0] - time;
+    onTime += (points[index + 1][0] - time) * value;
+  }
+  return onTime / Math.max(knownTime, 1);
 }

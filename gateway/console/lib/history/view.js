@@ -77,7 +77,6 @@ function summaryOf(track, format) {
   const points = track.points.filter(([, value]) => value !== null);
   if (points.length === 0) return "No data in this range";
   if (track.texts?.length) return "";
-  if (track.countsReports) return "Mean of its reports; zoom in for exact times";
   if (isOnOff(track)) return `${percent(shareOn(track.points))} on`;
   if (track.style === "bars") return `${format(points.reduce((sum, [, value]) => sum + Number(value), 0))} in total`;
   const min = Math.min(...points.map(([, value, period]) => period?.min ?? Number(value)));
@@ -88,17 +87,18 @@ function summaryOf(track, format) {
 /** @param {ChartHistory} history */
 export function captionOf({ step, timeZone }) {
   const length = step && count(parseInt(step), UNIT_NAMES[step.replace(/\d+/, "")]).replace(/^1 /, "");
-  return [length && `Mean per ${length}, in a band from minimum to maximum. `, timeZone && `Times in ${timeZone}. `];
+  return [length && `Average per ${length}, in a band from minimum to maximum. `, timeZone && `Times in ${timeZone}. `];
 }
 
 /**
  * @param {AbortSignal} pageSignal
  * @param {object} options
  * @param {(range: ChartSpec, tracks: Track[]) => unknown} options.onZoom Gets the tracks of the chart that was zoomed.
+ * @param {(span: import("./spec.js").Span, tracks: Track[]) => unknown} [options.onPick]
  * @param {(shown: Shown) => void} options.onShown
  * @param {boolean} [options.isOverview] Puts independent charts side by side, and leaves out what is empty.
  */
-export function historyView(pageSignal, { onZoom, onShown, isOverview = false }) {
+export function historyView(pageSignal, { onZoom, onPick, onShown, isOverview = false }) {
   const problems = h("div", { class: "stack chart-problems" });
   const content = h("div", { class: isOverview ? "chart-overview" : "chart-stack" });
   /** @type {Map<string, Chart>} Charts are reused, so that they keep the cursor and the focus. */
@@ -111,6 +111,7 @@ export function historyView(pageSignal, { onZoom, onShown, isOverview = false })
   function createChart(label) {
     const created = chart(label, {
       linked: isOverview ? undefined : () => [...charts.values()],
+      onPick: (span) => onPick?.(span, /** @type {Track[]} */ (created.data.series)),
       onZoom(from, to) {
         onZoom(zoomed(created.data, from, to, Date.now()), /** @type {Track[]} */ (created.data.series));
       },

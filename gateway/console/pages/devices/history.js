@@ -13,6 +13,12 @@ import { toSource } from "../charts/sources.js";
 /** @param {Source[]} sources */
 const keysOf = (sources) => sources.map(({ device, reading }) => joinKey(device.id, reading.name));
 
+/** @param {Source[]} sources */
+function fieldsOf(sources) {
+  const bars = sources.filter(({ style }) => style === "bars");
+  return { values: keysOf(sources.filter((source) => !bars.includes(source))), consumption: keysOf(bars) };
+}
+
 /** @param {import("../../lib/page.js").Page} page */
 export function historyCard({ query, signal }) {
   const onchange = () => {
@@ -24,7 +30,7 @@ export function historyCard({ query, signal }) {
   const caption = h("small", { class: "muted" });
   const view = historyView(signal, {
     isOverview: true,
-    onZoom: (dates, tracks) => navigate(chartAddress({ values: keysOf(tracks), ...dates })),
+    onZoom: (dates, tracks) => navigate(chartAddress({ ...fieldsOf(tracks), ...dates })),
     onShown: ({ history }) => fill(caption, captionOf(history)),
   });
   const element = card({ title: "History", actions: [choice, open] }, view.elements, caption);
@@ -34,8 +40,8 @@ export function historyCard({ query, signal }) {
 
   function show() {
     const main = sources.filter(({ reading }) => !reading.isDiagnostic);
-    const values = keysOf(main.length > 0 ? main : sources).slice(0, MAX_VALUES);
-    open.href = chartAddress({ values, range: choice.value });
+    const fields = fieldsOf((main.length > 0 ? main : sources).slice(0, MAX_VALUES));
+    open.href = chartAddress({ ...fields, range: choice.value });
     void view.show({ range: choice.value, marks: false }, () => sources);
   }
 
@@ -44,11 +50,14 @@ export function historyCard({ query, signal }) {
    * @param {import("../../lib/values.js").Value[]} values
    */
   function update(device, values) {
-    const previous = keysOf(sources).join();
+    const previous = JSON.stringify(fieldsOf(sources));
     const drawn = values.filter(({ value }) => typeof value !== "string");
-    sources = drawn.map((value) => ({ ...toSource(device, value), name: value.label }));
+    sources = drawn.map((value) => {
+      const source = toSource(device, value);
+      return { ...source, name: value.label, style: value.class === "counter" ? "bars" : source.style };
+    });
     element.hidden = sources.length === 0;
-    if (keysOf(sources).join() === previous) return;
+    if (JSON.stringify(fieldsOf(sources)) === previous) return;
     const age = Date.now() - Math.max(...drawn.map(({ time }) => Date.parse(time)));
     if (!isRangeChosen) choice.value = Object.keys(RANGES).slice(1).find((range) => lengthOf(range) > age) ?? "all";
     isRangeChosen = true;

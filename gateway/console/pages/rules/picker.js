@@ -11,7 +11,8 @@ import { byImportance, describedValue, isAvailability, orderedValues, valueText 
 import { toReading } from "../home/readings.js";
 import { parseRef } from "./spec.js";
 
-/** @typedef {(ref: import("./spec.js").ValueRef, settable?: any, unit?: string) => void} Pick */
+/** @import { Value } from "../../lib/values.js" */
+/** @typedef {(ref: import("./spec.js").ValueRef, settable?: any, described?: Value) => void} Pick */
 
 const MAX_DEVICES = 50;
 const MAX_VALUES = 40;
@@ -34,7 +35,7 @@ function deviceChoices(device, isTarget, pick, text) {
   const buttons = values.slice(0, MAX_VALUES).map((described) => {
     const { name, value, unit = "" } = described;
     const { label } = toReading(device, described);
-    const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name], unit));
+    const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name], described));
     choice.title = name;
     const reading = !isTarget && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
     if (reading) choice.append(h("strong", null, reading));
@@ -57,9 +58,9 @@ export function pickValue(isTarget, allowsEach, onPick) {
   let latestText = "";
 
   /** @type {Pick} */
-  function pick(ref, settable, unit) {
+  function pick(ref, settable, described) {
     element.close();
-    onPick(each.querySelector(":checked") ? { ...ref, device: "*" } : ref, settable, unit);
+    onPick(each.querySelector(":checked") ? { ...ref, device: "*" } : ref, settable, described);
   }
 
   /** @param {string} text */
