@@ -73,7 +73,8 @@ async fn announcements_of_a_message_are_limited() {
 
     let switches = Value::from_iter((0..70).map(|index| (format!("switch:{index}"), json!({"output": true}))));
     let outcome = Decoder::start("shelly").await.decode("shellypro/status", &switches.to_string(), Vec::new()).await;
-    assert_eq!((outcome.announcements.len(), outcome.descriptions.len()), (64, 70));
+    assert_eq!(outcome.announcements.len(), 64);
+    assert_eq!(outcome.descriptions.len(), 2 * 70, "each switch has its output and its errors");
     assert!(format!("{:?}", outcome.notices).contains("at most 64"));
 }
 
@@ -112,7 +113,10 @@ async fn announced_values_get_their_traits() {
 #[tokio::test]
 async fn announced_and_described_values_get_their_facts() {
     let decoder = Decoder::start("homeassistant").await;
-    let components = json!({"gas": {"p": "sensor", "stat_cla": "total", "exp_aft": 60}, "t": {"p": "sensor"}});
+    let components = json!({
+        "gas": {"p": "sensor", "stat_cla": "total", "exp_aft": 60},
+        "level": {"p": "sensor", "name": "Level"},
+    });
     let outcome = decoder.announce(&json!({"stat_t": "t", "cmps": components})).await;
     let facts = |value: &AnnouncedValue| (value.class, value.max_age_seconds);
     let announced: Vec<_> = outcome.announcements[0].entities.iter().map(|entity| facts(&entity.value)).collect();
