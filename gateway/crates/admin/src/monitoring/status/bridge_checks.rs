@@ -4,13 +4,13 @@ use tidegate_base::text::shorten;
 use tidegate_broker::bridge::BridgeSummary;
 use tidegate_server::access::{Principal, Role};
 
-use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, percent, pluralize, tenant_suffix};
+use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblem, percent, pluralize, tenant_suffix};
 
 /// A reason can quote a topic that is longer than a screen.
 const MAX_REASON_CHARS: usize = 400;
 
 /// Returns the summary and the problems of the bridges, as `viewer` may see them.
-pub(super) fn check_bridges(bridges: &[BridgeSummary], viewer: &Principal) -> (String, StatusProblems) {
+pub(super) fn check_bridges(bridges: &[BridgeSummary], viewer: &Principal) -> (String, Vec<StatusProblem>) {
     if bridges.is_empty() {
         return Default::default();
     }
@@ -19,15 +19,19 @@ pub(super) fn check_bridges(bridges: &[BridgeSummary], viewer: &Principal) -> (S
     (summary, bridges.iter().flat_map(|bridge| check_bridge(bridge, viewer)).collect())
 }
 
-fn check_bridge(BridgeSummary { tenant, definition, status }: &BridgeSummary, viewer: &Principal) -> StatusProblems {
+fn check_bridge(
+    BridgeSummary { tenant, definition, status }: &BridgeSummary,
+    viewer: &Principal,
+) -> Vec<StatusProblem> {
     let name = format!("{}{}", definition.name, tenant_suffix(tenant, viewer));
     // The metrics and statistics roles may not read addresses and topics.
     let reads_bridges = viewer.allows(Role::TidegateMqttAdmin) || viewer.allows(Role::TidegateConfigRead);
     let sees_reason = (*tenant == viewer.tenant && reads_bridges) || viewer.allows(Role::TidegateOperator);
-    let mut problems = StatusProblems::new();
+    let mut problems = Vec::new();
     let mut report = |state, count: String, reason: &str| {
         let reason = shorten(if sees_reason { reason } else { "see `tidegate bridge show`" }, MAX_REASON_CHARS);
-        problems.push((state, format!("{name} ({count}): {reason}")));
+        let subject = format!("bridge {}", definition.name);
+        problems.push(StatusProblem::about(subject, state, format!("{name} ({count}): {reason}")));
     };
     if let Some(error) = &status.error {
         report("failing", pluralize(status.queued, "queued message"), error);

@@ -28,14 +28,13 @@ use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{ENDPOINT_STATES, check_output, describe_queue_drops, summarize_outputs};
 use super::rule_checks::check_rules;
+use super::section::{MAX_LISTED_ITEMS, StatusProblem, StatusProblems, StatusSection};
 use super::storage_checks::check_storage;
 use crate::AdminState;
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint};
 use crate::monitoring::health;
 use crate::monitoring::store_forecast::StoreUsage;
 
-/// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
-const MAX_LISTED_ITEMS: usize = 5;
 pub(super) const NEARLY_FULL_PERCENT: u64 = 80;
 /// The warning threshold with `delete-oldest`. Eviction starts at 90 %, so this level means that nothing is left to
 /// delete.
@@ -50,18 +49,15 @@ const BEHIND_THRESHOLD_MS: u64 = 3_600_000;
 /// How long after startup a data loss counts as a problem. It cannot be repaired, so the warning has to expire.
 const DATA_LOSS_WARNING_MS: i64 = 24 * 3_600_000;
 
-/// One line of the report.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct StatusLine {
-    pub(super) section: &'static str,
-    pub(super) state: &'static str,
-    pub(super) description: String,
+/// The subject of the publications that a full topic has refused.
+pub(crate) const TOPIC_FULL_SUBJECT: &str = "publications topic_full";
+
+/// Asks for the checks of what all tenants share: the stored data, the streams, Kafka and the disk.
+#[derive(Clone, Copy)]
+pub(crate) struct SharedChecks {
+    /// `None` if it could not be read.
+    pub(crate) usage: Option<StoreUsage>,
 }
-
-pub(super) const OK: &str = "ok";
-
-/// Pairs of state and description, most severe first.
-pub(super) type StatusProblems = Vec<(&'static str, String)>;
 
 /// Whether a user may read the statistics of the whole gateway.
 pub(crate) fn sees_all_tenants(principal: &Principal) -> bool {
@@ -76,73 +72,71 @@ pub(crate) fn reads_statistics(principal: &Principal) -> bool {
 pub(super) fn collect_status(
     app: &AdminState,
     principal: &Principal,
-    usage: Option<StoreUsage>,
+    shared: Option<SharedChecks>,
     topic_stats: &[TopicStatistics],
     endpoints: &EndpointHealth,
     mut broker_stats: Vec<TenantStatistics>,
     logins: &RecentRefusals<'_>,
-) -> Vec<StatusLine> {
+) -> Vec<StatusSection> {
     let (own_tenant, sees_all_tenants) = (&principal.tenant, sees_all_tenants(principal));
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
-    let mut lines = section_lines("gateway", check_gateway(app, sees_all_tenants));
-    lines.extend(section_lines("logins", logins.check()));
-    lines.extend(section_lines(
+    let mut sections = vec![StatusSection::new("gateway", check_gateway(app, shared.is_some()))];
+    sections.push(StatusSection::new("logins", logins.check()));
+    sections.push(StatusSection::new(
         "connections",
         check_connections(&offenders(), principal, sees_all_tenants, Instant::now()),
     ));
     let mut refusals = refusal_summaries();
     refusals.retain(|summary| sees_all_tenants || summary.tenant.as_ref() == Some(own_tenant));
-    lines.extend(section_lines("publications", check_publications(refusals, principal, &names, Instant::now())));
+    sections.push(StatusSection::new("publications", check_publications(refusals, principal, &names, Instant::now())));
     broker_stats.retain(|statistics| sees_all_tenants || statistics.tenant == *own_tenant);
     let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
-    lines.extend(section_lines("mqtt", (summary, problems)));
-    lines.extend(section_lines("bridges", check_bridges(&app.bridges.summaries(tenant_filter), principal)));
+    sections.push(StatusSection::new("mqtt", (summary, problems)));
+    sections.push(StatusSection::new("bridges", check_bridges(&app.bridges.summaries(tenant_filter), principal)));
     let inputs = app.inputs.list(tenant_filter);
     let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
-    problems.extend(check_identities(app, &inputs, principal));
-    lines.extend(section_lines("inputs", (summary, problems)));
-    lines.extend(section_lines("rules", check_rules(app, principal)));
+    problems.extend(check_identities(app, &inputs, principal).into_iter().map(StatusProblem::from));
+    sections.push(StatusSection::new("inputs", (summary, problems)));
+    sections.push(StatusSection::new("rules", check_rules(app, principal)));
     let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
     if !topics.is_empty() || queues.is_empty() {
-        lines.extend(section_lines("topics", check_topics(topics, &names)));
+        sections.push(StatusSection::new("topics", check_topics(topics, &names)));
     }
     if !queues.is_empty() {
-        lines.extend(section_lines("queues", check_topics(queues, &names)));
+        sections.push(StatusSection::new("queues", check_topics(queues, &names)));
     }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());
-    lines.extend(section_lines("consumers", check_consumers(topic_stats, &stalled, &names)));
-    lines.extend(section_lines("endpoints", check_endpoints(endpoints, principal, &names)));
-    lines.extend(section_lines("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
-    if sees_all_tenants {
+    sections.push(StatusSection::new("consumers", check_consumers(topic_stats, &stalled, &names)));
+    sections.push(StatusSection::new("endpoints", check_endpoints(endpoints, principal, &names)));
+    sections.push(StatusSection::new("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
+    if let Some(SharedChecks { usage }) = shared {
         let usages =
             app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
         let (summary, mut problems) = check_streams(usages, app.config.dsh.latest_bytes as u64);
         problems.extend(check_open_streams(app));
-        lines.extend(section_lines("streams", (summary, problems)));
+        sections.push(StatusSection::new("streams", (summary, problems)));
         if let Some(status) = app.dsh.streams.kafka_status() {
-            lines.extend(section_lines("kafka", check_kafka(&status, Instant::now())));
+            sections.push(StatusSection::new("kafka", check_kafka(&status, Instant::now())));
         }
-        lines.extend(section_lines("disk", check_disk(usage, &app.config, objects_evicted())));
+        sections.push(StatusSection::new("disk", check_disk(usage, &app.config, objects_evicted())));
     }
-    lines
+    sections
 }
 
-/// Returns a section's problems, or its summary if it has none. A healthy section with an empty summary is omitted.
-fn section_lines(section: &'static str, (summary, mut problems): (String, StatusProblems)) -> Vec<StatusLine> {
-    if problems.is_empty() {
-        let summary = Some(summary).filter(|summary| !summary.is_empty());
-        return summary.map(|description| StatusLine { section, state: OK, description }).into_iter().collect();
+/// The subject of a topic's problems. An output and its own queue are one subject.
+pub(crate) fn topic_subject(key: &TopicKey) -> String {
+    match key.owning_output() {
+        Some(output) => format!("output {output}"),
+        None => format!("queue {}", key.name),
     }
-    let more = problems.len().saturating_sub(MAX_LISTED_ITEMS);
-    if more > 0 {
-        let state = problems[MAX_LISTED_ITEMS].0;
-        problems.truncate(MAX_LISTED_ITEMS);
-        problems.push((state, format!("and {more} more")));
-    }
-    problems.into_iter().map(|(state, description)| StatusLine { section, state, description }).collect()
+}
+
+/// The subject of the problems of a consumer, which may be an output.
+pub(crate) fn consumer_subject(key: &TopicKey, consumer: &str) -> String {
+    if key.owning_output().is_some() { topic_subject(key) } else { format!("consumer {consumer} of {}", key.name) }
 }
 
 /// Formats the names of topics and consumers for the report.
@@ -172,9 +166,17 @@ impl DisplayNames<'_> {
             None => format!("{consumer} of {}", self.topic(key)),
         }
     }
+
+    fn consumer_problem(&self, key: &TopicKey, consumer: &str, state: &'static str, text: &str) -> StatusProblem {
+        let subject = match self.subscriptions.get(key) {
+            Some(subscription) => format!("subscription {}", subscription.id),
+            None => consumer_subject(key, consumer),
+        };
+        StatusProblem::about(subject, state, format!("{}: {text}", self.consumer(key, consumer)))
+    }
 }
 
-fn check_gateway(app: &AdminState, sees_all_tenants: bool) -> (String, StatusProblems) {
+fn check_gateway(app: &AdminState, has_shared_checks: bool) -> (String, StatusProblems) {
     let mut problems: StatusProblems =
         health::unready_reason(app).map(|reason| ("unready", reason)).into_iter().collect();
     problems.extend(check_clock(&app.clock));
@@ -182,7 +184,7 @@ fn check_gateway(app: &AdminState, sees_all_tenants: bool) -> (String, StatusPro
         problems.push(("lost", loss.to_string()));
     }
     let mut summary = "accepting requests".to_owned();
-    if sees_all_tenants {
+    if has_shared_checks {
         problems.extend(check_storage(app));
         let uptime = format_duration(app.clock.monotonic_ms().unsigned_abs() / 1000);
         let version = env!("CARGO_PKG_VERSION");
@@ -227,7 +229,7 @@ fn check_publications(
     principal: &Principal,
     names: &DisplayNames<'_>,
     now: Instant,
-) -> (String, StatusProblems) {
+) -> (String, Vec<StatusProblem>) {
     refusals.sort_by_key(|summary| Reverse(summary.latest_at));
     let age = |summary: &RefusalSummary| now.saturating_duration_since(summary.latest_at);
     let label = |RefusalSummary { tenant, reason, count, .. }: &RefusalSummary| {
@@ -249,7 +251,9 @@ fn check_publications(
         age(summary) < REFUSAL_WARNING_PERIOD && summary.reason != RefusalReason::RowWarning
     };
     let to_problem = |summary: &RefusalSummary| {
-        ("refused", format!("{} since startup, {}", label(summary), describe_latest(summary)))
+        let subject = (summary.reason == RefusalReason::TopicFull).then(|| TOPIC_FULL_SUBJECT.to_owned());
+        let description = format!("{} since startup, {}", label(summary), describe_latest(summary));
+        StatusProblem { state: "refused", subject, description }
     };
     let summary = refusals.first().map(|newest| {
         let counts: Vec<_> = refusals.iter().map(label).collect();
@@ -307,7 +311,7 @@ pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatist
 fn check_topics<'a>(
     topics: impl IntoIterator<Item = &'a TopicStatistics>,
     names: &DisplayNames<'_>,
-) -> (String, StatusProblems) {
+) -> (String, Vec<StatusProblem>) {
     let topics: Vec<_> = topics.into_iter().collect();
     let are_own_queues = topics.iter().any(|topic| topic.key.owning_output().is_some());
     let remedy = if are_own_queues { "repair or delete the output" } else { "start or remove its consumers" };
@@ -326,10 +330,11 @@ fn check_topics<'a>(
             } else {
                 format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
             };
-            problems.push((Reverse(percent), "filling", description));
+            problems.push((Reverse(percent), "filling", description, topic_subject(&topic.key)));
         }
         if let Some(drops) = describe_queue_drops(topic) {
-            problems.push((Reverse(100), "dropped", format!("{}: {drops}", names.topic(&topic.key))));
+            let description = format!("{}: {drops}", names.topic(&topic.key));
+            problems.push((Reverse(100), "dropped", description, topic_subject(&topic.key)));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
@@ -338,7 +343,7 @@ fn check_topics<'a>(
             if let Some(output) = topic.key.owning_output() {
                 description += &format!("; see `tidegate output held {output}`");
             }
-            problems.push((Reverse(0), "held", description));
+            problems.push((Reverse(0), "held", description, topic_subject(&topic.key)));
         }
     }
     problems.sort();
@@ -351,7 +356,8 @@ fn check_topics<'a>(
         format!("{}, {}", pluralize(topics.len(), "topic"), pluralize(consumers, "consumer"))
     };
     let summary = format!("{counts}, {} ({})", format_pending(messages), format_bytes(bytes));
-    (summary, problems.into_iter().map(|(_, state, description)| (state, description)).collect())
+    let to_problem = |(_, state, description, subject)| StatusProblem::about(subject, state, description);
+    (summary, problems.into_iter().map(to_problem).collect())
 }
 
 /// Reports lagging consumers. The `stalled` ones, which are paused or have a failing endpoint, are reported elsewhere,
@@ -360,7 +366,7 @@ fn check_consumers(
     topics: &[TopicStatistics],
     stalled: &HashSet<(&TopicKey, &str)>,
     names: &DisplayNames<'_>,
-) -> (String, StatusProblems) {
+) -> (String, Vec<StatusProblem>) {
     let mut lagging = Vec::new();
     for TopicStatistics { key, consumers, policy, .. } in topics {
         for consumer in consumers {
@@ -372,7 +378,7 @@ fn check_consumers(
     }
     lagging.sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
     let to_problem = |(lag, key, consumer): (ConsumerLag, &Arc<TopicKey>, &ConsumerStatistics)| {
-        (lag.state(), format!("{}: {}", names.consumer(key, &consumer.name), lag.describe(consumer)))
+        names.consumer_problem(key, &consumer.name, lag.state(), &lag.describe(consumer))
     };
     (String::new(), lagging.into_iter().map(to_problem).collect())
 }
@@ -442,7 +448,7 @@ fn check_endpoints(
     endpoints: &EndpointHealth,
     viewer: &Principal,
     names: &DisplayNames<'_>,
-) -> (String, StatusProblems) {
+) -> (String, Vec<StatusProblem>) {
     // An endpoint's response can quote a message, which the metrics and statistics roles may not read.
     let sees_errors = |topic: &TopicKey| {
         (topic.tenant == viewer.tenant && viewer.allows(Role::Notification2Admin))
@@ -450,17 +456,16 @@ fn check_endpoints(
     };
     let to_problem = |FailingEndpoint { topic, consumer, description }: &FailingEndpoint| {
         let description = if sees_errors(topic) { description } else { without_response_body(description) };
-        ("failing", format!("{}: {description}", names.consumer(topic, consumer)))
+        names.consumer_problem(topic, consumer, "failing", description)
     };
     let EndpointHealth { outputs, subscriptions, failing } = endpoints;
-    let mut problems: StatusProblems = failing.iter().map(to_problem).collect();
+    let mut problems: Vec<_> = failing.iter().map(to_problem).collect();
     for output in outputs {
         let found = check_output(output, sees_errors(&output.topic)).into_iter();
-        problems.extend(
-            found.map(|(state, text)| (state, format!("{}: {text}", names.consumer(&output.topic, &output.consumer)))),
-        );
+        problems
+            .extend(found.map(|(state, text)| names.consumer_problem(&output.topic, &output.consumer, state, &text)));
     }
-    problems.sort_by_key(|(state, _)| ENDPOINT_STATES.iter().position(|known| known == state));
+    problems.sort_by_key(|problem| ENDPOINT_STATES.iter().position(|known| *known == problem.state));
     let all_own_queues = !outputs.is_empty() && outputs.iter().all(|output| output.topic.owning_output().is_some());
     let counts = if all_own_queues && subscriptions.is_empty() {
         pluralize(outputs.len(), "output")
@@ -477,17 +482,12 @@ fn check_endpoints(
 fn check_plugins(
     quarantined: &[(Tenant, PluginId, QuarantineEntry)],
     names: &DisplayNames<'_>,
-) -> (String, StatusProblems) {
+) -> (String, Vec<StatusProblem>) {
     // Omit the reason, which may contain message data.
     let to_problem = |(tenant, plugin, quarantine): &(Tenant, PluginId, QuarantineEntry)| {
-        (
-            "quarantined",
-            format!(
-                "{} since {}",
-                names.qualify(tenant, &plugin.to_string()),
-                timestamps::format_ms(quarantine.since_ms)
-            ),
-        )
+        let name = names.qualify(tenant, &plugin.to_string());
+        let description = format!("{name} since {}", timestamps::format_ms(quarantine.since_ms));
+        StatusProblem::about(format!("plugin {plugin}"), "quarantined", description)
     };
     ("no plugins quarantined".to_owned(), quarantined.iter().map(to_problem).collect())
 }
@@ -663,7 +663,9 @@ mod tests {
             let (_, problems) = check_consumers(&topics, failing, &names());
             problems
                 .iter()
-                .map(|(state, description)| format!("{state} {}", description.split(' ').next().unwrap_or_default()))
+                .map(|problem| {
+                    format!("{} {}", problem.state, problem.description.split(' ').next().unwrap_or_default())
+                })
                 .collect::<Vec<_>>()
         };
         assert_eq!(states(&HashSet::new()), ["expiring gone", "refusing small", "parked left", "behind slow"]);
@@ -673,7 +675,7 @@ mod tests {
         let (_, problems) = check_consumers(&topics, &HashSet::new(), &names());
         let expected =
             "gone of pumps: 5 messages pending; the oldest is 1 d 3 h old and expires in 9 h; no client is connected";
-        assert_eq!(problems[0].1, expected);
+        assert_eq!(problems[0], StatusProblem::about("consumer gone of pumps".into(), "expiring", expected.into()));
     }
 
     #[test]
@@ -692,18 +694,11 @@ mod tests {
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
         assert!(check_topics(&topics[..1], &names()).0.starts_with("1 topic, "));
         let expected = [
-            ("filling", "full uses 80 % of its quota; new messages are refused at 100 %".to_owned()),
-            ("held", "held: 7 messages pending because a plugin is failing".to_owned()),
+            ("queue full", "filling", "full uses 80 % of its quota; new messages are refused at 100 %"),
+            ("queue held", "held", "held: 7 messages pending because a plugin is failing"),
         ];
+        let expected = expected.map(|(subject, state, text)| StatusProblem::about(subject.into(), state, text.into()));
         assert_eq!(problems, expected);
-    }
-
-    #[test]
-    fn long_problem_lists_are_truncated() {
-        let problems = (0..100).map(|index| ("behind", index.to_string())).collect();
-        let lines = section_lines("consumers", (String::new(), problems));
-        assert_eq!((lines.len(), &*lines[5].description), (6, "and 95 more"));
-        assert_eq!(section_lines("consumers", (String::new(), Vec::new())), []);
     }
 
     #[test]
@@ -748,7 +743,8 @@ mod tests {
             check_publications(vec![summary], &principal, &names(), start + after)
         };
         let description = "3 invalid_row since startup, most recently 5 s ago: example".to_owned();
-        assert_eq!(status_after(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [("refused", description)]);
+        let expected = StatusProblem::from(("refused", description));
+        assert_eq!(status_after(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [expected]);
         let (summary, problems) = status_after(RefusalReason::InvalidRow, REFUSAL_WARNING_PERIOD);
         assert!(
             problems.is_empty() && summary.starts_with("3 invalid_row") && summary.ends_with("example"),

@@ -9,7 +9,9 @@ use tidegate_base::time::timestamps::format_duration;
 use tidegate_input::{Input, InputStatistics};
 use tidegate_server::access::{Principal, Role};
 
-use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix};
+use super::{
+    REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix,
+};
 
 /// Decoders choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 160;
@@ -17,7 +19,7 @@ const MAX_REASON_CHARS: usize = 160;
 const STATES: [&str; 5] = ["failing", "dropped", "refused", "behind", "held"];
 
 /// Returns the summary and the problems of `inputs`, as `viewer` may see them.
-pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, StatusProblems) {
+pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, Vec<StatusProblem>) {
     if inputs.is_empty() {
         return (String::new(), Vec::new());
     }
@@ -25,20 +27,20 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     let mut set_aside = 0;
     for input in inputs {
         let (tenant, name, statistics) = (&input.queue.tenant, &input.queue.name, input.queue.statistics());
-        // Errors can quote payloads, which the metrics and statistics roles may not read.
-        let sees_errors = (*tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
-            || viewer.allows(Role::TidegateOperator);
+        let sees_errors = sees_payloads(input, viewer);
         let suffix = tenant_suffix(tenant, viewer);
         let peer = input.active().spec.source.peer_name();
-        let found = check_input(name, peer, &statistics, sees_errors, now_ms).into_iter();
-        problems.extend(found.map(|(state, text)| (state, format!("{name}{suffix}: {text}"))));
+        let found = check_input(name, peer, &statistics, sees_errors, now_ms);
+        for (state, text) in found {
+            problems.push(StatusProblem::about(format!("input {name}"), state, format!("{name}{suffix}: {text}")));
+        }
         waiting += statistics.waiting_messages;
         decoded += statistics.decoded;
         dropped += statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.discarded;
         refused += statistics.refused;
         set_aside += statistics.set_aside_messages;
     }
-    problems.sort_by_key(|(state, _)| STATES.iter().position(|known| known == state));
+    problems.sort_by_key(|problem| STATES.iter().position(|known| *known == problem.state));
     let mut summary = format!(
         "{}, {} waiting; since startup {decoded} decoded, {dropped} dropped, {refused} refused",
         pluralize(inputs.len(), "input"),
@@ -47,12 +49,31 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     if set_aside > 0 {
         summary += &format!("; {} set aside", pluralize(set_aside, "message"));
     }
-    let with_notices = inputs.iter().filter(|input| !input.queue.notices.list().is_empty());
+    let with_notices = inputs.iter().filter(|input| !input.notices().is_empty());
     let names: Vec<_> = with_notices.map(|input| input.queue.name.to_string()).collect();
     if !names.is_empty() {
         summary += &format!("; notices for {}: see `tidegate input show NAME`", abbreviate_list(&names));
     }
+    summary += &describe_shared_values(inputs, viewer);
     (summary, problems)
+}
+
+/// Errors and the names of values can quote payloads, which the metrics and statistics roles may not read.
+fn sees_payloads(input: &Input, viewer: &Principal) -> bool {
+    (input.queue.tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
+        || viewer.allows(Role::TidegateOperator)
+}
+
+/// Names the first pair of inputs that write the same values. The notices have any further ones.
+fn describe_shared_values(inputs: &[Arc<Input>], viewer: &Principal) -> String {
+    let visible = inputs.iter().filter(|input| sees_payloads(input, viewer));
+    let Some(mut shared) = visible.map(|input| input.shared_values()).find(|shared| !shared.is_empty()) else {
+        return String::new();
+    };
+    let pair = shared[0].inputs.clone();
+    shared.retain(|value| value.inputs == pair);
+    let values: Vec<_> = shared.into_iter().map(|shared| shared.value).collect();
+    format!("; the inputs {} and {} both write {}", pair[0], pair[1], abbreviate_list(&values))
 }
 
 /// The most severe state of an input's problems, if it has any.

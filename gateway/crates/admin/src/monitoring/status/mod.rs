@@ -1,7 +1,7 @@
 //! `/tidegate/v1/status`: a health report that names everything that needs attention.
 //!
-//! Everything except the database's size and growth comes from memory, so the report works while the disk rejects
-//! writes, and with thousands of topics.
+//! Everything except the database's size and growth and the quality of values comes from memory, so the report works
+//! while the disk rejects writes, and with thousands of topics.
 
 mod bridge_checks;
 mod checks;
@@ -13,14 +13,19 @@ mod mqtt_checks;
 mod output_checks;
 mod report;
 mod rule_checks;
+mod section;
 mod storage_checks;
+mod value_checks;
 
 pub use self::checks::format_bytes;
-use self::checks::{
-    NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, percent, pluralize, tenant_suffix,
+use self::checks::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, abbreviate_list, percent, pluralize, tenant_suffix};
+pub(crate) use self::checks::{
+    SharedChecks, TOPIC_FULL_SUBJECT, consumer_state, consumer_subject, reads_statistics, sees_all_tenants,
+    topic_state, topic_subject,
 };
-pub(crate) use self::checks::{consumer_state, reads_statistics, sees_all_tenants, topic_state};
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;
 pub use self::report::{STATUS_PATH, Status, StatusPart};
-pub(crate) use self::report::{report, routes, with_statistics_roles};
+pub(crate) use self::report::{report, routes, tenant_problems, with_statistics_roles};
+use self::section::{StatusProblem, StatusProblems};
+pub(crate) use self::value_checks::device_name;

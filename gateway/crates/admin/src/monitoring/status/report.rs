@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_server::access::{Principal, Role};
@@ -16,8 +17,10 @@ use tidegate_server::http::problem::Problem;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::refresh_damaged_chunks;
 
-use super::checks::{OK, StatusLine, collect_status, sees_all_tenants};
+use super::checks::{SharedChecks, collect_status, sees_all_tenants};
 use super::connection_checks::{RecentRefusals, RefusedLogin};
+use super::section::{OK, StatusLine, StatusSection};
+use super::value_checks::check_values;
 use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
 use crate::monitoring::store_forecast::StoreUsage;
@@ -48,7 +51,7 @@ pub struct StatusPart {
     /// The component.
     #[schemars(extend("enum" = [
         "gateway", "logins", "connections", "publications", "mqtt", "inputs", "rules", "topics", "queues", "consumers",
-        "endpoints", "plugins", "streams", "kafka", "disk", "bridges"
+        "endpoints", "plugins", "streams", "kafka", "disk", "bridges", "values"
     ]))]
     pub part: String,
     /// `ok`, or the problem as `tidegate status` shows it.
@@ -90,10 +93,13 @@ async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response
     }
     refresh_damaged_chunks(&app.store).await;
     let usage = if sees_all_tenants { StoreUsage::read(&app).await } else { None };
+    let values = check_values(&app, &caller.principal).await;
     // With thousands of topics this takes milliseconds, so keep it off the async runtime.
     let collect = move || {
         let topics = monitored_statistics(&app, (!sees_all_tenants).then_some(&caller.principal.tenant));
-        report(&app, &caller.principal, usage, &topics, &EndpointHealth::collect(&app, &topics))
+        let mut status = report(&app, &caller.principal, usage, &topics, &EndpointHealth::collect(&app, &topics));
+        status.parts.extend(values.map(StatusPart::new));
+        status
     };
     Ok(ok(&tokio::task::spawn_blocking(collect).await.map_err(|error| {
         tracing::error!(%error, "failed to collect the status");
@@ -109,13 +115,46 @@ pub(crate) fn report(
     topics: &[TopicStatistics],
     endpoints: &EndpointHealth,
 ) -> Status {
+    let shared = sees_all_tenants(principal).then_some(SharedChecks { usage });
+    let (sections, logins) = run_checks(app, principal, shared, topics, endpoints);
+    let parts: Vec<_> = sections.into_iter().flat_map(StatusSection::into_lines).map(StatusPart::new).collect();
+    Status { is_well: parts.iter().all(StatusPart::is_ok), parts, refused_logins: logins.render() }
+}
+
+/// Returns the subject and the state of each problem of one tenant. The subject is an item, such as `input plugs`, or
+/// else the name of a section. It must run on a blocking thread.
+pub(crate) fn tenant_problems(
+    app: &AdminState,
+    tenant: &Tenant,
+    shared: Option<SharedChecks>,
+    topics: &[TopicStatistics],
+    endpoints: &EndpointHealth,
+) -> Vec<(String, &'static str)> {
+    // A user without roles sees nothing of other tenants.
+    let viewer = Caller::internal(tenant, "").principal;
+    let (sections, _) = run_checks(app, &viewer, shared, topics, endpoints);
+    let mut problems = Vec::new();
+    for section in sections {
+        for problem in section.problems {
+            problems.push((problem.subject.unwrap_or_else(|| section.name.to_owned()), problem.state));
+        }
+    }
+    problems
+}
+
+fn run_checks<'a>(
+    app: &AdminState,
+    principal: &'a Principal,
+    shared: Option<SharedChecks>,
+    topics: &[TopicStatistics],
+    endpoints: &EndpointHealth,
+) -> (Vec<StatusSection>, RecentRefusals<'a>) {
     let broker_stats = app.broker.statistics();
     let has_mqtt_clients = |tenant: &str| {
         broker_stats.iter().any(|statistics| statistics.tenant.as_str() == tenant && statistics.clients > 0)
     };
     let history = app.refused_logins.history();
     let logins = RecentRefusals::new(history, principal, sees_all_tenants(principal), has_mqtt_clients, Instant::now());
-    let lines = collect_status(app, principal, usage, topics, endpoints, broker_stats, &logins);
-    let parts: Vec<_> = lines.into_iter().map(StatusPart::new).collect();
-    Status { is_well: parts.iter().all(StatusPart::is_ok), parts, refused_logins: logins.render() }
+    let sections = collect_status(app, principal, shared, topics, endpoints, broker_stats, &logins);
+    (sections, logins)
 }

@@ -3,15 +3,15 @@
 use tidegate_base::text::shorten;
 use tidegate_server::access::{Principal, Role};
 
-use super::{StatusProblems, pluralize, sees_all_tenants, tenant_suffix};
+use super::{StatusProblem, pluralize, sees_all_tenants, tenant_suffix};
 use crate::AdminState;
 
 /// Expressions and plugins choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 200;
 
 /// Returns the summary and the problems of the rules, as `viewer` may see them. It must run on a blocking thread.
-pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, StatusProblems) {
-    let mut problems = StatusProblems::new();
+pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, Vec<StatusProblem>) {
+    let mut problems = Vec::new();
     let only_tenant = (!sees_all_tenants(viewer)).then_some(&viewer.tenant);
     for (tenant, name, reason) in tokio::runtime::Handle::current().block_on(app.rules.problems(only_tenant)) {
         let is_own = tenant == viewer.tenant;
@@ -23,7 +23,8 @@ pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, Stat
             None => ("the deleted rule ", "its last safe command has not arrived; the gateway keeps trying"),
         };
         let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { hint.into() };
-        problems.push(("failing", format!("{prefix}{name}{}: {reason}", tenant_suffix(&tenant, viewer))));
+        let description = format!("{prefix}{name}{}: {reason}", tenant_suffix(&tenant, viewer));
+        problems.push(StatusProblem::about(format!("rule {name}"), "failing", description));
     }
     let count = app.rules.count();
     let summary = if count > 0 && sees_all_tenants(viewer) { pluralize(count, "rule") } else { String::new() };

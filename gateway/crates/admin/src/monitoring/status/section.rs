@@ -1,0 +1,84 @@
+//! The results of the checks, and how they become the lines of the report.
+
+/// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
+pub(super) const MAX_LISTED_ITEMS: usize = 5;
+pub(super) const OK: &str = "ok";
+
+/// Pairs of state and description, most severe first.
+pub(super) type StatusProblems = Vec<(&'static str, String)>;
+
+/// Something that needs attention.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StatusProblem {
+    pub(super) state: &'static str,
+    /// The item that has the problem, such as `input plugs`, or `None` for the section as a whole. Unlike the
+    /// description, it stays the same while the problem lasts, and quotes no error.
+    pub(super) subject: Option<String>,
+    pub(super) description: String,
+}
+
+impl StatusProblem {
+    pub(super) fn about(subject: String, state: &'static str, description: String) -> Self {
+        Self { state, subject: Some(subject), description }
+    }
+}
+
+impl From<(&'static str, String)> for StatusProblem {
+    fn from((state, description): (&'static str, String)) -> Self {
+        Self { state, subject: None, description }
+    }
+}
+
+/// What the checks of one component have found.
+pub(super) struct StatusSection {
+    pub(super) name: &'static str,
+    summary: String,
+    /// Most severe first.
+    pub(super) problems: Vec<StatusProblem>,
+}
+
+/// One line of the report.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StatusLine {
+    pub(super) section: &'static str,
+    pub(super) state: &'static str,
+    pub(super) description: String,
+}
+
+impl StatusSection {
+    pub(super) fn new(name: &'static str, (summary, problems): (String, Vec<impl Into<StatusProblem>>)) -> Self {
+        Self { name, summary, problems: problems.into_iter().map(Into::into).collect() }
+    }
+
+    /// Returns the problems, or the summary if there are none. A healthy section with an empty summary is omitted.
+    pub(super) fn into_lines(self) -> Vec<StatusLine> {
+        let Self { name: section, summary, mut problems } = self;
+        if problems.is_empty() && !summary.is_empty() {
+            return vec![StatusLine { section, state: OK, description: summary }];
+        }
+        let more = problems.len().saturating_sub(MAX_LISTED_ITEMS);
+        if more > 0 {
+            let state = problems[MAX_LISTED_ITEMS].state;
+            problems.truncate(MAX_LISTED_ITEMS);
+            problems.push((state, format!("and {more} more")).into());
+        }
+        let to_line = |StatusProblem { state, description, .. }| StatusLine { section, state, description };
+        problems.into_iter().map(to_line).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_problem_lists_are_truncated() {
+        let lines_of = |count: usize| {
+            let problems: StatusProblems = (0..count).map(|index| ("behind", index.to_string())).collect();
+            StatusSection::new("consumers", (String::new(), problems)).into_lines()
+        };
+        let lines = lines_of(100);
+        assert_eq!((lines.len(), &*lines[5].description), (6, "and 95 more"));
+        assert_eq!(lines_of(0), []);
+    }
+}
