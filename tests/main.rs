@@ -87,6 +87,7 @@ mod plugin_registry;
 mod plugin_trials;
 mod power_cut;
 mod precompiled_plugins;
+mod problem_alarms;
 mod processors;
 mod push;
 mod quarantine;

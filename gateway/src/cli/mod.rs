@@ -7,6 +7,7 @@ mod chart;
 pub(crate) mod client;
 mod compact;
 mod context_commands;
+mod csv_options;
 mod demo;
 mod destination_commands;
 mod device;
@@ -21,6 +22,7 @@ mod mqtt_commands;
 mod output_commands;
 mod plugin;
 mod print_status;
+mod problem_alarms;
 mod retention;
 mod rule;
 mod secrets;
@@ -57,6 +59,7 @@ use self::mqtt_commands::MqttArgs;
 use self::output_commands::OutputArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
+use self::problem_alarms::ProblemAlarmsArgs;
 use self::retention::RetentionArgs;
 use self::rule::RuleArgs;
 use self::serve::ServeArgs;
@@ -125,6 +128,8 @@ enum Command {
     Context(ContextArgs),
     /// Show the health of a running gateway; exits with 1 if something needs attention
     Status(StatusArgs),
+    /// Show or set whether problems and offline devices raise alarms
+    ProblemAlarms(ProblemAlarmsArgs),
     /// List topics and change their settings
     Topics(TopicsArgs),
     /// List subscriptions and their plugins
@@ -191,6 +196,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),
         Some(Command::Status(args)) => run(print_status::run(args)),
+        Some(Command::ProblemAlarms(args)) => run(problem_alarms::run(args)),
         Some(Command::Topics(args)) => run(topic_commands::run_topics(args)),
         Some(Command::Subscriptions(args)) => run(subscription_commands::run_subscriptions(args)),
         Some(Command::Consumers(args)) => run(topic_commands::run_consumers(args)),

@@ -7,11 +7,12 @@ import { checkbox, field, folded, form, input } from "../../lib/form.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
-import { OUTPUTS, PLUGINS, getAll, requireChange } from "../../lib/resources.js";
+import { OUTPUTS, PLUGINS, RULES, canChange, getAll, requireChange } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { card, muted, pageHeader, toast } from "../../lib/ui.js";
+import { loadSiteSettings, saveSiteSettings } from "../rules/site.js";
 import { connectionEditor, createField, grid, hideUnneeded, parseValue } from "./editor.js";
-import { KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
+import { KINDS, OWN_QUEUE_FIELDS, STATES_LABEL, kindOf, valueOf } from "./kinds.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -19,11 +20,32 @@ import { KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
 const PARENT = ["Outputs", "#/outputs"];
 
 /**
- * The controls for what an output with its own queue selects, and for that queue.
- * @param {any} current
+ * The checkbox for the site's `problemAlarms`, if the kind of output has it and the user may change it.
+ * @param {string} kindName
  * @param {AbortSignal} signal
  */
-async function ownQueueEditor(current, signal) {
+async function problemAlarmsEditor(kindName, signal) {
+  if (!KINDS[kindName].isForPhone || !canChange(RULES)) return undefined;
+  const { problemAlarms = false } = await loadSiteSettings(signal);
+  return {
+    element: h("div", null,
+      checkbox("problemAlarms", "Also send problems and offline devices", problemAlarms),
+      muted("They become alarms that clear by themselves. This applies to every output that sends alarms.")),
+    /** @param {Record<string, any>} values */
+    async save(values) {
+      if (values.problemAlarms !== problemAlarms) await saveSiteSettings({ problemAlarms: values.problemAlarms });
+    },
+  };
+}
+
+/**
+ * The controls for what an output with its own queue selects, and for that queue.
+ * @param {any} current
+ * @param {string} kindName
+ * @param {AbortSignal} signal
+ */
+async function ownQueueEditor(current, kindName, signal) {
+  const problems = await problemAlarmsEditor(kindName, signal);
   const plugins = await getAll(PLUGINS, signal);
   const filters = pluginList("filter", current.filters ?? [], plugins);
   const transforms = pluginList("transform", current.transforms ?? [], plugins);
@@ -34,14 +56,18 @@ async function ownQueueEditor(current, signal) {
   return {
     element: card({ title: "What to send" },
       h("fieldset", null, h("legend", null, "Data"),
-        Object.entries(DATA_KINDS).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api)))),
+        Object.entries(DATA_KINDS).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api))),
+        checkbox("includeStates", STATES_LABEL, current.includeStates === true)),
+      problems?.element,
       grid(parts.selection),
       steps,
       folded("Queue", muted("Messages wait on disk. Allow for the longest outage."),
         grid(parts.queue))),
+    problems,
     /** @param {Record<string, string>} values */
     update(values) {
       hideUnneeded(fields, values);
+      if (problems) problems.element.hidden = !values["api:alarms"];
       filters.sync();
       transforms.sync();
       if (steps.querySelector("li")) steps.open = true;
@@ -57,7 +83,8 @@ async function ownQueueEditor(current, signal) {
         const value = parseValue(spec, element.hidden ? "" : values[spec.name]);
         return value === current[spec.name] ? [] : [[spec.name, value ?? null]];
       });
-      return { ...Object.fromEntries(changes), apis, filters: filters.read(), transforms: transforms.read() };
+      const selection = { apis, includeStates: Boolean(values.includeStates) };
+      return { ...Object.fromEntries(changes), ...selection, filters: filters.read(), transforms: transforms.read() };
     },
   };
 }
@@ -97,7 +124,7 @@ export async function renderNew(page) {
   const { title, description, apis = ["measurements"] } = KINDS[kind];
   const header = pageHeader(`New output: ${title}`, { parent: PARENT, description });
   const requested = { subscription: query.get("subscription"), nonPersistent: query.has("nonPersistent") };
-  const queue = requested.subscription ? undefined : await ownQueueEditor({ apis }, signal);
+  const queue = requested.subscription ? undefined : await ownQueueEditor({ apis }, kind, signal);
   const editor = pushEditor(kind, undefined);
   const element = form({
     submitText: "Create output",
@@ -110,6 +137,7 @@ export async function renderNew(page) {
     submit: async (values) => {
       const json = { ...(queue?.read(values) ?? requested), subscriber: values.subscriber, push: editor.read(values) };
       const { id } = await request("POST", OUTPUTS, { json });
+      await queue?.problems?.save(values);
       toast("Created the output. It gets the messages that arrive from now on.");
       navigate(path`#/outputs/${id}`);
     },
@@ -127,8 +155,9 @@ export async function renderNew(page) {
 
 /** @param {any} output */
 function shownSettings(output) {
-  const { push, apis, filters, transforms } = output;
-  return [push, apis, filters, transforms, Object.values(OWN_QUEUE_FIELDS).flat().map((spec) => valueOf(spec, output))];
+  const { push, apis, includeStates, filters, transforms } = output;
+  const queueFields = Object.values(OWN_QUEUE_FIELDS).flat().map((spec) => valueOf(spec, output));
+  return [push, apis, includeStates, filters, transforms, queueFields];
 }
 
 /**
@@ -140,7 +169,7 @@ export async function renderEdit({ root, signal }, id) {
   const load = () => requestExactly("GET", OUTPUTS + path`/${id}`, { signal });
   const output = await load();
   const { push, subscriber } = output;
-  const queue = output.ownsQueue ? await ownQueueEditor(output, signal) : undefined;
+  const queue = output.ownsQueue ? await ownQueueEditor(output, kindOf(push), signal) : undefined;
   const back = path`#/outputs/${id}`;
   const editor = pushEditor(kindOf(push), push);
   const element = form({
@@ -154,6 +183,7 @@ export async function renderEdit({ root, signal }, id) {
     },
     submit: async (values) => {
       await updateSelector(OUTPUTS + path`/${id}`, { ...queue?.read(values), push: editor.read(values) });
+      await queue?.problems?.save(values);
       toast("Saved the output.");
       navigate(back);
     },

@@ -28,6 +28,7 @@ import { ON_FAULT } from "../../lib/plugins.js";
  * @property {Record<string, Partial<Field>>} [fields] Where its fields differ from `FIELDS`.
  * @property {string} [role] A further role that the user needs.
  * @property {string[]} [apis] The data that a new output sends, if not only measurements.
+ * @property {boolean} [isForPhone] Whether its form offers to raise alarms for problems.
  * @property {object} [defaults] The `push` of a new output.
  * @property {string[]} [setup] Replaces `main` for a new output.
  * @property {(values: Record<string, string>) => object} [compose] Makes fields of `push` from those of `setup`.
@@ -40,13 +41,18 @@ export const QOS =
   [[undefined, "Default"], [0, "0: at most once"], [1, "1: at least once"], [2, "2: four-step handshake"]];
 /** @type {[unknown, string][]} */
 const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "3.1.1"]];
+/** @type {[unknown, string][]} */
+const BARE_FORMATS = [["values", "Plain values"], ["raw", "Body only"]];
 /** @type {[unknown, string][]} For the destinations that get metadata in headers. */
-const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body only"]];
+const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ...BARE_FORMATS];
 const PLACEHOLDERS = "To tell the receiver which device a message is from, put {device} in it: the external ID. " +
   "It can also contain {source}, {api} and {type}.";
 const TEXT_PLACEHOLDERS = "It can contain {status}, {severity}, {name}, {device}, {text}, {type} and {time}.";
 /** @param {Record<string, string>} values */
 const hasBatches = (values) => values["batch.encoding"] !== "";
+/** @param {Record<string, string>} values */
+const hasOwnBody = (values) => values.format !== "" && values.format !== '"values"';
+export const STATES_LABEL = "On/off values, texts and availability";
 
 /** @type {Record<"selection" | "plugins" | "queue", Field[]>} For an output with its own queue, by part of the form. */
 export const OWN_QUEUE_FIELDS = {
@@ -83,8 +89,8 @@ export const FIELDS = [
   { name: "password", label: "Password", type: "password" },
   { name: "sasKey", label: "Device key", type: "password" },
   { name: "sasTokenSeconds", label: "Token lifetime in seconds", type: "number", example: "3600" },
-  { name: "format", label: "Format", type: [[undefined, "Body with metadata"], ["raw", "Body only"]] },
-  { name: "contentType", label: "Content type", example: "text/csv", needs: "format" },
+  { name: "format", label: "Format", type: [[undefined, "Body with metadata"], ...BARE_FORMATS] },
+  { name: "contentType", label: "Content type", example: "text/csv", needs: hasOwnBody },
   { name: "headers", label: "Headers", type: "secret-area", example: "X-Api-Key: secret", hint: "One per line." },
   {
     name: "batch.encoding",
@@ -134,6 +140,7 @@ const ALARM_TEXT = "{status}: {name}: {text}";
 /** @type {Omit<Kind, "title" | "description">} Once created, all these outputs are of the kind `template`. */
 const TEMPLATE = {
   icon: "phone",
+  isForPhone: true,
   apis: ["alarms"],
   main: ["uri!", "body!", "token"],
   more: ["contentType", "markup", ...HTTP.filter((name) => !BATCH.includes(name))],

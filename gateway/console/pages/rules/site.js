@@ -9,8 +9,10 @@ import { button, muted, notice, row } from "../../lib/ui.js";
 const SETTINGS = "/tidegate/v1/site/settings";
 const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
+export const loadSiteSettings = (/** @type {AbortSignal} */ signal) => get(SETTINGS, {}, signal);
+
 /** @param {object} change */
-async function save(change) {
+export async function saveSiteSettings(change) {
   return request("PUT", SETTINGS, { json: { ...(await get(SETTINGS)), ...change } });
 }
 
@@ -23,7 +25,8 @@ export async function openSiteSettings(onSaved) {
   formDialog("Time zone and location", {
     submitText: "Save",
     async submit(values, close) {
-      onSaved(await save({ ...values, latitude: toNumber(values.latitude), longitude: toNumber(values.longitude) }));
+      const location = { latitude: toNumber(values.latitude), longitude: toNumber(values.longitude) };
+      onSaved(await saveSiteSettings({ ...values, ...location }));
       close();
     },
   },
@@ -44,10 +47,11 @@ export async function siteBar(signal) {
     fill(element, notice(timeZone ? "neutral" : "info",
       h("p", null, timeZone ? `Rules use the time zone ${timeZone}. ${sun}` : "Without a time zone, rules use UTC."),
       canChange(RULES) && row(
-        !timeZone && button(`Use ${BROWSER_ZONE}`, () => save({ timeZone: BROWSER_ZONE }).then(show), { small: true }),
+        !timeZone &&
+          button(`Use ${BROWSER_ZONE}`, () => saveSiteSettings({ timeZone: BROWSER_ZONE }).then(show), { small: true }),
         button("Time zone and location", () => openSiteSettings(show), { small: true }))));
   }
 
-  show(await get(SETTINGS, {}, signal));
+  show(await loadSiteSettings(signal));
   return element;
 }

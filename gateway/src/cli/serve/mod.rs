@@ -20,7 +20,7 @@ use axum::response::IntoResponse as _;
 use tidegate_admin::api::outputs::queues;
 use tidegate_admin::api::overview;
 use tidegate_admin::api::plugins::canary;
-use tidegate_admin::jobs::{full_topic_alarms, store_growth};
+use tidegate_admin::jobs::{full_topic_alarms, problem_alarms, store_growth};
 use tidegate_admin::monitoring::restore_check;
 use tidegate_admin::{AdminState, routes};
 use tidegate_base::process::data_dir::{describe_data_dir, lock};
@@ -110,6 +110,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     }
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.core.clone(), base_url.clone())));
+    tokio::spawn(supervised("problem alarms", problem_alarms::run(app.clone(), base_url.clone())));
     tokio::spawn(supervised(
         "device availability",
         unavailability::monitor_availability(app.core.clone(), base_url.clone()),

@@ -9,21 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use serde_json::json;
 use sqlx::SqlitePool;
-use tidegate_base::message::{Action, Tenant};
+use tidegate_base::message::Tenant;
 use tidegate_core::App;
 use tidegate_core::alarms::raising;
-use tidegate_core::devices::external_id::{ExternalId, find};
-use tidegate_core::devices::managed_object::parse;
-use tidegate_core::devices::storage;
+use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
 use tidegate_engine::backlog::{OnFull, QuotaExceeded, TopicKey, TopicPolicy};
-use tidegate_engine::pipeline::PipelineRequest;
-use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::request::json_limits;
 use tokio::time::Instant;
+
+use super::gateway_object;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An open alarm is repeated at most this often. A refusal older than this no longer prevents clearing.
@@ -36,10 +32,12 @@ const ALARM_TYPE_PREFIX: &str = "tidegate_BacklogQuota_";
 /// Runs until the gateway stops. `base_url` is the prefix of links in the objects that it creates.
 pub fn run(app: Arc<App>, base_url: String) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let states = load_open_alarms(&app.store).await.unwrap_or_else(|error| {
+        let topics = topics_with_alarms(&app.store).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to load the open alarms of full topics; they will not be cleared");
-            HashMap::new()
+            Vec::new()
         });
+        let open_state = || TopicAlarmState { is_open: true, ..TopicAlarmState::default() };
+        let states = topics.into_iter().map(|topic| (topic, open_state())).collect();
         let stopping = app.stopping.clone();
         let mut monitor = FullTopicMonitor { app, base_url, states };
         while stopping.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
@@ -132,37 +130,16 @@ impl FullTopicMonitor {
     async fn raise(&self, refusal: &QuotaExceeded) -> Result<(), ApiError> {
         let topic = &refusal.topic;
         let caller = Caller::internal(&topic.tenant, &self.base_url);
-        let source = self.find_or_create_gateway_object(&caller).await?;
+        let source = gateway_object::find_or_create(&self.app, &caller).await?;
         raising::raise_internal(&self.app, &caller, source, &alarm_type(topic), &refusal.to_string()).await
     }
 
     async fn clear(&self, topic: &TopicKey) -> Result<(), ApiError> {
         let caller = Caller::internal(&topic.tenant, &self.base_url);
-        match find(&self.app.store, topic.tenant.as_str(), &external_id()).await? {
+        match gateway_object::find(&self.app, &topic.tenant).await? {
             Some(source) => raising::clear_internal(&self.app, &caller, source, &alarm_type(topic)).await,
             None => Ok(()),
         }
-    }
-
-    /// Returns the id of the managed object that represents the gateway, creating it if necessary.
-    async fn find_or_create_gateway_object(&self, caller: &Caller) -> Result<u64, ApiError> {
-        let (app, tenant, id) = (&*self.app, &caller.principal.tenant, external_id());
-        let _guard = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-        if let Some(object) = find(&app.store, tenant.as_str(), &id).await? {
-            return Ok(object);
-        }
-        let body = json!({"name": "Tidegate", "type": "tidegate_Gateway"}).to_string();
-        let new_object = parse(body.as_bytes(), &caller.principal.user, &json_limits(&app.config))?;
-        let object = new_object.into_stored(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
-        let statements = vec![storage::insert_statement(tenant, &object), id.bind_statement(tenant, object.id)];
-        let created = storage::build_message(tenant, &object, Action::Create, storage::render(&object, caller));
-        let change = Change { statements, skip_full: true, ..Change::default() };
-        app.pipeline
-            .submit(tenant, PipelineRequest { messages: vec![created], change, ..PipelineRequest::default() })
-            .await?;
-        app.inventory.insert(tenant, object.id, object.name().as_deref());
-        app.inventory.bind_external_id(tenant, &id.kind, &id.value, object.id);
-        Ok(object.id)
     }
 }
 
@@ -170,18 +147,13 @@ fn log_if_failed(tenant: &Tenant, action: &str, result: Result<(), ApiError>) ->
     result.map_err(|error| tracing::warn!(%tenant, ?error, "the alarm of a full topic could not be {action}")).is_ok()
 }
 
-/// The external id of the gateway's managed object.
-fn external_id() -> ExternalId {
-    ExternalId { kind: "tidegate_Gateway".into(), value: "tidegate".into() }
-}
-
 fn alarm_type(topic: &TopicKey) -> String {
     format!("{ALARM_TYPE_PREFIX}{}", topic.name)
 }
 
-/// Loads the topics that have an open alarm.
-async fn load_open_alarms(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicKey>, TopicAlarmState>> {
-    let ExternalId { kind, value } = external_id();
+/// Loads the topics of all tenants that have an open alarm.
+pub(super) async fn topics_with_alarms(store: &SqlitePool) -> sqlx::Result<Vec<Arc<TopicKey>>> {
+    let ExternalId { kind, value } = gateway_object::external_id();
     let rows: Vec<(String, String)> = sqlx::query_as(
         "SELECT tenant.name, alarm.type FROM tenant
          JOIN external_id ON external_id.tenant = tenant.name AND external_id.type = ? AND external_id.value = ?
@@ -195,6 +167,5 @@ async fn load_open_alarms(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicK
         let name = kind.strip_prefix(ALARM_TYPE_PREFIX)?.into();
         Some(Arc::new(TopicKey { tenant: tenant.as_str().into(), name, non_persistent: false }))
     };
-    let open_state = || TopicAlarmState { is_open: true, ..TopicAlarmState::default() };
-    Ok(rows.iter().filter_map(parse_topic_key).map(|topic| (topic, open_state())).collect())
+    Ok(rows.iter().filter_map(parse_topic_key).collect())
 }

@@ -1,4 +1,4 @@
-//! `[site]`: the time zone and the location.
+//! `[site]`: the time zone, the location, and whether problems raise alarms.
 
 use serde_json::json;
 use tidegate_base::message::Tenant;
@@ -33,6 +33,7 @@ pub(super) fn plan_and_prune(
     };
     let parsed = parse_settings(&to_text(&fields));
     let (settings, calendar) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)).ok()?;
+    let settings = settings.replacing(&app.rules.site_settings(tenant));
     if let Err(error) = check_location(&calendar, kept_rules.iter().copied()) {
         planner.errors.add_invalid(&path, error);
     }

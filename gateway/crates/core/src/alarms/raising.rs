@@ -65,6 +65,24 @@ pub fn raise_internal<'a>(
     })
 }
 
+/// Raises an alarm that originates in the gateway, or updates the open one if its `fields` differ. `fields` is a JSON
+/// object with at least `text`. Full topics are skipped.
+pub fn put_internal<'a>(
+    app: &'a Arc<App>,
+    caller: &'a Caller,
+    source: u64,
+    kind: &'a str,
+    fields: serde_json::Value,
+) -> BoxFuture<'a, Result<(), ApiError>> {
+    Box::pin(async move {
+        let _lock = app.object_locks.lock(source).await;
+        Alarm::KIND.check_sources(app, &caller.principal, std::iter::once(source))?;
+        let mut transaction = AlarmTransaction::internal(app, caller);
+        transaction.put_internal(source, kind, fields).await?;
+        transaction.submit().await
+    })
+}
+
 /// Clears an alarm that originated in the gateway, if it is open.
 pub async fn clear_internal(app: &Arc<App>, caller: &Caller, source: u64, kind: &str) -> Result<(), ApiError> {
     let _lock = app.object_locks.lock(source).await;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use serde_json::json;
+use serde_json::{Value as JsonValue, json};
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::message::{Action, Tenant};
 use tidegate_engine::pipeline::PipelineRequest;
@@ -112,6 +112,31 @@ impl<'a> AlarmTransaction<'a> {
             alarm::parse_upsert(&JsonFields::parse(body.as_bytes(), &json_limits(&self.app.config))?, self.now_ms)?;
         let id = self.app.ids.allocate(1, &self.app.writer).await?;
         self.raise(id, &new).await?;
+        Ok(())
+    }
+
+    /// Raises an alarm that originates in the gateway, or sets `fields` in the open one. Unlike a repetition, it does
+    /// nothing if the fields are unchanged. A change makes an acknowledged alarm active again.
+    pub(super) async fn put_internal(
+        &mut self,
+        source: u64,
+        kind: &str,
+        mut fields: JsonValue,
+    ) -> Result<(), ApiError> {
+        fields["source"] = json!({"id": source.to_string()});
+        fields["type"] = kind.into();
+        let body = fields.to_string();
+        let limits = JsonLimits::default();
+        let fields = JsonFields::parse(body.as_bytes(), &limits)?;
+        let Some(before) = alarm::find_open(&self.app.store, source, kind).await? else {
+            let id = self.app.ids.allocate(1, &self.app.writer).await?;
+            self.stage(None, Alarm::new(id, alarm::parse_upsert(&fields, self.now_ms)?, self.now_ms))?;
+            return Ok(());
+        };
+        if let Some(changed) = before.apply_upsert(&fields, false, self.now_ms, &limits, usize::MAX)? {
+            let after = changed.with_status(alarm::STATUSES[0], self.now_ms)?.unwrap_or(changed);
+            self.stage(Some(&before), after)?;
+        }
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use super::sun::{Location, SunEvent};
 
 const NOON: Time = jiff::civil::time(12, 0, 0, 0);
 
-/// Where the gateway is. Rules need this for local times, sunrise and sunset.
+/// Where the gateway is, which rules need for local times, sunrise and sunset, and whether it raises alarms by itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(extend("x-suggest" = true))]
@@ -26,6 +26,19 @@ pub struct SiteSettings {
     /// Degrees east, from -180 to 180.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) longitude: Option<f64>,
+    /// Whether offline devices, unavailable or stale values and the problems of `tidegate status` raise alarms. At
+    /// first `false`. Without this field, the setting stays as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) problem_alarms: Option<bool>,
+}
+
+impl SiteSettings {
+    /// Takes `problemAlarms` from `current` if it is not set, so that a client or a site file that only knows the time
+    /// zone does not silence a phone.
+    #[must_use]
+    pub fn replacing(self, current: &Self) -> Self {
+        Self { problem_alarms: self.problem_alarms.or(current.problem_alarms), ..self }
+    }
 }
 
 /// Validated [`SiteSettings`].
@@ -74,6 +87,11 @@ impl Calendar {
     pub(crate) fn next_midnight(&self, time_ms: i64) -> i64 {
         let tomorrow = self.date_at(time_ms).and_then(|today| today.tomorrow().ok());
         tomorrow.and_then(|date| self.instant_of(date, Time::midnight())).unwrap_or(i64::MAX)
+    }
+
+    /// The start of the local day.
+    pub(crate) fn last_midnight(&self, time_ms: i64) -> i64 {
+        self.date_at(time_ms).and_then(|today| self.instant_of(today, Time::midnight())).unwrap_or(time_ms)
     }
 
     pub(super) fn date_at(&self, time_ms: i64) -> Option<Date> {

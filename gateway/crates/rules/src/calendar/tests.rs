@@ -3,8 +3,13 @@
 use super::*;
 
 fn calendar(zone: &str, latitude: f64, longitude: f64) -> Calendar {
-    Calendar::new(&SiteSettings { time_zone: Some(zone.into()), latitude: Some(latitude), longitude: Some(longitude) })
-        .unwrap()
+    Calendar::new(&SiteSettings {
+        time_zone: Some(zone.into()),
+        latitude: Some(latitude),
+        longitude: Some(longitude),
+        problem_alarms: None,
+    })
+    .unwrap()
 }
 
 fn berlin() -> Calendar {

@@ -182,6 +182,13 @@ impl Rules {
         self.committed(tenant).settings.clone()
     }
 
+    /// The tenants whose site settings turn problems into alarms.
+    pub fn tenants_with_problem_alarms(&self) -> Vec<Tenant> {
+        let mut tenants = self.all_tenants();
+        tenants.retain(|rules| rules.committed().settings.problem_alarms == Some(true));
+        tenants.iter().map(|rules| rules.tenant().clone()).collect()
+    }
+
     /// The validated form of the tenant's site settings.
     pub fn calendar(&self, tenant: &Tenant) -> Calendar {
         self.committed(tenant).calendar.clone()

@@ -23,6 +23,7 @@ use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
+use super::range_checks::ValueRanges;
 use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
@@ -230,7 +231,8 @@ async fn validate(
     let mut errors = FieldErrors::default();
     let mut warnings = FieldErrors::default();
     let mut validator = RuleValidator { app, principal, calendar, errors: &mut errors, warnings: &mut warnings };
-    validator.check_for_storing(&[candidate], &kept, &PlannedCommands::default()).await?;
+    let ranges = ValueRanges::stored(app, tenant);
+    validator.check_for_storing(&[candidate], &kept, &PlannedCommands::default(), &ranges).await?;
     errors.into_result()?;
     Ok(warnings.into_vec())
 }
@@ -255,7 +257,7 @@ async fn delete(
 }
 
 fn describe_get_settings() -> Operation {
-    Operation::new(TAG, "Get the time zone and location").read_role(ROLE).response(
+    Operation::new(TAG, "Get the site's settings").read_role(ROLE).response(
         200,
         "The settings.",
         component("SiteSettings"),
@@ -268,7 +270,7 @@ async fn get_settings(State(app): AdminStateExtractor, caller: Caller) -> Result
 }
 
 fn describe_put_settings() -> Operation {
-    Operation::new(TAG, "Replace the time zone and location")
+    Operation::new(TAG, "Replace the site's settings")
         .role(ROLE)
         .body(component("SiteSettings"))
         .response(200, "The settings.", component("SiteSettings"))
@@ -280,6 +282,7 @@ async fn put_settings(State(app): AdminStateExtractor, caller: Caller, request: 
     let (settings, calendar) = parse_settings(&read_object(&app, request, &[]).await?)?;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
+    let settings = settings.replacing(&app.rules.site_settings(tenant));
     app.rules.set_site_settings(tenant, settings.clone()).await?;
     Ok(ok(&settings))
 }

@@ -4,6 +4,7 @@ mod device_checks;
 pub(crate) mod firings;
 pub(crate) mod handlers;
 mod likely_mistakes;
+pub(crate) mod range_checks;
 pub(crate) mod rights;
 mod safety_checks;
 pub(crate) mod trials;
@@ -21,7 +22,7 @@ use crate::site::field_errors::with_field_errors;
 pub const RULES_PATH: &str = "/tidegate/v1/rules";
 /// The path that tries a rule.
 pub const TRIALS_PATH: &str = "/tidegate/v1/rule-trials";
-/// The path of the time zone and location.
+/// The path of the site's settings, such as the time zone.
 pub const SITE_SETTINGS_PATH: &str = "/tidegate/v1/site/settings";
 
 const TAG: &str = "Rules";

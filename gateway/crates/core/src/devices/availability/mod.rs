@@ -186,6 +186,12 @@ impl AvailabilityMonitor {
         self.read().get(&id).and_then(|device| device.interval_ms).is_some_and(|interval_ms| interval_ms <= 0)
     }
 
+    /// Whether a device has been silent for too long, for which it gets an alarm.
+    #[must_use]
+    pub fn is_unavailable(&self, id: u64, clock: &Clock) -> bool {
+        self.state(id, clock).is_some_and(|state| state.is_unavailable())
+    }
+
     /// Returns the body to store for an object, with the fragments that the gateway maintains brought up to date.
     #[must_use]
     pub fn prepare_for_store(&self, id: u64, body: &Bytes, clock: &Clock) -> Bytes {

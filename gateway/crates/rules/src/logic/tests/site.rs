@@ -80,7 +80,12 @@ pub(super) fn report(minute: i64, address: &str, value: impl Into<Value>, origin
 }
 
 fn new_engine() -> RuleEngine {
-    let site = SiteSettings { time_zone: Some("Europe/Berlin".into()), latitude: Some(52.52), longitude: Some(13.4) };
+    let site = SiteSettings {
+        time_zone: Some("Europe/Berlin".into()),
+        latitude: Some(52.52),
+        longitude: Some(13.4),
+        problem_alarms: None,
+    };
     RuleEngine::new(Calendar::new(&site).unwrap(), LIMITS)
 }
 

@@ -1,0 +1,175 @@
+//! Finds the current problems of a tenant, except those for which another job raises an alarm.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use tidegate_base::message::{Action, Tenant};
+use tidegate_base::reading::Quality;
+use tidegate_base::text::shorten;
+use tidegate_core::App;
+use tidegate_core::api::Api;
+use tidegate_core::devices::descriptions;
+use tidegate_core::devices::doubtful_values::{DoubtfulValue, doubtful_values};
+use tidegate_core::devices::status::{current_values, offline_ids};
+use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::subscription::Subscription;
+use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_server::http::problem::Problem;
+
+use super::planner::OpenAlarms;
+use super::problem::{Cause, SiteProblem, Subject};
+use crate::AdminState;
+use crate::api::topics::monitored_statistics;
+use crate::jobs::full_topic_alarms::topics_with_alarms;
+use crate::monitoring::endpoint_health::EndpointHealth;
+use crate::monitoring::status::{SharedChecks, TOPIC_FULL_SUBJECT, consumer_subject, tenant_problems, topic_subject};
+
+/// An alarm stores the names of its values.
+const MAX_VALUES_PER_DEVICE: usize = 20;
+/// The subject is part of the alarm's type, whose length is limited.
+const MAX_SUBJECT_CHARS: usize = 100;
+
+/// The result of one check.
+pub(super) struct Observation {
+    pub(super) problems: BTreeSet<SiteProblem>,
+    /// The outputs that send alarms, if all of them are failing or paused and no other consumer reads alarms.
+    pub(super) blocked_outputs: BTreeSet<Subject>,
+}
+
+pub(super) async fn observe(
+    app: &Arc<AdminState>,
+    tenant: &Tenant,
+    shared: Option<SharedChecks>,
+    open: &OpenAlarms,
+) -> Result<Observation, ApiError> {
+    let mut full_topics = topics_with_alarms(&app.store).await?;
+    full_topics.retain(|topic| topic.tenant == *tenant);
+    let (state, own_tenant) = (app.clone(), tenant.clone());
+    let check = tokio::task::spawn_blocking(move || observe_status(&state, &own_tenant, shared, &full_topics));
+    let mut observation = check.await.map_err(|_| Problem::internal("failed to collect the status"))?;
+    observation.problems.extend(device_problems(app, tenant).await?);
+    observation.problems.extend(still_stale(app, tenant, open).await?);
+    Ok(observation)
+}
+
+fn part(subject: &str) -> Subject {
+    Subject::Part(shorten(subject, MAX_SUBJECT_CHARS).into_owned())
+}
+
+fn observe_status(
+    app: &AdminState,
+    tenant: &Tenant,
+    shared: Option<SharedChecks>,
+    full_topics: &[Arc<TopicKey>],
+) -> Observation {
+    let topics = monitored_statistics(app, Some(tenant));
+    let endpoints = EndpointHealth::collect(app, &topics);
+    let full_subjects: HashSet<_> = full_topics.iter().map(|topic| topic_subject(topic)).collect();
+    let mut problems = BTreeSet::new();
+    for (subject, state) in tenant_problems(app, tenant, shared, &topics, &endpoints) {
+        let has_quota_alarm = subject == TOPIC_FULL_SUBJECT || (state == "filling" && full_subjects.contains(&subject));
+        if !has_quota_alarm {
+            problems.insert(SiteProblem { subject: part(&subject), cause: Cause::Status(state.to_owned()) });
+        }
+    }
+    Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
+}
+
+fn blocked_outputs(
+    app: &App,
+    tenant: &Tenant,
+    topics: &[TopicStatistics],
+    endpoints: &EndpointHealth,
+) -> BTreeSet<Subject> {
+    let subscriptions = app.subscription_index.list(tenant, selects_all_alarms);
+    let alarm_topics: HashSet<_> = subscriptions.iter().map(|found| found.subscription.as_str()).collect();
+    let mut stalled = endpoints.failing_consumers();
+    stalled.extend(endpoints.paused_consumers());
+    let mut blocked = BTreeSet::new();
+    for topic in topics.iter().filter(|topic| alarm_topics.contains(&*topic.key.name)) {
+        for consumer in &topic.consumers {
+            if stalled.contains(&(&*topic.key, &*consumer.name)) {
+                blocked.insert(part(&consumer_subject(&topic.key, &consumer.name)));
+            } else if consumer.clients > 0 {
+                return BTreeSet::new();
+            }
+        }
+    }
+    blocked
+}
+
+fn selects_all_alarms(subscription: &Subscription) -> bool {
+    subscription.source.is_none()
+        && subscription.device.is_none()
+        && subscription.frame_types(Api::Alarms, Action::Create, true).next().is_some()
+}
+
+async fn device_problems(app: &App, tenant: &Tenant) -> Result<Vec<SiteProblem>, ApiError> {
+    let mut causes = Vec::new();
+    for device in offline_ids(app, tenant).await? {
+        // A device that misses its required interval has the alarm `c8y_UnavailabilityAlarm`.
+        if !app.availability.is_unavailable(device, &app.clock) {
+            causes.push((device, Cause::Offline));
+        }
+    }
+    causes.extend(value_causes(doubtful_values(app, tenant).await?));
+    causes.retain(|(device, _)| !app.availability.is_in_maintenance(*device));
+    Ok(causes.into_iter().map(|(device, cause)| SiteProblem { subject: Subject::Device(device), cause }).collect())
+}
+
+/// After a restart, an on/off or text value counts as good for one `maxAge`. If it already has an alarm, that would
+/// send a false all-clear, so its alarm needs a new reading to end.
+async fn still_stale(app: &App, tenant: &Tenant, open: &OpenAlarms) -> Result<Vec<SiteProblem>, ApiError> {
+    let mut problems = Vec::new();
+    for (subject, causes) in &open.causes {
+        let Subject::Device(device) = *subject else { continue };
+        if !causes.iter().any(|cause| matches!(cause, Cause::Stale(_))) || app.availability.is_in_maintenance(device) {
+            continue;
+        }
+        let description = descriptions::load(app, tenant, &[device]).await?.remove(&device).unwrap_or_default();
+        for value in current_values(app, &[device]).await?.into_iter().flat_map(|found| found.values) {
+            let name = value.name().to_string();
+            let shown = description.values.get(&name).filter(|described| !described.is_hidden);
+            let Some(max_age_seconds) = shown.and_then(|described| described.max_age_seconds) else { continue };
+            let cause = Cause::Stale(name);
+            if causes.contains(&cause) && value.time_ms < app.clock.expiry_cutoff_ms(i64::from(max_age_seconds) * 1000)
+            {
+                problems.push(SiteProblem { subject: subject.clone(), cause });
+            }
+        }
+    }
+    Ok(problems)
+}
+
+/// Keeps the newest causes of each device, so that old ones cannot hide a new one.
+fn value_causes(mut values: Vec<DoubtfulValue>) -> Vec<(u64, Cause)> {
+    values.sort_by_key(|value| (value.device, Reverse(value.since_ms)));
+    let by_device = values.chunk_by(|left, right| left.device == right.device);
+    let newest = by_device.flat_map(|values| values.iter().take(MAX_VALUES_PER_DEVICE));
+    let to_cause = |value: &DoubtfulValue| match value.quality {
+        Quality::Stale => Some((value.device, Cause::Stale(value.name.clone()))),
+        Quality::Unavailable => Some((value.device, Cause::Unavailable(value.name.clone()))),
+        Quality::Good => None,
+    };
+    newest.filter_map(to_cause).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn device_keeps_its_newest_values() {
+        let stale = |device, since_ms: i64| DoubtfulValue {
+            device,
+            name: since_ms.to_string(),
+            quality: Quality::Stale,
+            since_ms,
+        };
+        let causes = value_causes((0..30).map(|since_ms| stale(1, since_ms)).chain([stale(2, 0)]).collect());
+        assert_eq!(causes.len(), MAX_VALUES_PER_DEVICE + 1);
+        assert_eq!(causes[0], (1, Cause::Stale("29".into())));
+        assert_eq!(causes[MAX_VALUES_PER_DEVICE], (2, Cause::Stale("0".into())));
+    }
+}

@@ -1,0 +1,103 @@
+//! Stores the planner's changes as ordinary alarms, and reads them back after a restart.
+//!
+//! | Alarm | Source | Type |
+//! |---|---|---|
+//! | Of a device | The device | `tidegate_Problem` |
+//! | Of a part | The gateway's object | `tidegate_Problem_` and the subject |
+//! | The summary | The gateway's object | `tidegate_Problems` |
+//!
+//! The fragment `tidegate_Problem` lists an alarm's causes. There is no other stored state.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use serde_json::json;
+use tidegate_base::message::Tenant;
+use tidegate_core::App;
+use tidegate_core::alarms::raising;
+use tidegate_core::devices::descriptions;
+use tidegate_core::error::ApiError;
+use tidegate_server::http::caller::Caller;
+
+use super::planner::{AlarmChange, OpenAlarms};
+use super::problem::{Cause, Subject};
+use super::texts;
+use crate::jobs::gateway_object;
+use crate::monitoring::status::device_name;
+
+const DEVICE_TYPE: &str = "tidegate_Problem";
+const PART_TYPE_PREFIX: &str = "tidegate_Problem_";
+const SUMMARY_TYPE: &str = "tidegate_Problems";
+
+/// The index has only open alarms. A central gateway also has the alarms that its sites have forwarded, which it must
+/// not clear. Those were created later than they occurred.
+const OPEN_ALARMS_SQL: &str = "SELECT tenant, source, type,
+        CASE WHEN json_valid('{' || body || '}') THEN ('{' || body || '}') -> '$.tidegate_Problem.causes' END
+    FROM alarm INDEXED BY alarm_open_type
+    WHERE status <> 'CLEARED' AND type GLOB 'tidegate_Problem*' AND first = created";
+
+pub(super) async fn load_open_alarms(app: &App) -> sqlx::Result<HashMap<Tenant, OpenAlarms>> {
+    let rows: Vec<(String, u64, String, Option<String>)> =
+        sqlx::query_as(OPEN_ALARMS_SQL).fetch_all(&app.store).await?;
+    let mut tenants = HashMap::<Tenant, OpenAlarms>::new();
+    for (tenant, source, kind, causes) in rows {
+        let open = tenants.entry(tenant.as_str().into()).or_default();
+        // A client can edit the fragment. An alarm without causes is updated or cleared.
+        let causes = causes.and_then(|causes| serde_json::from_str(&causes).ok()).unwrap_or_default();
+        if kind == SUMMARY_TYPE {
+            open.summary = Some(BTreeSet::new());
+        } else if kind == DEVICE_TYPE {
+            open.causes.insert(Subject::Device(source), causes);
+        } else if let Some(part) = kind.strip_prefix(PART_TYPE_PREFIX) {
+            open.causes.insert(Subject::Part(part.to_owned()), causes);
+        }
+    }
+    Ok(tenants)
+}
+
+/// Commits a change in the caller's tenant.
+pub(super) async fn store(app: &Arc<App>, caller: &Caller, change: &AlarmChange) -> Result<(), ApiError> {
+    match change {
+        AlarmChange::Put(subject, causes) => put(app, caller, subject, causes).await,
+        AlarmChange::PutSummary { added, earlier } => {
+            let text = texts::summarize(added, *earlier, |id| device_name(app, id));
+            let source = gateway_object::find_or_create(app, caller).await?;
+            raising::put_internal(app, caller, source, SUMMARY_TYPE, json!({"text": text})).await
+        }
+        AlarmChange::Clear(Subject::Device(id)) if !app.inventory.exists(&caller.principal.tenant, *id) => Ok(()),
+        AlarmChange::Clear(Subject::Device(id)) => raising::clear_internal(app, caller, *id, DEVICE_TYPE).await,
+        AlarmChange::Clear(subject) => clear_on_gateway(app, caller, &alarm_type(subject)).await,
+        AlarmChange::ClearSummary => clear_on_gateway(app, caller, SUMMARY_TYPE).await,
+    }
+}
+
+fn alarm_type(subject: &Subject) -> String {
+    match subject {
+        Subject::Device(_) => DEVICE_TYPE.to_owned(),
+        Subject::Part(part) => format!("{PART_TYPE_PREFIX}{part}"),
+    }
+}
+
+async fn put(app: &Arc<App>, caller: &Caller, subject: &Subject, causes: &BTreeSet<Cause>) -> Result<(), ApiError> {
+    let tenant = &caller.principal.tenant;
+    let source = match subject {
+        // Its alarm was deleted with it.
+        Subject::Device(id) if !app.inventory.exists(tenant, *id) => return Ok(()),
+        Subject::Device(id) => *id,
+        Subject::Part(_) => gateway_object::find_or_create(app, caller).await?,
+    };
+    let description = descriptions::load(app, tenant, &[source]).await?.remove(&source).unwrap_or_default();
+    let label_of = |name: &str| {
+        let label = description.values.get(name).and_then(|value| value.label.as_deref());
+        label.unwrap_or(name).to_owned()
+    };
+    let fields = json!({"text": texts::describe(subject, causes, label_of), "tidegate_Problem": {"causes": causes}});
+    raising::put_internal(app, caller, source, &alarm_type(subject), fields).await
+}
+
+async fn clear_on_gateway(app: &Arc<App>, caller: &Caller, kind: &str) -> Result<(), ApiError> {
+    match gateway_object::find(app, &caller.principal.tenant).await? {
+        Some(source) => raising::clear_internal(app, caller, source, kind).await,
+        None => Ok(()),
+    }
+}

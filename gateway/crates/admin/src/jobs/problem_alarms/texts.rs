@@ -1,0 +1,146 @@
+//! The texts of the alarms.
+//!
+//! They consist of names and fixed phrases. The descriptions of the status are not used: they are too long for a phone,
+//! and can quote addresses, payloads and user names, which neither a chat service nor every reader of alarms may see.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidegate_base::text::shorten;
+
+use super::problem::{Cause, ProblemKind, SiteProblem, Subject};
+
+const MAX_LISTED_NAMES: usize = 3;
+const MAX_NAME_CHARS: usize = 60;
+
+/// The text of a subject's alarm. It omits the name of a device, which is the alarm's source. `label_of` returns what
+/// users call a value.
+pub(super) fn describe(subject: &Subject, causes: &BTreeSet<Cause>, label_of: impl Fn(&str) -> String) -> String {
+    let mut by_kind = BTreeMap::<ProblemKind, Vec<String>>::new();
+    for cause in causes {
+        let item = match cause {
+            Cause::Status(state) => describe_state(subject, state),
+            Cause::Unavailable(name) | Cause::Stale(name) => shorten(&label_of(name), MAX_NAME_CHARS).into_owned(),
+            Cause::Offline => String::new(),
+        };
+        by_kind.entry(cause.kind()).or_default().push(item);
+    }
+    let sentences = by_kind.into_iter().map(|(kind, items)| match kind {
+        ProblemKind::Status => items.join(". "),
+        ProblemKind::Unavailable => format!("No value for {}", list(&items, ", ")),
+        ProblemKind::Stale => format!("No recent reading of {}", list(&items, ", ")),
+        ProblemKind::Offline => "Offline".to_owned(),
+    });
+    sentences.collect::<Vec<_>>().join(". ")
+}
+
+/// The text of the summary, which names the `added` problems and counts the `earlier` ones.
+pub(super) fn summarize(added: &[SiteProblem], earlier: usize, name_of: impl Fn(u64) -> String) -> String {
+    let mut by_kind = BTreeMap::<ProblemKind, BTreeMap<&Subject, &Cause>>::new();
+    for SiteProblem { subject, cause } in added {
+        by_kind.entry(cause.kind()).or_default().entry(subject).or_insert(cause);
+    }
+    let to_item = |(subject, cause): (&Subject, &Cause)| match (subject, cause) {
+        (Subject::Device(id), _) => shorten(&name_of(*id), MAX_NAME_CHARS).into_owned(),
+        (part, Cause::Status(state)) => describe_state(part, state),
+        (Subject::Part(name), _) => name.clone(),
+    };
+    let mut sentences = Vec::new();
+    for (kind, subjects) in by_kind {
+        let items: Vec<_> = subjects.into_iter().map(to_item).collect();
+        let devices = if items.len() == 1 { "1 device".to_owned() } else { format!("{} devices", items.len()) };
+        sentences.push(match kind {
+            ProblemKind::Status => list(&items, "; "),
+            ProblemKind::Unavailable => format!("{devices} without a value: {}", list(&items, ", ")),
+            ProblemKind::Stale => format!("{devices} without a recent reading: {}", list(&items, ", ")),
+            ProblemKind::Offline => format!("{devices} offline: {}", list(&items, ", ")),
+        });
+    }
+    if earlier > 0 {
+        sentences.push(format!("{} problems in all", earlier + added.len()));
+    }
+    sentences.join(". ")
+}
+
+fn list(items: &[String], separator: &str) -> String {
+    match items.split_at_checked(MAX_LISTED_NAMES) {
+        Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(separator), more.len()),
+        _ => items.join(separator),
+    }
+}
+
+/// A sentence for a state of the status. Most states mean the same for any subject.
+fn describe_state(subject: &Subject, state: &str) -> String {
+    let part = match subject {
+        Subject::Part(part) => part.as_str(),
+        Subject::Device(_) => "device",
+    };
+    let sentence = match (part, state) {
+        ("gateway", "clock") => "The gateway's clock is not set",
+        ("gateway", "restored") => "Settings are missing after a restore",
+        ("logins", _) => "Logins are being refused",
+        ("connections", _) => "Connections were closed at a limit",
+        ("publications", _) => "MQTT publications are being refused",
+        ("mqtt", "missing") => "The anonymous MQTT user does not exist",
+        ("inputs", "open") => "An input lets restricted users write to other devices",
+        ("streams", "open") => "A stream is open to all tenants",
+        _ => return format!("{} {}", noun_phrase(part), predicate(state)),
+    };
+    sentence.to_owned()
+}
+
+fn noun_phrase(part: &str) -> String {
+    match part {
+        "mqtt" => "The MQTT broker".to_owned(),
+        "kafka" => "The Kafka connection".to_owned(),
+        "streams" => "A stream".to_owned(),
+        _ => format!("The {part}"),
+    }
+}
+
+fn predicate(state: &str) -> &'static str {
+    match state {
+        "failing" | "faulty" | "unready" => "is failing",
+        "offline" => "is down",
+        "silent" => "does not respond",
+        "dropped" | "dropping" | "parked" => "has lost messages",
+        "lost" => "has lost data",
+        "damaged" => "has damaged history",
+        "refused" | "refusing" => "is refusing data",
+        "rejected" => "has undelivered messages",
+        "held" => "is holding data back",
+        "behind" => "is falling behind",
+        "expiring" => "has messages that will expire soon",
+        "filling" => "is filling up",
+        "scarce" => "has too little free space",
+        "full" => "has reached a limit",
+        "paused" => "is paused",
+        "quarantined" => "is quarantined",
+        _ => "needs attention",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn causes_become_short_sentences() {
+        let states = ["failing", "unknown"].map(|state| Cause::Status(state.into()));
+        let text = describe(&Subject::Part("output influx".into()), &states.into(), str::to_owned);
+        assert_eq!(text, "The output influx is failing. The output influx needs attention");
+
+        let stale = ["a", "b", "c", "d"].map(|name| Cause::Stale(name.into()));
+        let causes = stale.into_iter().chain([Cause::Unavailable("x".repeat(256))]).collect();
+        let expected = format!("No value for {}…. No recent reading of A, B, C and 1 more", "X".repeat(60));
+        assert_eq!(describe(&Subject::Device(1), &causes, str::to_uppercase), expected);
+    }
+
+    #[test]
+    fn summary_counts_devices_and_names_the_first() {
+        let offline = (0..100).map(|id| SiteProblem { subject: Subject::Device(id), cause: Cause::Offline });
+        let disk = SiteProblem { subject: Subject::Part("disk".into()), cause: Cause::Status("filling".into()) };
+        let added: Vec<_> = offline.chain([disk]).collect();
+        let expected = "The disk is filling up. 100 devices offline: d0, d1, d2 and 97 more. 103 problems in all";
+        assert_eq!(summarize(&added, 2, |id| format!("d{id}")), expected);
+    }
+}
