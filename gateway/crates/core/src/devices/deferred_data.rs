@@ -32,7 +32,7 @@ impl DeferredData {
     }
 
     /// The caller must hold no object lock, because the commits may need it.
-    pub(super) async fn commit(&self, tenant: &Tenant) {
+    pub(crate) async fn commit(&self, tenant: &Tenant) {
         let sources = self.sources_of(tenant);
         let commits: Vec<_> = sources.iter().map(|source| source.commit_deferred()).collect();
         let _ = timeout(COMMIT_TIMEOUT, join_all(commits)).await;

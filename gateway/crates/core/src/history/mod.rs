@@ -8,7 +8,7 @@
 //! - A chunk holds one source's measurements in the order of time and id. The ranges of a source's chunks do not
 //!   overlap, but unsealed rows can lie anywhere.
 //! - Readers get rows and chunks from one snapshot. A chunk's row id means nothing in another snapshot.
-//! - Code that changes chunks or deletes measurements holds the lock (`lock.rs`) from its read until its commit ends.
+//! - Code that changes or deletes stored measurements holds the lock (`lock.rs`) from its read until its commit ends.
 //! - A damaged chunk is reported and skipped. It is deleted only together with its whole range.
 
 pub(crate) mod chunk_cursor;
@@ -16,6 +16,7 @@ pub(crate) mod counting;
 pub mod lock;
 pub(crate) mod lookup;
 pub mod merge;
+pub mod reading_filter;
 pub mod removal;
 pub(crate) mod rows;
 mod sealed_cursor;

@@ -1,11 +1,15 @@
-//! Removes measurements from a chunk, by replacing it with a chunk of the remaining ones.
+//! Removes measurements or single readings from a chunk, by replacing it with a chunk of what remains.
 
 use std::ops::Range;
 
 use rusqlite::{Connection, OptionalExtension as _};
 use tidegate_base::process::fault_points;
-use tidegate_store::chunk::{Chunk, ChunkError, table};
+use tidegate_store::chunk::{Chunk, ChunkError, ChunkRow, table};
 use tidegate_store::{LongReads, Statement, StoreError, chunk, report_damaged_chunk};
+
+use super::reading_filter::ReadingFilter;
+use super::rows::MeasurementRef;
+use crate::measurements::cutting::Remainder;
 
 /// Returns, for each measurement of a chunk, whether to remove it.
 pub type RowSelector = Box<dyn FnOnce(&Chunk) -> Result<Vec<bool>, ChunkError> + Send>;
@@ -20,6 +24,8 @@ pub enum RemovalScope {
     Ids(Vec<u64>),
     /// The measurements that a function selects.
     Rows(RowSelector),
+    /// Readings of one series. A measurement that has other values stays.
+    Readings(ReadingFilter),
 }
 
 /// A removal that has not been committed yet.
@@ -27,7 +33,7 @@ pub enum RemovalScope {
 pub struct Removal {
     /// Empty if nothing matches, or if the chunk is damaged and only a part of it was selected.
     pub statements: Vec<Statement>,
-    /// The number of removed measurements.
+    /// The number of removed or changed measurements.
     pub count: u64,
 }
 
@@ -39,7 +45,7 @@ struct StoredChunk {
     last_ms: i64,
     count: u64,
     data: Vec<u8>,
-    /// Superseded rows are deleted with their measurements, because a recovery would bring them back.
+    /// Superseded rows are deleted when their measurements change, because a recovery would bring them back.
     may_have_rows: bool,
 }
 
@@ -78,6 +84,7 @@ impl StoredChunk {
 
     fn remove(mut self, scope: RemovalScope) -> Removal {
         let chunk = Chunk::open(self.source, std::mem::take(&mut self.data));
+        let mut only_readings = None;
         let select: RowSelector = match scope {
             RemovalScope::All => return self.delete(chunk.as_ref().ok()),
             RemovalScope::Times(times) if times.contains(&self.first_ms) && times.contains(&self.last_ms) => {
@@ -91,8 +98,12 @@ impl StoredChunk {
                 Box::new(move |chunk| Ok(chunk.ids()?.iter().map(|id| ids.binary_search(id).is_ok()).collect()))
             }
             RemovalScope::Rows(select) => select,
+            RemovalScope::Readings(filter) => {
+                only_readings = Some(filter.clone());
+                Box::new(move |chunk| filter.rows_of(chunk, &mut |_, _, _| {}))
+            }
         };
-        let rewritten = chunk.and_then(|chunk| self.rewrite(&chunk, &select(&chunk)?));
+        let rewritten = chunk.and_then(|chunk| self.rewrite(&chunk, &select(&chunk)?, only_readings.as_ref()));
         rewritten.unwrap_or_else(|error| {
             report_damaged_chunk(self.source, self.first_ms, self.last_ms, error);
             Removal::default()
@@ -110,17 +121,30 @@ impl StoredChunk {
         Removal { statements, count: self.count }
     }
 
-    fn rewrite(&self, chunk: &Chunk, is_removed: &[bool]) -> Result<Removal, ChunkError> {
+    fn rewrite(
+        &self,
+        chunk: &Chunk,
+        is_removed: &[bool],
+        only_readings: Option<&ReadingFilter>,
+    ) -> Result<Removal, ChunkError> {
         if !is_removed.contains(&true) {
             return Ok(Removal::default());
         }
         let mut removed_ids = Vec::new();
         let mut kept = Vec::new();
         for (index, id) in chunk.ids()?.iter().enumerate() {
-            if is_removed.get(index) == Some(&true) {
-                removed_ids.push(*id);
-            } else {
+            if is_removed.get(index) != Some(&true) {
                 kept.push(chunk.row(index)?);
+                continue;
+            }
+            removed_ids.push(*id);
+            if let Some(filter) = only_readings {
+                let row = chunk.row(index)?;
+                match filter.cut(&MeasurementRef::from_chunk_row(self.source, &row), &mut |_, _, _| {}) {
+                    Remainder::Unchanged => kept.push(row),
+                    Remainder::Body(body) => kept.push(ChunkRow { body, ..row }),
+                    Remainder::Nothing => {}
+                }
             }
         }
         let encoded = chunk::encode(self.source, &kept);

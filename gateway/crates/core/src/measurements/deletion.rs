@@ -22,7 +22,7 @@ use crate::history::selection::Selection;
 use crate::history::{lookup, rows};
 use crate::processing_mode::ProcessingOptions;
 
-const CHUNKS_PER_DELETE: usize = 16;
+pub(crate) const CHUNKS_PER_DELETE: usize = 16;
 /// How many sources and summaries a step examines, which limits how long it holds the lock.
 const MAX_EXAMINED_PER_STEP: usize = 256;
 

@@ -22,6 +22,8 @@ use crate::{App, ownership};
 
 /// Applies to rows and to summaries separately.
 const MAX_SCANNED_PER_REQUEST: usize = 50_000;
+/// How often [`settle`] continues a scan. A scan does not advance while the store rejects writes.
+const MAX_SETTLING_SCANS: usize = 64;
 
 /// A row of `measurement_series`.
 pub struct SeriesEntry {
@@ -70,6 +72,30 @@ impl SeriesEntry {
 pub async fn load_series(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<SeriesEntry>, ApiError> {
     let tenant = &ownership::require(app, caller, Role::InventoryRead, id).await?.tenant;
     let source = id.filter(|id| app.inventory.exists(tenant, *id)).ok_or_else(not_found)?;
+    refresh(app, source).await
+}
+
+/// For a commit that takes a series out of measurements that stay. It must set `invalidates_series`.
+pub(crate) fn mark_stale(source: u64, name: ValueName<'_>) -> Statement {
+    let sql = "UPDATE measurement_series SET measurement = -measurement, time = ?, id = ?
+               WHERE source = ? AND fragment = ? AND name = ? AND measurement > 0";
+    let mut values =
+        [Position::MAX.time_ms, Position::MAX.id.cast_signed(), source.cast_signed()].map(Value::Int).to_vec();
+    values.extend([name.fragment, name.series].map(|name| Value::Text(name.to_owned())));
+    Statement { sql, values }
+}
+
+/// Completes the scan for a device's stale series, so that those without a measurement are no longer listed.
+pub(crate) async fn settle(app: &App, source: u64) -> Result<(), ApiError> {
+    for _ in 0..MAX_SETTLING_SCANS {
+        if !refresh(app, source).await?.iter().any(SeriesEntry::is_stale) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn refresh(app: &App, source: u64) -> Result<Vec<SeriesEntry>, ApiError> {
     let mut list = app.long_reads.read_step(move |snapshot| SeriesList::load(snapshot, source)).await?;
     if list.stale_count == 0 {
         return Ok(list.entries);

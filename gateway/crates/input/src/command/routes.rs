@@ -83,6 +83,14 @@ impl Inputs {
         self.find_routes(tenant, device, None).await
     }
 
+    /// Whether an active announcement describes the value `name` of `device`.
+    pub fn announces(&self, tenant: &Tenant, device: u64, name: &str) -> bool {
+        let inputs = self.list(Some(tenant));
+        let discoveries = inputs.iter().filter_map(|input| input.queue.discovery.as_ref());
+        let mut entries = discoveries.flat_map(|it| it.entries_of_device(&self.context.app, tenant, device));
+        entries.any(|entry| entry.entities().any(|(announced, _)| announced == name))
+    }
+
     /// Returns `None` if no input can set the value `name` of `device`.
     pub async fn command_route(
         &self,

@@ -30,6 +30,7 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
+use super::value_deletion::{describe_remove_value, remove_value};
 use super::{DEVICES_PATH, TAG, device_address, non_empty_segment};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -49,8 +50,9 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
         HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/values/{{name}}"))
             .parameter(device_address)
-            .parameter(|| non_empty_segment("name", "The name of a value in the device's `settable`."))
-            .put(set_value, describe_set_value),
+            .parameter(|| non_empty_segment("name", "The name of the value. Those in `settable` can be set."))
+            .put(set_value, describe_set_value)
+            .delete(remove_value, describe_remove_value),
         HttpRoute::new(format!("{DEVICES_PATH}/{{id}}/commands"))
             .parameter(device_address)
             .get(list_commands, describe_list_commands),
