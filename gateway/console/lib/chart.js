@@ -101,6 +101,26 @@ function tipContent({ series, start, end, marks = [], timeZone }, all, time) {
 }
 
 /**
+ * The times of all points within reach of a position, because a spike can be narrower than a step of the cursor.
+ * Without any, those of the nearest points.
+ * @param {ChartData} data
+ * @param {number} position
+ */
+function pickedSpan({ series, start, end }, position) {
+  const time = start + position * (end - 1 - start);
+  const reach = REACH * (end - start);
+  const near = series.flatMap(({ points }) => points)
+    .filter(([at, value]) => value !== null && Math.abs(at - time) <= reach);
+  const nearest = series.map((one) => pointAt(one, time, reach)).filter((point) => point !== undefined);
+  const periods = (near.length > 0 ? near : nearest).map(([at, , period]) => period ?? { start: at, end: at });
+  if (periods.length === 0) return { start: time - reach, end: time + reach };
+  return {
+    start: Math.min(...periods.map((period) => period.start)),
+    end: Math.max(...periods.map((period) => Math.max(period.end, period.start + 1))),
+  };
+}
+
+/**
  * @typedef {object} Chart
  * @property {HTMLElement} element
  * @property {HTMLElement} cursor
@@ -111,11 +131,13 @@ function tipContent({ series, start, end, marks = [], timeZone }, all, time) {
 /**
  * Creates an empty chart. The pointer, or the arrow keys, show the values at a time.
  * @param {string} label Names the chart for screen readers.
- * @param {{linked?: () => Chart[], onZoom?: (from: number, to: number) => void}} [options] `linked` are the charts
- *   that share the cursor, including this one.
+ * @param {object} [options]
+ * @param {() => Chart[]} [options.linked] The charts that share the cursor, including this one.
+ * @param {(from: number, to: number) => void} [options.onZoom]
+ * @param {(span: {start: number, end: number}) => void} [options.onPick] Gets the times that the user has pointed at.
  * @returns {Chart}
  */
-export function chart(label, { linked, onZoom } = {}) {
+export function chart(label, { linked, onZoom, onPick } = {}) {
   const shapes = svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const cursor = h("div", { class: "chart-cursor", hidden: true });
   const plot = h("div", { class: "chart-plot", tabindex: 0, role: "img", "aria-label": label }, shapes, cursor);
@@ -184,7 +206,7 @@ export function chart(label, { linked, onZoom } = {}) {
     if (position !== null) moveCursor(position);
   }
 
-  listenForGestures(plot, moveCursor, onZoom);
+  listenForGestures(plot, moveCursor, onZoom, (at) => onPick?.(pickedSpan(self.data, at)));
   new ResizeObserver(drawTimeAxis).observe(plot);
   return self;
 }

@@ -13,8 +13,9 @@ export const clamp = (position) => Math.min(Math.max(position, 0), 1);
  * @param {HTMLElement} plot
  * @param {(position: number | null) => void} onCursor
  * @param {(from: number, to: number) => void} [onZoom] Positions beyond the plot zoom out, or move the range.
+ * @param {(position: number) => void} [onPick] For a double click, or Delete at the cursor.
  */
-export function listenForGestures(plot, onCursor, onZoom) {
+export function listenForGestures(plot, onCursor, onZoom, onPick) {
   const selection = plot.appendChild(h("div", { class: "chart-selection", hidden: true }));
   /** @type {number | null} */
   let position = null;
@@ -55,6 +56,7 @@ export function listenForGestures(plot, onCursor, onZoom) {
     moveTo(null);
     onZoom?.(from, to);
   });
+  plot.addEventListener("dblclick", () => position !== null && onPick?.(position));
   // A finger leaves with each tap, whose values must stay readable.
   plot.addEventListener("pointerleave", ({ pointerType }) => pointerType !== "touch" && moveTo(null));
   for (const type of ["pointercancel", "blur"]) plot.addEventListener(type, () => moveTo(null));
@@ -69,6 +71,7 @@ export function listenForGestures(plot, onCursor, onZoom) {
     else if (direction && event.shiftKey) onZoom?.(direction / 2, 1 + direction / 2);
     else if (direction) moveTo((position ?? 1) + direction * KEY_STEP);
     else if (target !== undefined) moveTo(target);
+    else if (["Delete", "Backspace"].includes(event.key) && position !== null) onPick?.(position);
     else return;
     event.preventDefault();
   });
