@@ -4,6 +4,7 @@
 
 mod held;
 mod own_queue;
+mod states;
 
 use std::fs;
 use std::process::Output;

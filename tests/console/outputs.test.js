@@ -48,7 +48,7 @@ test("an output with its own queue", async (t) => {
     await label("Device").fill("inside");
     await unfold("Filters and transforms");
     await click("Add a filter");
-    await label("Settings of filter 1").fill('{"value": "/t/t/value", "above": 20}');
+    await label("Settings of filter 1").fill('{"value": "t", "above": 20}');
     await unfold("Queue");
     await label("Quota in MiB").fill("2");
     await label("Time to live in hours").fill("0.5");
@@ -90,9 +90,12 @@ test("an output with its own queue", async (t) => {
     await follow("Edit");
     await label("Device").fill("");
     await click("Remove filter 1");
+    await label("On/off values, texts and availability").check();
     await click("Save");
     await seePage("hook");
-    assert.equal((await read()).quotaBytes, 2 << 20);
+    await see("Measurements, On/off values");
+    const { quotaBytes, includeStates } = await read();
+    assert.deepEqual([quotaBytes, includeStates], [2 << 20, true]);
     await click("Resume");
     await expectDelivery(26);
     await click("Watch");
@@ -116,6 +119,13 @@ test("an output with its own queue", async (t) => {
   await t.test("is linked from the overview when it fails, and deleted with its queue", async () => {
     endpoint.status = 503;
     await measure(inside, 1);
+    await visit(page, `#/outputs/${id}`);
+    await follow("Edit");
+    await unfold("More settings");
+    await label("Format").selectOption("Plain values");
+    await click("Save");
+    await seePage("hook");
+    await eventually("the format has changed", async () => (await read()).push.format === "values");
     await visit(page, "#/system");
     await follow(/^Open the output$/);
     await click("Delete");

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use crate::harness::{
     ChildProcess, Gateway, HttpClient, TIME, alarm, event, eventually, loopback, measurement, tenant_subscription,
 };
+use crate::inputs::{connect, create_input, json_input, publish};
 
 struct InfluxDb {
     /// Declared first, so that the process is killed before its directory is deleted.
@@ -87,6 +88,26 @@ async fn create_device(gateway: &Gateway, external_id: &str) -> String {
     let identity = json!({"type": "c8y_Serial", "externalId": external_id});
     gateway.post(&format!("/identity/globalIds/{device}/externalIds"), &identity).await.expect(201);
     device
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn influxdb_accepts_states_whose_type_changes() {
+    let influx = InfluxDb::start().await;
+    influx.query("CREATE DATABASE site").await;
+    let gateway = Gateway::with_config(&format!("[push]\nallowed_networks = '{}'", influx.addr.ip())).await;
+    let push = json!({"uri": format!("http://{}/write?db=site", influx.addr), "format": "influx"});
+    let request = json!({"subscriber": "influx", "includeStates": true, "push": push});
+    gateway.post("/tidegate/v1/consumers", &request).await.expect(201);
+    create_input(&gateway, "sensors", &json_input("sensors/+")).await;
+    let mut client = connect(&gateway, "sensor").await;
+    for (device, mode) in [("a", json!(true)), ("b", json!("x \"y\"")), ("c", Value::Null)] {
+        publish(&mut client, &format!("sensors/{device}"), json!({"t": 1, "mode": mode}).to_string()).await;
+    }
+    let statement = "SELECT is_on, text, unavailable FROM tidegate_States WHERE value_name = 'mode' GROUP BY device";
+    let query = async || Some(influx.query(statement).await).filter(|rows| rows.len() == 3);
+    let rows = eventually("InfluxDB has the states", query).await;
+    assert_eq!(json!([rows[0]["is_on"], rows[1]["text"], rows[2]["unavailable"]]), json!([true, "x \"y\"", true]));
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ import {
   badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, stat, timeAgo,
 } from "../lib/ui.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
-import { FIELDS, KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./outputs/kinds.js";
+import { FIELDS, KINDS, OWN_QUEUE_FIELDS, STATES_LABEL, kindOf, valueOf } from "./outputs/kinds.js";
 
 /** @import { Page } from "../lib/page.js" */
 
@@ -55,7 +55,8 @@ function heldText({ heldMessages }) {
 /** @param {any} output */
 function dataOf(output) {
   if (!output.ownsQueue) return ["Subscription ", link(`#${topicPath(output)}`, null, output.subscription)];
-  return output.apis.map((/** @type {string} */ api) => DATA_KINDS[api]).join(", ");
+  const kinds = output.apis.map((/** @type {string} */ api) => DATA_KINDS[api]);
+  return (output.includeStates ? [...kinds, STATES_LABEL] : kinds).join(", ");
 }
 
 /**

@@ -1,6 +1,7 @@
 //! The kinds of objects that produce notifications, under the names that subscriptions use.
 
 use tidegate_base::message::ApiName;
+use tidegate_engine::state_message::STATES;
 
 /// An API that produces notifications. Its name appears in subscriptions and in line 2 of a notification frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -15,11 +16,17 @@ pub enum Api {
     Alarms,
     /// `operations`
     Operations,
+    /// `states`: on/off values, texts and availability. Only outputs can select it, and it has no objects.
+    States,
 }
 
 impl Api {
-    /// All APIs.
+    /// The APIs that clients can write to and subscribe to.
     pub const ALL: [Self; 5] = [Self::Measurements, Self::ManagedObjects, Self::Events, Self::Alarms, Self::Operations];
+
+    /// [`Api::ALL`] and [`Api::States`].
+    pub const WITH_STATES: [Self; 6] =
+        [Self::Measurements, Self::ManagedObjects, Self::Events, Self::Alarms, Self::Operations, Self::States];
 
     /// The name on the wire.
     #[must_use]
@@ -30,6 +37,7 @@ impl Api {
             Self::Events => "events",
             Self::Alarms => "alarms",
             Self::Operations => "operations",
+            Self::States => STATES,
         }
     }
 
@@ -39,14 +47,14 @@ impl Api {
         match self {
             Self::Events => Some("eventsWithChildren"),
             Self::Alarms => Some("alarmsWithChildren"),
-            Self::Measurements | Self::ManagedObjects | Self::Operations => None,
+            Self::Measurements | Self::ManagedObjects | Self::Operations | Self::States => None,
         }
     }
 
     /// Returns the API with this name, or `None` if the name belongs to another protocol family.
     #[must_use]
     pub(crate) fn from_name(name: &ApiName) -> Option<Self> {
-        Self::ALL.into_iter().find(|api| api.as_str() == name.as_str())
+        Self::WITH_STATES.into_iter().find(|api| api.as_str() == name.as_str())
     }
 }
 

@@ -9,6 +9,7 @@
 //! - [`pipeline`] and [`writer`]: from a request to its commit.
 //! - [`backlog`], [`consumer`] and [`delivery`]: the queued messages, and their way to each consumer.
 //! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
+//! - [`state_message`]: how on/off values and texts travel to outputs.
 //! - [`routing_table`] and [`subscription_extension`]: what the subscriptions of all protocol families share.
 //! - [`plugin_registry`], [`plugin_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
 
@@ -25,6 +26,7 @@ pub mod plugin_registry;
 pub mod plugin_state;
 pub mod quarantine_storage;
 pub mod routing_table;
+pub mod state_message;
 pub mod stateful_calls;
 pub mod subscription_extension;
 pub mod subscription_plugin_loader;

@@ -24,6 +24,9 @@ pub struct SubscriptionExtension {
     /// Whether a tenant-wide subscription also forwards updates and deletions of managed objects (`inventoryUpdates`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inventory_updates: Option<bool>,
+    /// Whether a state message is queued as a part of the measurement that came with it. Only outputs set this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub joins_states: bool,
     /// Run in order to decide whether a message is forwarded (`filters`).
     pub filters: Vec<PluginRef>,
     /// Run in order on each forwarded message (`transforms`).

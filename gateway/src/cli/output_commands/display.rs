@@ -33,7 +33,13 @@ pub(super) fn output_table(outputs: &[FetchedOutput]) -> Vec<String> {
 fn selection(fetched: &FetchedOutput) -> String {
     // `OutputQueueSpec` refuses unknown fields, so it cannot read a response.
     match fetched.response["apis"].as_array() {
-        Some(apis) => apis.iter().map(cell).collect::<Vec<_>>().join(","),
+        Some(apis) => {
+            let mut kinds: Vec<_> = apis.iter().map(cell).collect();
+            if fetched.response["includeStates"] == true {
+                kinds.push("states".to_owned());
+            }
+            kinds.join(",")
+        }
         None => fetched.output.subscription.clone(),
     }
 }

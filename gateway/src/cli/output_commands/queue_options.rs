@@ -16,6 +16,10 @@ pub(super) struct QueueOptions {
     #[arg(long, help_heading = HEADING, value_name = "KINDS", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     apis: Vec<String>,
+    /// Whether to also send on/off values, texts and availability (default for a new output: false)
+    #[arg(long, help_heading = HEADING, value_name = "BOOL")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    include_states: Option<bool>,
     /// Only data of this type, or of several: "'climate' or 'power'"
     #[arg(long, help_heading = HEADING, value_name = "TYPES")]
     #[serde(skip_serializing_if = "Option::is_none")]

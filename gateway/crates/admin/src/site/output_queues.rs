@@ -51,7 +51,7 @@ impl PlannedQueue {
         check_plugins(planner, catalog, &mut plugins, active.as_deref(), false).await?;
         let Some((spec, target)) = spec.zip(target).filter(|_| is_complete) else { return Ok(None) };
         let settings = queue_settings(planner.app, planner.caller, queue, &spec)?;
-        Ok(Some(Self { spec: spec.with_default_apis(target), settings, plugins }))
+        Ok(Some(Self { spec: spec.for_target(target), settings, plugins }))
     }
 
     /// The form in which the queue is compared with [`active_fields`].

@@ -5,10 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use tidegate_base::message::{Message, Tenant};
+use tidegate_base::reading::DiscreteValue;
 use tidegate_server::http::caller::Caller;
 
 use super::transaction::AlarmTransaction;
 use crate::App;
+use crate::devices::availability::AvailabilityStatus;
+use crate::discrete::ONLINE;
+use crate::discrete::messages::state_message;
 use crate::error::ApiError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +46,28 @@ pub async fn monitor_availability(app: Arc<App>, base_url: String) {
     stopping.run_until_cancelled(checks).await;
 }
 
+/// The state message for a change of availability, if an output wants one.
+async fn online_message(
+    app: &App,
+    tenant: &Tenant,
+    id: u64,
+    change: [AvailabilityStatus; 2],
+) -> Result<Option<Arc<Message>>, ApiError> {
+    use AvailabilityStatus::{Available, Maintenance, Unavailable};
+    let is_online = match change {
+        _ if !app.subscription_index.wants_states(tenant) => return Ok(None),
+        [Available | Maintenance, Unavailable] => false,
+        // What the device says about itself counts while it is not silent.
+        [Unavailable | Maintenance, Available] => {
+            let states = app.current_values.discrete.read(app, &[id]).await?;
+            let reported = states.get(&id).and_then(|state| state.get(ONLINE));
+            reported.is_none_or(|online| online.value != DiscreteValue::OnOff(false))
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(state_message(tenant, id, app.clock.now_ms(), &[(ONLINE, &DiscreteValue::OnOff(is_online))])))
+}
+
 /// Updates the managed object and the alarm of a device to match its availability.
 async fn update(app: Arc<App>, caller: Caller, id: u64) -> Result<(), ApiError> {
     let _lock = app.object_locks.lock(id).await;
@@ -54,6 +81,10 @@ async fn update(app: Arc<App>, caller: Caller, id: u64) -> Result<(), ApiError> 
         [false, true] => transaction.raise_internal(id, ALARM_TYPE, ALARM_TEXT).await?,
         [true, false] => transaction.clear(id, ALARM_TYPE).await?,
         _ => {}
+    }
+    if let Some((before, after)) = before.zip(after) {
+        let message = online_message(&app, &caller.principal.tenant, id, [before.status, after.status]).await?;
+        transaction.request.messages.extend(message);
     }
     if let Some(after) = after {
         transaction.set_availability(id, after);

@@ -3,6 +3,7 @@
 pub mod device_selector;
 pub mod errors;
 mod mismatch_reasons;
+pub(crate) mod sent_values;
 pub mod startup;
 pub mod subscription;
 pub mod subscription_changes;

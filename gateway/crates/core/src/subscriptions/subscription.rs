@@ -164,7 +164,7 @@ impl Subscription {
     ///
     /// The `mo` context never forwards the creation of a managed object, and the `tenant` context forwards only the
     /// creation, unless `inventoryUpdates` is set. Tenant-wide measurements must be named explicitly, because `*` does
-    /// not include them.
+    /// not include them. Neither does it include states.
     pub fn frame_types(&self, api: Api, action: Action, is_own_source: bool) -> impl Iterator<Item = &'static str> {
         let includes_all = self.includes_all_apis();
         let is_forwardable = match (self.context, api, action) {
@@ -172,7 +172,7 @@ impl Subscription {
             (SubscriptionContext::Tenant, Api::ManagedObjects, action) => {
                 action == Action::Create || self.inventory_updates
             }
-            (SubscriptionContext::Tenant, Api::Measurements, _) => !includes_all,
+            (SubscriptionContext::Tenant, Api::Measurements, _) | (_, Api::States, _) => !includes_all,
             _ => true,
         };
         let plain = Some(api.as_str()).filter(|_| is_forwardable && is_own_source);

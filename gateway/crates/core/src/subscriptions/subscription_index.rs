@@ -21,6 +21,7 @@ use tidegate_engine::pipeline::SubscriptionSelector;
 use tidegate_engine::writer::WriteError;
 
 use super::device_selector::DeviceSelector;
+use super::sent_values::SentValues;
 use super::subscription::Subscription;
 use crate::api::Api;
 use crate::devices::hierarchy::{InventoryIndex, TraversalLimitExceeded};
@@ -38,6 +39,7 @@ struct TenantSubscriptions {
     with_children: FastHashMap<u64, Vec<Arc<Subscription>>>,
     /// Tenant-wide subscriptions, by API and type filter.
     tenant_wide: FastHashMap<Api, BTreeMap<Option<String>, TypeFilterGroup>>,
+    sent_values: Arc<SentValues>,
 }
 
 /// Tenant-wide subscriptions with the same API and type filter.
@@ -102,6 +104,26 @@ impl SubscriptionIndex {
                 || !subscriptions.with_children.is_empty()
                 || subscriptions.by_source.contains_key(&source_id(source))
         })
+    }
+
+    /// Whether an output of the tenant has `includeStates`.
+    pub fn wants_states(&self, tenant: &Tenant) -> bool {
+        self.sent_values(tenant).is_some()
+    }
+
+    /// The values that outputs have got, or `None` if no output of the tenant has `includeStates`.
+    pub(crate) fn sent_values(&self, tenant: &Tenant) -> Option<Arc<SentValues>> {
+        let tenants = self.read();
+        let subscriptions = tenants.get(tenant)?;
+        let groups = subscriptions.tenant_wide.get(&Api::States)?;
+        (!groups.is_empty()).then(|| subscriptions.sent_values.clone())
+    }
+
+    /// Lets the next report of each on/off value and text go to the outputs, even if it is no change.
+    pub fn resend_states(&self, tenant: &Tenant) {
+        if let Some(sent) = self.sent_values(tenant) {
+            sent.clear();
+        }
     }
 
     /// Adds a subscription.
@@ -182,7 +204,7 @@ impl TenantSubscriptions {
             None => {
                 // If a tenant-wide subscription matches any action of an API, it matches CREATE.
                 let matches = |api: &Api| subscription.frame_types(*api, Action::Create, true).next().is_some();
-                for api in Api::ALL.into_iter().filter(matches) {
+                for api in Api::WITH_STATES.into_iter().filter(matches) {
                     let by_filter = self.tenant_wide.entry(api).or_default();
                     let group = by_filter.entry(subscription.type_filter.clone()).or_default();
                     group.subscriptions.push((subscription.clone(), group.dropped_count.load(Relaxed)));

@@ -52,6 +52,12 @@ impl PushTarget {
         self.format.is_uplink()
     }
 
+    /// Whether the format sends a measurement and the states that came with it as one message.
+    #[must_use]
+    pub fn joins_states(&self) -> bool {
+        self.format.joins_states()
+    }
+
     /// Whether the target may set the values of devices.
     #[must_use]
     pub fn sets_values(&self) -> bool {

@@ -17,6 +17,7 @@ mod processors;
 mod release_held;
 mod route_change;
 mod routing;
+mod state_joining;
 mod timers;
 mod topic_messages;
 

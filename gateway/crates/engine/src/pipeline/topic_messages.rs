@@ -10,6 +10,7 @@ use tidegate_base::message::Message;
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use tidegate_base::telemetry::messages_dropped;
 
+use super::state_joining::StateJoiner;
 use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
 use crate::backlog::{HeldMetadata, TopicKey, TopicMessage};
 use crate::consumer;
@@ -28,6 +29,7 @@ impl PipelineState {
         let mut topic_messages: Vec<Result<Vec<TopicMessage>, WriteError>> =
             batch.iter().map(|_| Ok(Vec::with_capacity(1))).collect();
         let (mut last, mut last_notification) = (None, None);
+        let mut joiner = StateJoiner::default();
         for mut routed in routed {
             if let Ok(request_messages) = &mut topic_messages[routed.request_index] {
                 if routed.is_only_watched {
@@ -40,6 +42,10 @@ impl PipelineState {
                 match self.build_topic_message(&routed, &mut last) {
                     Ok(Some(topic_message)) if routed.is_notification => {
                         self.add_notification(&routed, topic_message, &mut last_notification, request_messages);
+                    }
+                    Ok(Some(topic_message)) if routed.route.extension.joins_states => {
+                        let fits = |frame: &Bytes| self.check_frame(&routed.route.topic, frame).is_ok();
+                        joiner.add(&routed, topic_message, request_messages, fits);
                     }
                     Ok(topic_message) => request_messages.extend(topic_message),
                     // Drop the notification rather than fail the request, because the change that it reports has

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use tidegate_base::raw_message::RawMessage;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_engine::output::loop_detection::InputRef;
+use tidegate_engine::state_message::STATES;
 use tidegate_plugin::StatefulOutcome;
 
 use crate::context::InputContext;
@@ -38,6 +40,13 @@ pub(crate) fn record_decoded(
         };
         for (device, object) in own {
             loops.record_object(&trail, *device, type_and_time(object));
+        }
+        for reported in &outcome.values {
+            let id_type = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
+            if let Some(device) = context.app.inventory.find_external_id(&queue.tenant, id_type, &reported.external_id)
+            {
+                loops.record_object(&trail, device, Some((STATES, reported.time_ms)));
+            }
         }
     }
 }

@@ -78,6 +78,7 @@ impl DecodedResults {
     pub(crate) fn has_waiting_receiver(&self, app: &App, tenant: &Tenant) -> bool {
         if self.devices().any(|device| app.current_values.feed().is_watched(tenant, device))
             || has_waiting_observer(app, tenant, &self.objects, &self.reports)
+            || (!self.reports.is_empty() && app.subscription_index.wants_states(tenant))
         {
             return true;
         }

@@ -114,7 +114,7 @@ fn define_queue(
         let message = format!("{field}: this value would drop waiting messages; lower it after they have been sent");
         return Err(ApiError::new(StatusCode::CONFLICT, "output/Conflict", message));
     }
-    Ok(OwnQueue { spec: spec.with_default_apis(target), settings })
+    Ok(OwnQueue { spec: spec.for_target(target), settings })
 }
 
 fn first_queue_field(fields: &JsonFields<'_>) -> Option<&'static str> {

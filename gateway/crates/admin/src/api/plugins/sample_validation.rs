@@ -54,7 +54,7 @@ pub(super) async fn validate_sample(
     message: &Message,
     body: &str,
 ) -> Result<Option<ValidationFailure>, ApiError> {
-    let api = Api::ALL.into_iter().find(|api| api.as_str() == message.api.as_str());
+    let api = Api::WITH_STATES.into_iter().find(|api| api.as_str() == message.api.as_str());
     let api = api.expect("invariant: samples name one of these APIs");
     match validate(app, caller, api, body.as_bytes()).await {
         Ok(()) => Ok(None),
@@ -81,6 +81,8 @@ async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(
             validate_with_source::<Alarm>(app, caller, body, |fields| Ok(alarm::parse(fields)?.object.source))
         }
         Api::Operations => check_device(app, &principal.tenant, operation::parse(body, 0, 0, &limits)?.device),
+        // No API accepts states; they come from inputs and rules.
+        Api::States => Ok(()),
         Api::ManagedObjects => {
             check_new_object(app, &principal.tenant, managed_object::parse(body, &principal.user, &limits)?).await
         }

@@ -19,7 +19,7 @@ use tidegate_plugin::{PluginError, PluginFault};
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Sample")]
 pub(super) struct MessageSample {
-    #[schemars(extend("enum" = ["measurements", "managedobjects", "events", "alarms", "operations", null]))]
+    #[schemars(extend("enum" = ["measurements", "managedobjects", "events", "alarms", "operations", "states", null]))]
     #[schemars(extend("default" = "measurements"))]
     api: Option<String>,
     #[schemars(extend("enum" = ["CREATE", "UPDATE", "DELETE", null], "default" = "CREATE"))]
@@ -86,7 +86,7 @@ pub(crate) fn parse_message(
     if let Some(unknown) = sample.iter().find(|field| !FIELDS.contains(&&*field.name)) {
         return Err(InvalidInput::new(&unknown.name, "is not a known field of a message"));
     }
-    let api = parse_variant(sample, "api", &Api::ALL, Api::as_str)?.unwrap_or(Api::Measurements);
+    let api = parse_variant(sample, "api", &Api::WITH_STATES, Api::as_str)?.unwrap_or(Api::Measurements);
     let action = parse_variant(sample, "action", &Action::ALL, Action::as_str)?.unwrap_or(Action::Create);
     let body = sample.get("body").ok_or_else(|| InvalidInput::new("body", "is missing"))?;
     let fields = JsonFields::from_validated(body, limits).map_err(|error| error.within("body"))?;

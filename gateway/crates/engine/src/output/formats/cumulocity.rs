@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde_json::Value;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_client::http::EndpointClient;
 
-use super::{Format, FormatConfig, HttpContext, http_uri};
+use super::{Format, FormatConfig, HttpContext, RenderContext, http_uri};
 use crate::output::kinds::http::batch::BatchEncoding;
-use crate::output::transport::BatchTransport;
+use crate::output::transport::{BatchTransport, NOTIFICATION_HEADER, OutgoingMessage};
+use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, body_fields, plain_values};
 
 const MAX_GATEWAY_ID_BYTES: usize = 128;
 const DEFAULT_POLL_SECONDS: u64 = 5;
@@ -73,7 +75,34 @@ struct CumulocityFormat {
     options: UplinkOptions,
 }
 
+/// The body of the event for a state message. The values are a list, because Cumulocity restricts the names of fields.
+fn state_event(body: &[u8]) -> Option<String> {
+    let body = body_fields(body)?;
+    let to_entry = |(name, raw): (String, &str)| format!(r#"{{"name":{},"value":{raw}}}"#, Value::from(name));
+    let entries: Vec<_> = plain_values(&body, VALUES_FIELD).into_iter().map(to_entry).collect();
+    let mut fields = Vec::new();
+    json::write_string_field("type", STATES_FRAGMENT, &mut fields);
+    json::write_field("time", body.get("time")?, &mut fields);
+    json::write_field("text", body.get("text").unwrap_or(r#""states""#), &mut fields);
+    json::write_field(STATES_FRAGMENT, &format!("[{}]", entries.join(",")), &mut fields);
+    Some(format!("{{{}}}", String::from_utf8_lossy(&fields)))
+}
+
 impl Format for CumulocityFormat {
+    /// Cumulocity has no on/off values or texts, so states become an event.
+    fn render(&self, mut message: OutgoingMessage, _context: &RenderContext<'_>) -> Option<OutgoingMessage> {
+        let path = message.notification_path();
+        if path.api != STATES {
+            return Some(message);
+        }
+        let source = path.source.to_owned();
+        let (_, path) = message.headers.iter_mut().find(|(name, _)| name == NOTIFICATION_HEADER)?;
+        let tenant = path.split('/').nth(1)?;
+        *path = format!("/{tenant}/events/{source}");
+        message.body = state_event(&message.body)?.into();
+        Some(message)
+    }
+
     fn is_uplink(&self) -> bool {
         true
     }

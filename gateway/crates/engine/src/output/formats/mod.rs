@@ -8,6 +8,7 @@ mod default;
 pub(super) mod influx;
 mod raw;
 mod template;
+mod values;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -33,6 +34,7 @@ static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![
         RegisteredFormat::new::<default::DefaultFormat>(),
         RegisteredFormat::new::<raw::RawFormat>(),
+        RegisteredFormat::new::<values::ValuesFormat>(),
         RegisteredFormat::new::<influx::InfluxConfig>(),
         RegisteredFormat::new::<cumulocity::CumulocityConfig>(),
         RegisteredFormat::new::<template::TemplateConfig>(),
@@ -64,6 +66,11 @@ pub(super) trait Format: Send + Sync {
     /// The media type to declare, instead of that of the message or the batch.
     fn content_type(&self) -> Option<&str> {
         None
+    }
+
+    /// Whether a measurement and the states that came with it are one message.
+    fn joins_states(&self) -> bool {
+        false
     }
 
     /// Whether the output also takes operations from its endpoint, which needs further roles.

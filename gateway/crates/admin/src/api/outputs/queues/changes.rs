@@ -69,6 +69,8 @@ pub(crate) async fn create(
     let created = create_parts.await;
     if created.is_err() {
         remove_unfinished(app, &topic).await;
+    } else if own_queue.is_some_and(|queue| queue.spec.include_states) {
+        app.subscription_index.resend_states(tenant);
     }
     created
 }
@@ -89,6 +91,9 @@ pub(crate) async fn update(
         let active = OutputQueueSpec::of(app, output).unwrap_or_default();
         if active.to_subscription(*id, topic) != spec.to_subscription(*id, topic) {
             store_subscription(app, *id, topic, &spec, orphaned_state).await?;
+            if spec.include_states {
+                app.subscription_index.resend_states(&topic.tenant);
+            }
         }
         if settings != app.topics.topic_settings(topic) {
             store_settings(app, topic, |_| Ok(settings)).await?;

@@ -34,6 +34,13 @@ pub struct OutputQueueSpec {
     #[schemars(length(min = 1, max = Api::ALL.len()))]
     #[schemars(extend("items" = {"type": "string", "enum": Api::ALL.map(Api::as_str)}))]
     pub(crate) apis: Vec<String>,
+    /// Whether to also send on/off values, texts and availability when they change. `typeFilter` and the built-in
+    /// filters let them pass. Default: `false`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) include_states: bool,
+    /// Follows from the format; see [`PushTarget::joins_states`].
+    #[serde(skip)]
+    pub(crate) joins_states: bool,
     /// Sends only data of this type, or of several, as in `'climate' or 'power'`. Default: all types.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) type_filter: Option<String>,
@@ -120,8 +127,12 @@ impl OutputQueueSpec {
             return Some(limits);
         };
         let device = subscription.device.as_ref();
+        let (states, apis): (Vec<_>, _) =
+            subscription.apis.iter().flatten().cloned().partition(|api| api == Api::States.as_str());
         Some(Self {
-            apis: subscription.apis.clone().unwrap_or_default(),
+            apis,
+            include_states: !states.is_empty(),
+            joins_states: route.extension.joins_states,
             type_filter: subscription.type_filter.clone(),
             device: device.map(|device| device.address.clone()),
             device_id_type: device.and_then(|device| device.id_type.clone()),
@@ -132,8 +143,9 @@ impl OutputQueueSpec {
         })
     }
 
-    /// Fills in `apis`, whose default depends on the target.
-    pub(crate) fn with_default_apis(mut self, target: &PushTarget) -> Self {
+    /// Fills in what depends on the target, such as the default of `apis`.
+    pub(crate) fn for_target(mut self, target: &PushTarget) -> Self {
+        self.joins_states = self.include_states && target.joins_states();
         if self.apis.is_empty() {
             self.apis.push(Api::Measurements.as_str().to_owned());
             if target.is_uplink() {
@@ -146,6 +158,10 @@ impl OutputQueueSpec {
     /// The subscription that feeds the queue of the output `id`.
     pub(crate) fn to_subscription(&self, id: u64, queue: &TopicKey) -> (Subscription, SubscriptionExtension) {
         let inventory_updates = self.apis.iter().any(|api| api == Api::ManagedObjects.as_str());
+        let mut apis = self.apis.clone();
+        if self.include_states {
+            apis.push(Api::States.as_str().to_owned());
+        }
         let subscription = Subscription {
             id,
             context: SubscriptionContext::Tenant,
@@ -153,13 +169,14 @@ impl OutputQueueSpec {
             device: self.device.clone().map(|address| DeviceSelector { address, id_type: self.device_id_type.clone() }),
             subscription: queue.name.to_string(),
             non_persistent: false,
-            apis: Some(self.apis.clone()),
+            apis: Some(apis),
             type_filter: self.type_filter.clone(),
             fragments_to_copy: None,
             inventory_updates,
         };
         let extension = SubscriptionExtension {
             inventory_updates: inventory_updates.then_some(true),
+            joins_states: self.joins_states,
             filters: self.filters.clone(),
             transforms: self.transforms.clone(),
             on_fault: self.on_fault,

@@ -1,4 +1,4 @@
-//! Converts measurements, events and alarms to InfluxDB line protocol.
+//! Converts measurements, events, alarms and states to InfluxDB line protocol.
 //!
 //! The protocol cannot express a line break in a name, and InfluxDB's parsers disagree about backslashes in names. Such
 //! characters are percent-encoded, so every backslash in a written name escapes the separator that follows it.
@@ -16,6 +16,7 @@ use tidegate_base::time::timestamps;
 
 use super::points::{FIRST_PART, InfluxPoints, PointKey};
 use super::precision::Precision;
+use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, plain_values};
 
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
 const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: 10_000, elements: usize::MAX };
@@ -50,19 +51,14 @@ impl LineRenderer<'_> {
             "measurements" | "test" => measurement_points(&body),
             "events" => vec![("events".to_owned(), string_fields(&body, &["text"]))],
             "alarms" => vec![("alarms".to_owned(), string_fields(&body, &["text", "severity", "status"]))],
+            STATES => return self.render_states(&body),
             _ => return Vec::new(),
         };
         points.retain(|(_, fields)| !fields.is_empty());
         if points.is_empty() {
             return Vec::new();
         }
-        let mut tags = String::new();
-        for (key, value) in [("device", self.device), ("type", text(&body, "type").as_deref().unwrap_or_default())] {
-            // InfluxDB refuses an empty tag value.
-            if !value.is_empty() {
-                tags.extend([",", key, "=", &escape_name(value, ", =")]);
-            }
-        }
+        let tags = tag_set([("device", self.device), ("type", text(&body, "type").as_deref().unwrap_or_default())]);
         // InfluxDB gives a line without a timestamp the time of its arrival.
         let time_ms = self.time(&body, "time");
         let key = time_ms.and_then(|time_ms| self.point_key(api, &body, &tags, time_ms));
@@ -77,6 +73,25 @@ impl LineRenderer<'_> {
         }
         for (measurement, fields) in &points {
             self.write_line(&mut lines, measurement, &tags, part, fields, time_ms);
+        }
+        lines.into_bytes()
+    }
+
+    /// Writes a point for each value. Its field depends on the type of the value, because InfluxDB refuses a field
+    /// whose type changes, and one name can have different types on different devices.
+    fn render_states(&self, body: &JsonFields<'_>) -> Vec<u8> {
+        let time_ms = self.time(body, "time");
+        let mut lines = String::new();
+        for (name, raw) in plain_values(body, VALUES_FIELD) {
+            let (key, value) = match raw {
+                "true" | "false" => ("is_on", raw.to_owned()),
+                "null" => ("unavailable", "true".to_owned()),
+                // A transform can return a number.
+                _ => ("text", quote(&json::string(raw, "").unwrap_or(raw.into()))),
+            };
+            let tags = tag_set([("device", self.device), ("value_name", &name)]);
+            let fields = FieldSet::from([(key.to_owned(), value)]);
+            self.write_line(&mut lines, STATES_FRAGMENT, &tags, FIRST_PART, &fields, time_ms);
         }
         lines.into_bytes()
     }
@@ -145,6 +160,15 @@ impl LineRenderer<'_> {
             let _ = write!(lines, " {}", self.precision.timestamp(time_ms));
         }
     }
+}
+
+fn tag_set(tags: [(&str, &str); 2]) -> String {
+    let mut text = String::new();
+    // InfluxDB refuses an empty tag value.
+    for (key, value) in tags.into_iter().filter(|(_, value)| !value.is_empty()) {
+        text.extend([",", key, "=", &escape_name(value, ", =")]);
+    }
+    text
 }
 
 fn text<'a>(body: &JsonFields<'a>, name: &str) -> Option<Cow<'a, str>> {
