@@ -415,7 +415,8 @@ async fn javascript_templates_work_as_their_readmes_say() {
     let results = json_lines(&run_readme(&gateway, &decoder, "Try it"));
     assert_eq!(column(&results, "/objects/0/externalId"), json!(["hall", "cellar"]));
     let results = json_lines(&run_readme(&gateway, &processor, "Try it"));
-    assert_eq!(column(&results, "/messages/0/body/c8y_Temperature/T/value"), json!([20.5, null, 23, 21]));
+    assert_eq!(column(&results, "/messages/0/body/temperature/temperature/value"), json!([20.5, null, 23, null]));
+    assert_eq!(results[3]["messages"][0]["body"]["temperature"]["mean"]["value"], 21);
 
     let readme = fs::read_to_string(processor.join("README.md")).unwrap();
     let field = serde_json::from_str(&format!("{{{}}}", readme.lines().last().unwrap())).unwrap();
@@ -427,7 +428,7 @@ async fn javascript_templates_work_as_their_readmes_say() {
     let mut client = connect(&gateway, "sender").await;
     publish(&mut client, "sensors/hall", r#"{"temperature":19}"#).await;
     publish(&mut client, "sensors/hall", r#"{"temperature":22}"#).await;
-    assert_eq!(consumer.receive().await.json()["c8y_Temperature"]["T"]["value"], 22);
+    assert_eq!(consumer.receive().await.json()["temperature"]["temperature"]["value"], 22);
     assert_eq!(run_readme(&gateway, &decoder, "After a change").lines().count(), 2);
 
     // The command waits for the acknowledgement of a QoS 1 subscriber, which this client could only send afterwards.

@@ -1,6 +1,7 @@
 //! What the script runner offers to JavaScript decoders, LoRaWAN codecs and JavaScript processors.
 
 mod parallel;
+mod plain_values;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -23,7 +24,10 @@ struct Site {
 
 impl Site {
     async fn start() -> Self {
-        let gateway = Gateway::start().await;
+        Self::around(Gateway::start().await).await
+    }
+
+    async fn around(gateway: Gateway) -> Self {
         gateway.subscribe(&tenant_subscription("All", &["measurements", "events", "alarms"])).await;
         let consumer = gateway.consumer("All", "reader").await;
         Self { gateway, consumer }
@@ -163,7 +167,7 @@ async fn decoders_get_the_message_and_the_context_of_data_preparation() {
         ("event(new Date('never'))", "payload.found is an invalid date"),
         ("context.state.min = Infinity; null", "context.state.min is Infinity"),
         ("context.state = 5", "context.state must be an object, not 5"),
-        ("[event(1), 7]", "result[1] must be an object with cumulocityType"),
+        ("[event(1), 7]", "result[1] must be an object with device and values"),
         ("({ ...event(1), cumulocityType: 'operation' })", "a decoder cannot create operations"),
         ("({ ...event(1), cumulocityType: 'events' })", "must be measurement, event, alarm or managedObject, not"),
         ("({ ...event(1), payload: '{}' })", "result[0].payload must be an object"),
@@ -229,19 +233,20 @@ async fn lorawan_codecs_decode_the_uplinks_of_chirpstack_and_ttn() {
     let warning = format!("{EUI}: the tank is tilted");
     eventually("the warning", async || site.gateway.stderr().contains(&warning).then_some(())).await;
 
-    // TTN omits the port 0. Nothing is left over from the other device.
+    // Nothing is left over from the other device.
     let ids = json!({"device_id": "tank-2", "dev_eui": "00AA00000000FFEE"});
     let time = "2026-11-02T08:00:00.123456789Z";
-    let ttn = json!({"end_device_ids": ids, "received_at": time, "uplink_message": {"frm_payload": "AAM="}});
+    let uplink = json!({"f_port": 1, "frm_payload": "AAM="});
+    let ttn = json!({"end_device_ids": ids, "received_at": time, "uplink_message": uplink});
     let body = site.decode_one("tank", ttn.to_string()).await;
     let found = [("level", "level"), ("clock", "port"), ("offset", "offset"), ("alarm", "alarm")];
-    assert_eq!(found.map(|(fragment, series)| value(&body, fragment, series)), [Some(1.5), Some(0.0), Some(0.0), None]);
+    assert_eq!(found.map(|(fragment, series)| value(&body, fragment, series)), [Some(1.5), Some(1.0), Some(0.0), None]);
     assert_eq!(instant(&body["time"]), instant(&json!("2026-11-02T08:00:00.123Z")));
     site.assert_device(&body, "lora", "00aa00000000ffee").await;
 
     for (event, device) in [
         (json!({"devEUI": "AKoRuyLMM90=", "fPort": 1, "data": "AAM=", "publishedAt": TIME}), EUI),
-        (json!({"end_device_ids": {"device_id": "abp"}, "uplink_message": {"frm_payload": "AAM="}}), "abp"),
+        (json!({"end_device_ids": {"device_id": "abp"}, "uplink_message": uplink}), "abp"),
     ] {
         let body = site.decode_one("tank", event.to_string()).await;
         site.assert_device(&body, "lora", device).await;
@@ -251,6 +256,9 @@ async fn lorawan_codecs_decode_the_uplinks_of_chirpstack_and_ttn() {
         json!({"deviceInfo": {"devEui": EUI}, "fPort": 0, "data": ""}),
         json!({"devEui": EUI, "fPort": 2, "data": "AAM="}),
         json!({"end_device_ids": ids, "join_accept": {}}),
+        // Network servers omit the port 0, which carries MAC commands.
+        json!({"end_device_ids": ids, "uplink_message": {"frm_payload": "Awc="}}),
+        json!({"deviceInfo": {"devEui": EUI}, "data": "Awc="}),
         json!({"end_device_ids": ids, "uplink_message": {"f_cnt": 3}}),
     ] {
         assert_eq!(site.decode("tank", event.to_string()).await, Ok(vec![]), "{event}");

@@ -6,7 +6,8 @@ import { reportDiscrete } from "./discrete.js";
 import { callEncode, declareExports, readSettables } from "./encoder.js";
 import { rememberText } from "./encoding.js";
 import { currentUser, report } from "./notices.js";
-import { chooseTime } from "./plausibility.js";
+import { isPlainResult, readPlainResult } from "./plain-result.js";
+import { TRUST_IN_SCRIPT, chooseTime } from "./plausibility.js";
 import { asList, faultText, invalidArgument, isObject, quote, refusePromise, toJson } from "./results.js";
 import { EngineDate, hostCommands, inspect, setClock } from "./runner.js";
 import { loadModule, parseSettings, stripExports } from "./script.js";
@@ -214,7 +215,13 @@ function loadFunction(script) {
       const context = new DecoderContext(settings, state);
       const results = asList(onMessage(message, context));
       const objects = [];
-      for (let i = 0; i < results.length; i++) objects[i] = toObject(results[i], i, arrival, trustTime === true);
+      for (let i = 0; i < results.length; i++) {
+        const result = results[i];
+        const object = isPlainResult(result)
+          ? readPlainResult(result, i, arrival, trustTime === true)
+          : toObject(result, i, arrival, trustTime === true);
+        if (object !== undefined) objects.push(object);
+      }
       const saved = Context.save(context);
       return [objects, saved === state ? null : saved, null];
     },
@@ -231,7 +238,7 @@ function loadFunction(script) {
  * @returns {DecodedObject}
  */
 function toObject(result, index, arrival, trustsTime) {
-  if (!isObject(result)) throw invalid(index, "", "an object with cumulocityType, payload and externalSource", result);
+  if (!isObject(result)) throw invalid(index, "", "an object with device and values", result);
   const { cumulocityType, payload, externalSource } = result;
   const api = APIS.get(cumulocityType);
   if (api === undefined) {
@@ -265,7 +272,7 @@ function withPlausibleTime(payload, arrival) {
   if (written === undefined) return payload;
   const time = written instanceof EngineDate ? written.getTime() : EngineDate.parse(written);
   if (time === arrival || Number.isNaN(time) || typeof written === "number") return payload;
-  const chosen = chooseTime(time, written, arrival, false, "add `export const trustTime = true` to the script");
+  const chosen = chooseTime(time, written, arrival, false, TRUST_IN_SCRIPT);
   return chosen === time ? payload : { ...payload, time: new EngineDate(chosen) };
 }
 

@@ -8,7 +8,7 @@ import { decodeUtf8, encodeUtf8 } from "./encoding.js";
 import { report } from "./notices.js";
 import { PayloadError, invalidArgument, isObject } from "./results.js";
 import { joinKey } from "./selectors.js";
-import { Measurement } from "./series.js";
+import { Measurement, numberName } from "./series.js";
 
 /**
  * Checks the arguments of `context.report`, so that a mistake is shown with its line in the script.
@@ -58,7 +58,10 @@ export function decodeReport({ topic, payload, time }) {
     const value = isObject(given) ? given.value : given;
     if (typeof value === "number") measurement.add(name, name, value, given.unit?.toWellFormed());
     else if (typeof value === "boolean" || typeof value === "string") discrete.push([name, value]);
-    else report(`number:${name}`, `\`${name}\` is left out: the driver reported NaN or an infinity`);
+    else {
+      discrete.push([numberName(name, name), null]);
+      report(`number:${name}`, `\`${name}\` is left out: the driver reported NaN or an infinity`);
+    }
   }
   reportDiscrete(topic, undefined, undefined, discrete);
   if (measurement.size === 0) return [[], null, null];

@@ -10,6 +10,9 @@ const LATEST_WITHOUT_CLOCK = Date.UTC(2036, 0);
 /** The gateway's API accepts the years 1970 to 2261. */
 const END_OF_RANGE = Date.UTC(2262, 0);
 
+/** How the author of a script can trust implausible times. */
+export const TRUST_IN_SCRIPT = "add `export const trustTime = true` to the script";
+
 /**
  * Returns the time at which to store a reading.
  * @param {number} time NaN for a placeholder that a device sends while it has no time.

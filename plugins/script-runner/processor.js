@@ -22,7 +22,7 @@ const MIN_INTERVAL_SECONDS = 0.1;
 const MAX_INTERVAL_SECONDS = 7 * 24 * 3600;
 const NEWLINE = 10;
 
-const APIS_WITH_SOURCE = ["measurements", "events", "alarms"];
+const APIS_WITH_SOURCE = ["measurements", "events", "alarms", "states"];
 const APIS = [...APIS_WITH_SOURCE, "operations", "managedobjects"];
 const ACTIONS = ["CREATE", "UPDATE", "DELETE"];
 

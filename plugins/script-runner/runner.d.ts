@@ -33,6 +33,16 @@ export const hostValues: {
   ): void;
 };
 
+/** The gateway's interface `quality`. */
+export const quality: {
+  reportUnavailable(
+    externalId: string,
+    externalIdType: string | undefined,
+    time: number | undefined,
+    names: string[],
+  ): void;
+};
+
 /** The gateway's interface `commands`. */
 export const hostCommands: {
   declareTopic(filter: string): void;

@@ -5,6 +5,7 @@
 import hostCommands from "tidegate:plugin/commands@1.4.0";
 import log from "tidegate:plugin/log@1.4.0";
 import notices from "tidegate:plugin/notices@1.4.0";
+import quality from "tidegate:plugin/quality@1.4.0";
 import sender from "tidegate:plugin/sender@1.4.0";
 import sourceAccess from "tidegate:plugin/source-access@1.4.0";
 import timeZones from "tidegate:plugin/time-zones@1.4.0";
@@ -21,6 +22,7 @@ let current, instant;
 class Message {
   #body;
   #parsed;
+  #plain;
 
   constructor(api, source, type, action, time, body) {
     this.api = api;
@@ -40,6 +42,20 @@ class Message {
     return this.#parsed;
   }
 
+  /** The numbers of a measurement, or the on/off values and texts of a state message, by name. */
+  get values() {
+    return this.#readPlain().values;
+  }
+
+  get units() {
+    return this.#readPlain().units;
+  }
+
+  /** This does not count as reading the body, so a message that is returned keeps its digits. */
+  #readPlain() {
+    return (this.#plain ??= plainValues(this.api, () => this.#parsed ?? JSON.parse(this.#body)));
+  }
+
   get externalId() {
     return sourceAccess.externalId(String(this.source).toWellFormed());
   }
@@ -48,7 +64,15 @@ class Message {
     return sourceAccess.name(String(this.source).toWellFormed());
   }
 
-  // Scripts may use these two names for properties of their own.
+  // Scripts may use these names for properties of their own.
+  set values(value) {
+    Object.defineProperty(this, "values", { value, writable: true, enumerable: true, configurable: true });
+  }
+
+  set units(value) {
+    Object.defineProperty(this, "units", { value, writable: true, enumerable: true, configurable: true });
+  }
+
   set externalId(value) {
     Object.defineProperty(this, "externalId", { value, writable: true, enumerable: true, configurable: true });
   }
@@ -64,6 +88,26 @@ class Message {
   static hasReadBody(message) {
     return message.#parsed !== undefined;
   }
+}
+
+/** The results are frozen, because changing them would not change the message. */
+function plainValues(api, readBody) {
+  const values = {};
+  const units = {};
+  if (api === "states") Object.assign(values, readBody()?.values);
+  const body = api === "measurements" ? readBody() : undefined;
+  for (const fragment in body) {
+    const fields = body[fragment];
+    if (typeof fields !== "object" || Array.isArray(fields) || fragment === "source") continue;
+    for (const series in fields) {
+      const { value, unit } = fields[series] ?? {};
+      if (typeof value !== "number") continue;
+      const name = fragment === series ? series : `${fragment}.${series}`;
+      values[name] = value;
+      if (typeof unit === "string" && unit !== "") units[name] = unit;
+    }
+  }
+  return { values: Object.freeze(values), units: Object.freeze(units) };
 }
 
 // -- Compiling
@@ -296,7 +340,7 @@ function refusePromise(returned) {
 
 // -- Shared with decoders and processors; runner.d.ts has the types
 
-export { EngineDate, Message, describe, frozen, hostCommands, hostValues, inspect, notices, sender, timeZones, uncompiled };
+export { EngineDate, Message, describe, frozen, hostCommands, hostValues, inspect, notices, quality, sender, timeZones, uncompiled };
 
 export function setClock(time) {
   instant = time;

@@ -12,7 +12,7 @@ import { SeriesRules, joinKey } from "./selectors.js";
 import { readFlag, readSetting } from "./settings.js";
 import { Template, checkLength } from "./template.js";
 import { TimeReader } from "./times.js";
-import { LEFT_OUT, NO_READING, ON, ValueReader, isReading } from "./values.js";
+import { LEFT_OUT, NO_READING, ON, UNAVAILABLE, ValueReader, canFail, isReading } from "./values.js";
 
 /** The settings that `SeriesMapping` reads. */
 export const SERIES_SETTINGS = [
@@ -182,7 +182,7 @@ export class SeriesMapping {
     if (pointers.length > 0 && pointers.some((pointer) => pointer.refersTo(collected.scopes, parent, key))) return;
     if (Number.isFinite(value) || typeof value === "bigint") {
       collected.measurement.add(...rules.rename(fragment, name), value, rules.unit(fragment, name));
-    } else if (typeof value === "string" || typeof value === "boolean" || typeof value === "number") {
+    } else if (value === null || ["string", "boolean", "number"].includes(typeof value)) {
       this.#visitText(String(value), lastName, fragment, name, collected);
     }
   }
@@ -207,6 +207,9 @@ export class SeriesMapping {
     if (typeof result === "object") {
       measurement.add(...rules.rename(fragment, series), result.value, rules.unit(fragment, series) ?? result.unit);
       return;
+    }
+    if ((result === "notFinite" || UNAVAILABLE.test(text.trim())) && canFail(key)) {
+      discrete.push([numberName(...rules.rename(fragment, series)), null]);
     }
     if (result === undefined || !isReading(result, key)) return;
     const isDiscrete = result === "onOff" || result === "text";
@@ -244,6 +247,15 @@ function checkPointer(setting, pointer, scopes) {
  */
 function selector(fragment, series) {
   return fragment === series ? fragment : `${fragment}.${series}`;
+}
+
+/**
+ * Returns the name that a device shows for a number, after `Measurement.add` has avoided the reserved names.
+ * @param {string} fragment
+ * @param {string} series
+ */
+export function numberName(fragment, series) {
+  return selector(RESERVED_FRAGMENTS.has(fragment) ? `${fragment}_` : fragment, series === "value" ? "value_" : series);
 }
 
 /** @param {string} topic */

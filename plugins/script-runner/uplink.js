@@ -30,7 +30,9 @@ export const SOURCE_KEY = "{/deviceInfo/devEui}{/end_device_ids/dev_eui}{/devEUI
 export function parseUplink(event, arrivalTime, extraPorts) {
   const fields = findFields(event);
   if (!fields?.data) return undefined;
-  const { data, fPort, time, keyEnvelope } = fields;
+  const { data, time, keyEnvelope } = fields;
+  // Network servers leave out fields that are zero.
+  const fPort = fields.fPort ?? 0;
   if (isReservedPort(fPort) && !extraPorts?.includes(fPort)) {
     if (extraPorts === undefined && fPort !== 0) {
       report(`port:${fPort}`, `uplinks on port ${fPort} are left out, because LoRaWAN reserves it; set ` +
@@ -45,7 +47,7 @@ export function parseUplink(event, arrivalTime, extraPorts) {
   return {
     device: deviceOf(event, fields),
     bytes: Array.from(parseBase64(data, "payload")),
-    fPort: fPort ?? 0,
+    fPort,
     time: time === undefined || time === null ? arrivalTime : parseTime(time),
   };
 }
@@ -63,11 +65,10 @@ export function deviceOf(event, fields = findFields(event)) {
 /**
  * Port 0 carries MAC commands, 200 to 203 multicast setup, fragments, clock synchronization and firmware management,
  * and those from 224 on certification tests and relays.
- * @param {number | undefined} port
- * @returns {port is number}
+ * @param {number} port
  */
 function isReservedPort(port) {
-  return port !== undefined && (port === 0 || (port >= 200 && port <= 203) || port >= 224);
+  return port === 0 || (port >= 200 && port <= 203) || port >= 224;
 }
 
 /** @param {Uint8Array} payload */

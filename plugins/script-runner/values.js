@@ -21,6 +21,10 @@ const GROUPED = /^[1-9]\d{0,2}(\D)\d{3}(?:\1\d{3})*$/;
 
 export const ON = /^(?:true|on|online)$/i;
 export const NO_READING = /^(?:|unknown|unavailable|none|null|n\/a)$/i;
+/** `none` and an empty text are not among these, because they can be states. */
+export const UNAVAILABLE = /^(?:unknown|unavailable|null|n\/a)$/i;
+/** Such a field has a value only in the message of a button's press. Its `null` in between is not a failure. */
+const MOMENTARY = /^(?:action|click|action_.*)$/i;
 
 /** Why a value does not become a series: the start of the notice's subject, and the explanation. */
 export const LEFT_OUT = {
@@ -87,6 +91,14 @@ function lastWord(key) {
 export function isReading(reason, key) {
   const word = lastWord(key);
   return !IDENTIFIERS.has(word) && !(reason === "text" && DESCRIPTIONS.has(word));
+}
+
+/**
+ * Whether the lack of a value in the field `key` says that a reading has failed.
+ * @param {string} key
+ */
+export function canFail(key) {
+  return isReading("text", key) && !MOMENTARY.test(key);
 }
 
 /** @param {string} text */

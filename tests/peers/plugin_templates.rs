@@ -93,7 +93,9 @@ async fn assert_plugins_work(media_type: &str, filter: Vec<u8>, transform: Vec<u
     let mut consumer = gateway.consumer("Templates", "me").await;
     for degrees in [20.5, 19.5, 21.0] {
         let series = json!({"T": {"value": degrees, "unit": "C"}});
-        let measurement = json!({"source": {"id": device}, "type": "t", "time": TIME, "c8y_Temperature": series});
+        let mut measurement = json!({"source": {"id": device}, "type": "t", "time": TIME, "c8y_Temperature": series});
+        // The JavaScript template reads this value.
+        measurement["temperature"] = json!({"temperature": series["T"]});
         gateway.post_measurement(&measurement).await.expect(201);
     }
     for degrees in [20.5, 21.0] {

@@ -99,23 +99,32 @@ export function findNumbers(value, path = []) {
 }
 
 /**
+ * Returns the name and the number of the first value in a measurement.
+ * @param {unknown} body
+ */
+export function firstValue(body) {
+  const found = findNumbers(body).find(({ path }) => path.length === 3 && path[2] === "value");
+  if (!found) return undefined;
+  const [fragment, series] = found.path;
+  return { name: fragment === series ? series : `${fragment}.${series}`, number: found.value };
+}
+
+/**
  * Settings with which a built-in plugin does something visible to this sample, or to a temperature.
  * @param {string} plugin
  * @param {any} [message]
  * @param {string} [filter]
  */
 export function exampleSettings(plugin, message, filter = "") {
-  const found = findNumbers(message?.body).find(({ path }) => path.at(-1) === "value");
-  const keys = found?.path.slice(0, -1) ?? ["temperature", "temperature"];
-  const series = keys.map((key) => `/${key.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
+  const { name: value, number } = firstValue(message?.body) ?? { name: "temperature", number: 20 };
   return {
     json: { device: /[+#]/.test(filter) ? "{1}" : "{topic}" },
-    threshold: { value: `${series}/value`, above: found?.value ?? 20 },
-    deadband: { value: `${series}/value`, band: 1 },
+    threshold: { value, above: number },
+    deadband: { value, band: 1 },
     "rate-limit": { seconds: 60 },
     sampling: { every: 10 },
-    geofence: { position: "/c8y_Position", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" },
-    "unit-conversion": { series, factor: 1.8, offset: 32, unit: "F" },
+    geofence: { latitude: "lat", longitude: "lng", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" },
+    "unit-conversion": { value, factor: 1.8, offset: 32, unit: "F" },
     window: { seconds: 60 },
   }[plugin];
 }

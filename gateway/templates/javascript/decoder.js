@@ -1,4 +1,4 @@
-// Decodes a temperature such as {"temperature": 21.5} into a measurement. Settings: {"unit": "C"}.
+// Decodes a temperature such as {"temperature": 21.5}. Settings: {"unit": "C"}.
 // With the setting {"sendCommands": true}, it also encodes commands that set the device's reporting interval.
 
 /**
@@ -8,17 +8,11 @@
 export function onMessage(msg, context) {
   const { temperature } = JSON.parse(new TextDecoder().decode(msg.payload));
   if (typeof temperature !== "number") throw new Error("the payload has no temperature");
-  return [
-    {
-      cumulocityType: "measurement",
-      externalSource: [{ externalId: msg.wildcards[0] ?? msg.clientID, type: "c8y_Serial" }],
-      payload: {
-        type: "c8y_Temperature",
-        time: msg.time,
-        c8y_Temperature: { T: { value: temperature, unit: context.settings.unit ?? "C" } },
-      },
-    },
-  ];
+  return {
+    device: msg.wildcards[0] ?? msg.clientID,
+    values: { temperature },
+    units: { temperature: context.settings.unit ?? "C" },
+  };
 }
 
 // Delete the rest if your devices take no commands.

@@ -6,11 +6,11 @@
 export const intervalSeconds = 60;
 
 /**
- * @param {{body: {c8y_Temperature?: {T?: {value?: number}}}}} message
+ * @param {{values: {temperature?: number}}} message
  * @param {Context} context
  */
 export function onMessage(message, context) {
-  const temperature = message.body.c8y_Temperature?.T?.value;
+  const { temperature } = message.values;
   if (typeof temperature !== "number") return [];
   const { sum = 0, count = 0 } = context.state;
   context.state = { sum: sum + temperature, count: count + 1 };
@@ -25,5 +25,5 @@ export function onMessage(message, context) {
 export function onInterval(time, context) {
   const { sum = 0, count = 1 } = context.state;
   context.state = {};
-  return [{ type: "meanTemperature", time, c8y_Temperature: { T: { value: sum / count } } }];
+  return [{ type: "meanTemperature", time, temperature: { mean: { value: sum / count } } }];
 }

@@ -6,13 +6,13 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, Number, PerSource, Pointer, Reading};
+use kit::{Missing, Number, PerSource, Reading, ValuePointer};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 struct Settings {
-    value: Pointer,
+    value: ValuePointer,
     band: f64,
     #[serde(default)]
     missing: Missing,
@@ -28,7 +28,7 @@ pub struct Deadband {
 }
 
 impl Deadband {
-    /// Parses the settings: `{"value": pointer, "band": number, "missing": "drop" (default) or "pass"}`.
+    /// Parses the settings: `{"value": name or pointer, "band": number, "missing": "drop" (default) or "pass"}`.
     ///
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
@@ -44,7 +44,7 @@ impl Deadband {
     /// The JSON pointer to the value in the message body.
     #[must_use]
     pub fn pointer(&self) -> &str {
-        self.settings.value.as_str()
+        self.settings.value.0.as_str()
     }
 
     /// Returns whether the message passes, and updates the state of its source.
@@ -53,7 +53,7 @@ impl Deadband {
             return self.settings.missing.passes();
         };
         let last = self.last.of(source);
-        let (pointer, band) = (&self.settings.value, self.band);
+        let (pointer, band) = (&self.settings.value.0, self.band);
         let passes = last.is_none_or(|last| {
             value.compare(pointer, last, band).is_gt() || value.compare(pointer, last, -band).is_lt()
         });

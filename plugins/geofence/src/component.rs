@@ -19,7 +19,7 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = Geofence::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE,
+            meta: MetaFields::SOURCE | MetaFields::API,
             body: BodyForm::None,
             pointers: filter.pointers().into(),
             state: if filter.keeps_state() { State::PerSource } else { State::None },
@@ -31,7 +31,10 @@ impl Guest for Component {
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         FILTER.with_borrow_mut(|filter| {
             let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
-            batch.iter().map(|message| Ok(filter.passes(source(message), position(message)))).collect()
+            let passes = |message: &Message| {
+                Ok(kit::is_states(message.meta.api.as_deref()) || filter.passes(source(message), position(message)))
+            };
+            batch.iter().map(passes).collect()
         })
     }
 }

@@ -7,7 +7,7 @@
 mod component;
 mod fence;
 
-use kit::{Missing, PerSource, Pointer};
+use kit::{Missing, PerSource, Pointer, ValuePointer};
 use serde::Deserialize;
 
 pub use fence::{MAX_VERTICES, Position};
@@ -17,7 +17,9 @@ use fence::{Circle, Fence};
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 struct Settings {
-    position: Pointer,
+    position: Option<Pointer>,
+    latitude: Option<ValuePointer>,
+    longitude: Option<ValuePointer>,
     circle: Option<Circle>,
     polygon: Option<Vec<Position>>,
     pass: Pass,
@@ -43,7 +45,7 @@ enum Pass {
 /// The filter and its per-source state.
 #[derive(Debug)]
 pub struct Geofence {
-    position: Pointer,
+    pointers: [String; 2],
     fence: Fence,
     pass: Pass,
     missing: Missing,
@@ -54,7 +56,8 @@ pub struct Geofence {
 impl Geofence {
     /// Parses the settings, a JSON object with these fields:
     ///
-    /// - `position`: the JSON pointer to an object with `lat` and `lng`.
+    /// - Either `latitude` and `longitude`, the names of two values, or `position`, the JSON pointer to an object with
+    ///   `lat` and `lng`.
     /// - Either `circle`, as `{"lat", "lng", "meters"}`, or `polygon`, as `[{"lat", "lng"}, …]`.
     /// - `pass`: `"inside"`, `"outside"`, `"enter"`, `"leave"` or `"crossings"`.
     /// - `missing`: `"drop"` (default) or `"pass"`.
@@ -62,15 +65,20 @@ impl Geofence {
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
     pub fn parse(settings: &str) -> Result<Self, String> {
-        let Settings { position, circle, polygon, pass, missing } = kit::settings(settings)?;
+        let Settings { position, latitude, longitude, circle, polygon, pass, missing } = kit::settings(settings)?;
+        let pointers = match (position, latitude, longitude) {
+            (Some(position), None, None) => ["lat", "lng"].map(|name| position.member(name)),
+            (None, Some(latitude), Some(longitude)) => [latitude, longitude].map(|value| value.0.as_str().to_owned()),
+            _ => return Err("either `latitude` and `longitude`, or `position` is needed".to_owned()),
+        };
         let fence = Fence::new(circle, polygon)?;
-        Ok(Self { position, fence, pass, missing, inside: PerSource::default() })
+        Ok(Self { pointers, fence, pass, missing, inside: PerSource::default() })
     }
 
     /// The JSON pointers to the latitude and the longitude in the message body.
     #[must_use]
     pub fn pointers(&self) -> [String; 2] {
-        ["lat", "lng"].map(|name| self.position.member(name))
+        self.pointers.clone()
     }
 
     /// Whether these settings require per-source state.

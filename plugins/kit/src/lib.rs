@@ -60,6 +60,38 @@ impl TryFrom<String> for Pointer {
     }
 }
 
+/// The pointer to a number. In the settings, it is the name of a value, such as `temperature` or `ENERGY.Power`, or a
+/// JSON pointer.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct ValuePointer(pub Pointer);
+
+impl TryFrom<String> for ValuePointer {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if text.starts_with('/') {
+            return Ok(Self(Pointer(text)));
+        }
+        let (fragment, series) = text.split_once('.').unwrap_or((&text, &text));
+        // No decoder gives a series the name `value`, so this is a path into the body.
+        let is_path = text.ends_with("/value") || text.ends_with(".value");
+        if is_path || fragment.is_empty() || series.is_empty() {
+            let expected = "the name of a value, such as `temperature`, or a JSON pointer, which starts with a slash";
+            return Err(format!("`{text}` must be {expected}"));
+        }
+        let escape = |key: &str| key.replace('~', "~0").replace('/', "~1");
+        Ok(Self(Pointer(format!("/{}/{}/value", escape(fragment), escape(series)))))
+    }
+}
+
+/// Whether a message of this API has on/off values and texts. Outputs get only their changes, so a filter that thins
+/// out readings must let it pass.
+#[must_use]
+pub fn is_states(api: Option<&str>) -> bool {
+    api == Some("states")
+}
+
 /// How a filter handles messages that lack the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -19,7 +19,7 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = RateLimit::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE | MetaFields::TIME,
+            meta: MetaFields::SOURCE | MetaFields::TIME | MetaFields::API,
             body: BodyForm::None,
             pointers: Vec::new(),
             state: State::PerSource,
@@ -31,7 +31,11 @@ impl Guest for Component {
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         FILTER.with_borrow_mut(|filter| {
             let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
-            batch.iter().map(|message| Ok(filter.passes(source(message), message.meta.time.as_deref()))).collect()
+            let passes = |message: &Message| {
+                Ok(kit::is_states(message.meta.api.as_deref())
+                    || filter.passes(source(message), message.meta.time.as_deref()))
+            };
+            batch.iter().map(passes).collect()
         })
     }
 }

@@ -19,7 +19,7 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = Sampling::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE,
+            meta: MetaFields::SOURCE | MetaFields::API,
             body: BodyForm::None,
             pointers: Vec::new(),
             state: if filter.keeps_state() { State::PerSource } else { State::None },
@@ -31,7 +31,12 @@ impl Guest for Component {
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         FILTER.with_borrow_mut(|filter| {
             let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
-            batch.iter().map(|message| Ok(filter.passes(source(message)))).collect()
+            // A share selects devices, and so applies to their states too.
+            let counts_messages = filter.keeps_state();
+            let passes = |message: &Message| {
+                Ok((counts_messages && kit::is_states(message.meta.api.as_deref())) || filter.passes(source(message)))
+            };
+            batch.iter().map(passes).collect()
         })
     }
 }

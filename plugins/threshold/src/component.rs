@@ -21,7 +21,7 @@ impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
         let filter = Threshold::parse(&settings)?;
         let interest = Interest {
-            meta: MetaFields::SOURCE,
+            meta: MetaFields::SOURCE | MetaFields::API,
             body: BodyForm::None,
             pointers: vec![filter.pointer().to_owned()],
             state: State::PerSource,
@@ -33,7 +33,10 @@ impl Guest for Component {
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         FILTER.with_borrow_mut(|filter| {
             let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
-            let passes = |(index, message)| {
+            let passes = |(index, message): (u32, &Message)| {
+                if kit::is_states(message.meta.api.as_deref()) {
+                    return Ok(true);
+                }
                 let fetch = |pointer: &str| fetch_json(index, pointer);
                 Ok(filter.passes(source(message), number(message).map(|rounded| Reading { rounded, fetch: &fetch })))
             };

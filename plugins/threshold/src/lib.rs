@@ -7,13 +7,13 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, Number, PerSource, Pointer, Reading};
+use kit::{Missing, Number, PerSource, Pointer, Reading, ValuePointer};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 struct Settings {
-    value: Pointer,
+    value: ValuePointer,
     above: Option<f64>,
     below: Option<f64>,
     #[serde(default)]
@@ -65,7 +65,7 @@ pub struct Threshold {
 impl Threshold {
     /// Parses the settings, a JSON object with these fields:
     ///
-    /// - `value`: the JSON pointer to the value.
+    /// - `value`: the name of the value, or the JSON pointer to it.
     /// - Either `above` or `below`: the limit.
     /// - `hysteresis`: a number, 0 by default.
     /// - `pass`: `"beyond"` (default) or `"crossings"`.
@@ -91,7 +91,7 @@ impl Threshold {
     /// The JSON pointer to the value in the message body.
     #[must_use]
     pub fn pointer(&self) -> &str {
-        self.settings.value.as_str()
+        self.settings.value.0.as_str()
     }
 
     /// Returns whether the message passes, and updates the state of its source.
@@ -101,7 +101,7 @@ impl Threshold {
         };
         let side = self.beyond.of(source);
         let previous = *side;
-        let current = self.limit.is_beyond(value, &self.settings.value, previous == Some(true), self.hysteresis);
+        let current = self.limit.is_beyond(value, &self.settings.value.0, previous == Some(true), self.hysteresis);
         *side = Some(current);
         match self.settings.pass {
             Pass::Beyond => current,

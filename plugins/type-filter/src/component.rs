@@ -18,12 +18,18 @@ impl Guest for Component {
         let filter = TypeFilter::parse(&settings).map_err(|error| error.to_string())?;
         FILTER.set(filter).map_err(|_| "configured twice".to_owned())?;
         arena::keep();
-        Ok(Interest { meta: MetaFields::TYPE, body: BodyForm::None, pointers: Vec::new(), state: State::None })
+        let meta = MetaFields::TYPE | MetaFields::API;
+        Ok(Interest { meta, body: BodyForm::None, pointers: Vec::new(), state: State::None })
     }
 
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         let filter = FILTER.get().expect("invariant: the host configures before it evaluates");
-        batch.iter().map(|message| Ok(message.meta.type_.as_deref().is_some_and(|name| filter.matches(name)))).collect()
+        let passes = |Message { meta, .. }: &Message| {
+            // Devices give their states no type, and only an output that asks for states gets them.
+            let is_states = meta.api.as_deref() == Some("states");
+            Ok(is_states || meta.type_.as_deref().is_some_and(|name| filter.matches(name)))
+        };
+        batch.iter().map(passes).collect()
     }
 }
 

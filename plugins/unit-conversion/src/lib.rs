@@ -7,7 +7,7 @@
 mod component;
 mod find;
 
-use kit::{Decimal, Pointer};
+use kit::{Decimal, Pointer, ValuePointer};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -18,8 +18,8 @@ pub const MAX_DECIMALS: usize = 15;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 pub struct UnitConversion {
-    /// The pointer to the series, which is an object with a numeric `value` and an optional `unit`.
-    series: Pointer,
+    value: Option<ValuePointer>,
+    series: Option<Pointer>,
     factor: f64,
     #[serde(default)]
     offset: f64,
@@ -33,7 +33,7 @@ type Edit<'a> = (&'a RawValue, String);
 impl UnitConversion {
     /// Parses the settings. The converted value is `value * factor + offset`.
     ///
-    /// - `series`: the JSON pointer to an object with `value` and `unit`.
+    /// - Either `value`, the name of a value, or `series`, the JSON pointer to an object with `value` and `unit`.
     /// - `factor`: a number.
     /// - `offset`: a number, 0 by default.
     /// - `unit`: the new unit.
@@ -46,7 +46,19 @@ impl UnitConversion {
         if conversion.decimals.is_some_and(|decimals| decimals > MAX_DECIMALS) {
             return Err(format!("`decimals` must be at most {MAX_DECIMALS}"));
         }
+        if conversion.series_pointer().is_none() {
+            return Err("either `value`, a name such as `temperature`, or the pointer `series` is needed".to_owned());
+        }
         Ok(conversion)
+    }
+
+    /// The pointer to the series, which is an object with a numeric `value` and an optional `unit`.
+    fn series_pointer(&self) -> Option<&str> {
+        match (&self.value, &self.series) {
+            (Some(value), None) => value.0.as_str().strip_suffix("/value"),
+            (None, Some(series)) => Some(series.as_str()),
+            _ => None,
+        }
     }
 
     /// Returns the converted body, or `None` if the body has no such value and stays unchanged.
@@ -54,7 +66,7 @@ impl UnitConversion {
     /// # Errors
     /// Fails if the result overflows an `f64`.
     pub fn apply(&self, body: &str) -> Result<Option<String>, String> {
-        let Some(series) = find::by_pointer(body, self.series.as_str()) else {
+        let Some(series) = self.series_pointer().and_then(|pointer| find::by_pointer(body, pointer)) else {
             return Ok(None);
         };
         let Some(old) = find::by_pointer(series.get(), "/value") else {

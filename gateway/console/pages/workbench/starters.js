@@ -1,24 +1,18 @@
 // The scripts that a user starts from. Each one runs as it is.
 
-import { findNumbers } from "../../lib/plugins.js";
+import { findNumbers, firstValue } from "../../lib/plugins.js";
 
-const DECODER = `// Returns measurements, events or alarms.
+const DECODER = `// Returns the values of a device.
 export function onMessage(msg, context) {
   const text = new TextDecoder().decode(msg.payload);
   const data = JSON.parse(text);
-  const externalId = msg.wildcards[0] || msg.topic;
-  return [{
-    cumulocityType: "measurement",
-    externalSource: [{ externalId }],
-    payload: {
-      type: "telemetry",
-      // Charts and averages need both levels:
-      // group: { name: { value, unit } }
-      FRAGMENT: {
-        SERIES: { value: VALUE },
-      },
-    },
-  }];
+  const device = msg.wildcards[0] || msg.topic;
+  return {
+    device,
+    // Numbers, booleans, texts, or null if unavailable.
+    values: { NAME: VALUE },
+    units: {},
+  };
 }
 `;
 
@@ -80,8 +74,8 @@ export function onInterval(time, context) {
 export function starter(kind, sample) {
   if (kind === "decoder") return decoderStarter(sample?.payload);
   if (kind !== "filter") return { codec: CODEC, driver: DRIVER, transform: TRANSFORM }[kind] ?? PROCESSOR;
-  const [found] = findNumbers(sample?.body).filter(({ path }) => path.at(-1) === "value");
-  const condition = found ? `message.body${accessor(found.path)} >= ${found.value}` : 'message.type !== "debug"';
+  const found = firstValue(sample?.body);
+  const condition = found ? `message.values${accessor([found.name])} >= ${found.number}` : 'message.type !== "debug"';
   return FILTER.replace("CONDITION", () => condition);
 }
 
@@ -95,9 +89,10 @@ function decoderStarter(payload = '{"temperature":0}') {
     template = template.replace(/.*JSON.parse.*\n/, "");
   }
   const name = (key = "") => (isIdentifier(key) && !/^(value|type|time|id|source)$/.test(key) ? key : "reading");
+  const [first, last] = [name(path[0]), name(path.at(-1))];
   /** @type {Record<string, string>} */
-  const parts = { FRAGMENT: name(path[0]), SERIES: name(path.at(-1)), VALUE: value };
-  return template.replace(/FRAGMENT|SERIES|VALUE/g, (placeholder) => parts[placeholder]);
+  const parts = { NAME: first === last ? first : `"${first}.${last}"`, VALUE: value };
+  return template.replace(/NAME|VALUE/g, (placeholder) => parts[placeholder]);
 }
 
 /** @param {string} key */

@@ -649,6 +649,7 @@ fn infer_world(script: &[u8]) -> Option<World> {
     match words.contains("onMessage") {
         true if words.contains("cumulocityType") => Some(World::Decoder),
         _ if words.contains("onInterval") => Some(World::Processor),
+        true if ["payload", "device", "values"].iter().all(|name| words.contains(name)) => Some(World::Decoder),
         true => None,
         false if ["decodeUplink", "Decoder", "Decode"].iter().any(|name| words.contains(name)) => Some(World::Decoder),
         false if words.contains("decide") => Some(World::Rule),
@@ -687,6 +688,8 @@ mod tests {
             ("export default (message) => filter(message)", None),
             ("function filter(message) {}", None),
             ("export function onLine(text, context) {}", Some(World::Driver)),
+            ("export function onMessage({ payload }) { return { device, values } }", Some(World::Decoder)),
+            ("export function onMessage(message) { return message.values }", None),
             ("export function decide(values) {}", Some(World::Rule)),
             ("function decodeUplink(input) { return decide(input) }", Some(World::Decoder)),
         ] {

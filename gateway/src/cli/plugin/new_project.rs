@@ -155,6 +155,12 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
     // For the languages that have only these two templates.
     let by_world =
         |filter: &'static str, transform: &'static str| if world == World::Filter { filter } else { transform };
+    // Scripts read values by name, and components read the body.
+    let samples = match (language, world) {
+        (TemplateLanguage::JavaScript, World::Filter) => template!("javascript/filter.jsonl"),
+        (TemplateLanguage::JavaScript, World::Processor) => template!("javascript/processor.jsonl"),
+        _ => samples,
+    };
     let mut files = vec![(samples_file(world), samples)];
     if world == World::Rule {
         files.push(("site.toml", template!("rule.toml")));
