@@ -26,6 +26,33 @@ fn firings(report: &Value, fields: &[&str]) -> Value {
 }
 
 #[tokio::test]
+async fn the_values_of_a_row_arrive_together() {
+    let gateway = Gateway::start().await;
+    let alarm = json!([{"event": "hot"}]);
+    let values = json!({"t": "room/t", "door": "door/state"});
+    let on_arrival = json!({"values": values, "on": "t", "when": "door == 'open'", "then": alarm});
+    // The condition holds only between the two values of the second row.
+    let condition = json!({"values": {"t": "*/t", "limit": "outside/limit"}, "when": "t > limit", "then": alarm});
+    for (rule, rows, minutes) in [
+        (on_arrival, [["t", "door"], ["1", "closed"], ["2", "open"], ["3", "closed"]], vec![1]),
+        (condition, [["room/t", "limit"], ["1", "2"], ["5", "6"], ["5", "4"]], vec![2]),
+    ] {
+        for [left, right] in [[0, 1], [1, 0]] {
+            let times = ["time".to_owned(), time(0), time(1), time(2)];
+            let lines = times.iter().zip(rows).map(|(time, row)| format!("{time},{},{}\n", row[left], row[right]));
+            let report = trial(&gateway, json!({"rule": rule, "csv": lines.collect::<String>()})).await;
+            assert_eq!(firings(&report, &["time"]), Value::from_iter(minutes.iter().map(|minute| [time(*minute)])));
+        }
+    }
+
+    let rule = json!({"values": {"t": "room/t"}, "when": "t > 1000", "then": alarm});
+    let mut request = json!({"rule": rule, "csv": "Datum;Zähler\n01/07/2026;1.234"});
+    assert_contains(&gateway.post(TRIALS, &request).await.expect(422).json().to_string(), &["--map 'Zähler=t'"]);
+    request["csvOptions"] = json!({"map": {"Zähler": "t"}, "dateOrder": "dmy", "decimalMark": "comma"});
+    assert_eq!(firings(&trial(&gateway, request).await, &["time"]), json!([[time(0)]]));
+}
+
+#[tokio::test]
 async fn history_and_csv_give_the_expected_firings_for_a_week() {
     const MINUTES: i64 = 7 * 24 * 60;
     // Rises from 20 to 39 and drops, every 20 minutes.

@@ -11,6 +11,7 @@
 //! - [`measurements`], [`events`], [`alarms`], [`operations`] and [`discrete`]: the kinds of device data.
 //!   [`mixed_batch`] stores several kinds in one commit.
 //! - [`history`] and [`history_query`]: the sealing of old measurements, and queries over time.
+//!   [`value_deletion`] deletes readings of one value.
 //! - [`reported`]: the hook through which commands and rules see new values.
 
 use std::ops::Deref;
@@ -32,10 +33,12 @@ use self::devices::connections::DeviceConnections;
 use self::devices::deferred_data::DeferredData;
 use self::devices::external_id::ExternalId;
 use self::devices::hierarchy::InventoryIndex;
+use self::devices::settings::SettingsIndex;
 use self::error::ApiError;
 use self::history::lock::History;
 use self::measurements::current_values::CurrentValues;
 use self::operations::executor::CommandExecutor;
+use self::range_counts::RangeCounts;
 use self::reported::ValueObserver;
 use self::retention_period::RetentionSetting;
 use self::subscriptions::subscription::Subscription;
@@ -44,7 +47,6 @@ use self::subscriptions::subscription_index::SubscriptionIndex;
 pub mod alarms;
 pub mod api;
 pub mod blob_store;
-pub mod csv_readings;
 pub mod device_data;
 pub mod devices;
 pub mod discrete;
@@ -61,10 +63,13 @@ pub mod paging;
 pub mod parameters;
 mod parsed_object;
 pub mod processing_mode;
+pub mod range_counts;
+pub mod ranges;
 pub mod reported;
 pub mod response;
 pub mod retention_period;
 pub mod subscriptions;
+pub mod value_deletion;
 
 /// The state of the application. It dereferences to [`SharedState`].
 pub struct App {
@@ -76,12 +81,16 @@ pub struct App {
     pub retention: Arc<RetentionSetting>,
     /// The in-memory index of managed objects.
     pub inventory: Arc<InventoryIndex>,
+    /// What users have set for devices and their values.
+    pub device_settings: SettingsIndex,
     /// The availability of monitored devices.
     pub availability: AvailabilityMonitor,
     /// The devices that are connected.
     pub device_connections: DeviceConnections,
     /// The current values of devices.
     pub current_values: CurrentValues,
+    /// What the ranges of values have excluded.
+    pub range_counts: RangeCounts,
     /// Serializes the sealing and the deletion of measurements.
     pub history: History,
     /// Device data that waits in memory for a deferred commit.

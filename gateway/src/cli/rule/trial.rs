@@ -13,6 +13,7 @@ use tidegate_base::text::text_encoding::read_spreadsheet_text;
 
 use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::cli::client::{GatewayClient, decode, json_body};
+use crate::cli::csv_options::CsvArgs;
 use crate::cli::site::apply::field_errors;
 use crate::cli::site::reader::SiteFile;
 use crate::cli::terminal::{eprint, print_response, show_progress, text};
@@ -38,6 +39,8 @@ pub(super) struct TrialArgs {
     /// The end, in the same form [default: now, or the last time in the CSV file]
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
+    #[command(flatten)]
+    csv_options: CsvArgs,
 }
 
 pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) -> anyhow::Result<()> {
@@ -59,6 +62,7 @@ pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) ->
         let csv =
             read_spreadsheet_text(path, MAX_CSV_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
         request.csv = Some(csv);
+        request.csv_options = Some(args.csv_options.to_options()?);
     }
     let report = send(client, &request).await.map_err(|error| locate_errors(error, site_file.as_ref(), &args.name))?;
     print_warnings(&report);

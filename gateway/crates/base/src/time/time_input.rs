@@ -16,45 +16,34 @@ const UNIX_MS: Range<f64> = 1e11..9e12;
 const SPREADSHEET_FORMATS: [&str; 4] = ["%d.%m.%Y %H:%M", "%d.%m.%Y %H:%M:%S", "%Y/%m/%d %H:%M", "%Y/%m/%d %H:%M:%S"];
 const MAX_ECHO_CHARS: usize = 40;
 
-/// Parses ISO 8601, or Unix time in seconds to nanoseconds. A time without an offset is local. When the clocks go
-/// back, a local time occurs twice: it means the first occurrence, unless `previous_ms` is already past that.
-pub fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Result<i64, String> {
-    let parsed = match text.parse::<f64>() {
-        Ok(number) => {
-            let candidates_ms = [number * 1e3, number, number / 1e3, number / 1e6];
-            candidates_ms.into_iter().find(|ms| UNIX_MS.contains(ms)).map(|ms| ms.round() as i64)
-        }
+/// Converts a Unix time in seconds to nanoseconds into milliseconds.
+pub fn parse_unix(number: f64) -> Option<i64> {
+    let candidates_ms = [number * 1e3, number, number / 1e3, number / 1e6];
+    candidates_ms.into_iter().find(|ms| UNIX_MS.contains(ms)).map(|ms| ms.round() as i64)
+}
+
+/// Parses ISO 8601, or Unix time. A time without an offset is local. If it occurs twice because the clocks go back, it
+/// means the first occurrence.
+fn parse_time(text: &str, zone: &TimeZone) -> Option<i64> {
+    match text.parse::<f64>() {
+        Ok(number) => parse_unix(number),
         Err(_) => match timestamps::parse(text) {
             Ok(time_ms) => Some(time_ms),
-            Err(TimeError::Syntax) => parse_local(text, zone, previous_ms),
+            Err(TimeError::Syntax) => parse_local(text, zone),
             Err(TimeError::Range) => None,
         },
-    };
-    parsed.ok_or_else(|| {
-        format!(
-            "'{}' is not a time; write it as 2026-07-01 14:30, 2026-07-01T12:30:00Z or Unix time, from 1970 on",
-            shorten(text, MAX_ECHO_CHARS)
-        )
-    })
+    }
 }
 
-/// Whether [`parse_time`] needs the time zone to read this valid time.
-pub fn is_local_time(text: &str) -> bool {
-    text.parse::<f64>().is_err() && timestamps::parse(text).is_err()
-}
-
-fn parse_local(text: &str, zone: &TimeZone, previous_ms: i64) -> Option<i64> {
+fn parse_local(text: &str, zone: &TimeZone) -> Option<i64> {
     let from_spreadsheet = || SPREADSHEET_FORMATS.iter().find_map(|format| DateTime::strptime(format, text).ok());
     let local = text.parse::<DateTime>().ok().or_else(from_spreadsheet)?;
-    let mut time_ms = zone.to_timestamp(local).ok()?.as_millisecond();
-    if time_ms < previous_ms {
-        time_ms = zone.to_ambiguous_timestamp(local).later().ok()?.as_millisecond();
-    }
+    let time_ms = zone.to_timestamp(local).ok()?.as_millisecond();
     (0..UNIX_MS.end as i64).contains(&time_ms).then_some(time_ms)
 }
 
-/// Parses the start or the end of a period: what [`parse_time`] or [`parse_relative`] accept, a month, a year, `today`
-/// or `yesterday`.
+/// Parses the start or the end of a period: a time, what [`parse_relative`] accepts, a month, a year, `today` or
+/// `yesterday`.
 pub fn parse_bound(text: &str, zone: &TimeZone, now_ms: i64) -> Result<i64, String> {
     let text = text.trim();
     let midnight = |days_ago: i64| {
@@ -80,7 +69,7 @@ pub fn parse_bound(text: &str, zone: &TimeZone, now_ms: i64) -> Result<i64, Stri
 
 fn parse_absolute(text: &str, zone: &TimeZone) -> Option<i64> {
     let padded = timestamps::pad_single_digits(text);
-    let complete = |rest: &str| parse_time(&format!("{padded}{rest}"), zone, 0).ok();
+    let complete = |rest: &str| parse_time(&format!("{padded}{rest}"), zone);
     // The last attempt reads an offset whose `+` has become a space in a URL.
     ["", " 00:00", "-01 00:00", "-01-01 00:00"]
         .into_iter()

@@ -15,7 +15,8 @@ use super::firing::{Effect, Firing, Outcome};
 use super::index::InstanceKey;
 use super::input::{Event, Freshness, Report, TimedEvent};
 use super::instance::next_multiple;
-use super::state::{DailyTotal, InstanceState};
+use super::state::InstanceState;
+use super::totals::DailyTotal;
 use super::triggers::Stimulus;
 use super::values::{LatestValues, MINUTE_MS};
 use crate::spec::{Name, Trigger, ValueRef};
@@ -59,7 +60,10 @@ impl RuleEngine {
             return running.keys(None);
         }
         let now_ms = self.environment.now_ms;
-        if running.lacks_instance_for(report) {
+        for report in report.with_simultaneous() {
+            let Some(running) = self.rules.get_mut(rule).filter(|running| running.lacks_instance_for(report)) else {
+                continue;
+            };
             if self.instance_count + running.rule.instance_weight() <= self.environment.limits.instances {
                 let state = InstanceState { totals: running.common_totals.clone(), ..InstanceState::default() };
                 self.add_instance(&InstanceKey { rule: rule.clone(), instance: report.device.clone() }, state, false);
@@ -71,6 +75,7 @@ impl RuleEngine {
         let Some(running) = self.rules.get_mut(rule) else { return Vec::new() };
         let calendar = &self.environment.calendar;
         running.common_values.update(&running.rule, "", &mut running.common_totals, report, calendar, now_ms);
+        running.common_values.mark_unavailable(&running.rule, "", report, now_ms);
         running.keys(is_wildcard.then_some(&report.device))
     }
 
@@ -187,7 +192,8 @@ impl<E: Evaluator> EventBatch<'_, E> {
                 let (values, totals) = own.unwrap_or((&running.common_values, &running.common_totals));
                 Forecast { values: values.clone(), totals: totals.clone(), time_ms: environment.now_ms }
             });
-            if rule.reads_clock && matches!(rule.trigger, Trigger::Condition) {
+            let changes_with_time = rule.reads_clock || totals.iter().any(|total| total.is_running(now_ms));
+            if changes_with_time && matches!(rule.trigger, Trigger::Condition) {
                 let minutes = (next_multiple(*time_ms, MINUTE_MS)..=now_ms).step_by(MINUTE_MS as usize);
                 for minute_ms in minutes.take(MAX_PREFETCHED_MINUTES) {
                     self.cache.request(rule, &values.row(rule, totals, &environment.calendar, minute_ms));
@@ -221,7 +227,9 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::Report(report) => {
                 self.deliver(report, 0, &mut chained).await;
                 // This follows the rules' own reaction to the report, which may make a retry obsolete.
-                self.engine.environment.reconciler.on_report(report, self.engine.environment.now_ms);
+                for report in report.with_simultaneous() {
+                    self.engine.environment.reconciler.on_report(report, self.engine.environment.now_ms);
+                }
             }
             Event::CommandFinished(finished) => {
                 self.engine.environment.reconciler.on_result(finished, self.engine.environment.now_ms);

@@ -91,11 +91,17 @@ pub(crate) struct Report {
     /// Further addresses by which rules know the device, such as `id:42`.
     pub(crate) other_addresses: Vec<Name>,
     pub(crate) values: Vec<(Name, DeviceValue)>,
+    /// The values of which the source has said that it has none. A stored report also has their last good readings.
+    pub(crate) unavailable: Vec<Name>,
+    /// The name and the unit of each number that has one.
+    pub(crate) units: Vec<(Name, Name)>,
     /// When the values were measured.
     pub(crate) time_ms: i64,
     pub(crate) origin: Freshness,
     /// How long the message may have waited at another broker.
     pub(crate) max_delay_ms: i64,
+    /// The reports of other devices that arrive with this one, as in a row of a trial's file. Sorted by device.
+    pub(crate) simultaneous: Vec<Report>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +117,22 @@ pub(crate) enum Freshness {
 impl Report {
     /// A report that has not waited anywhere, from a device with one address.
     pub(crate) fn new(device: Name, values: Vec<(Name, DeviceValue)>, time_ms: i64, origin: Freshness) -> Self {
-        Self { device, other_addresses: Vec::new(), values, time_ms, origin, max_delay_ms: 0 }
+        Self {
+            device,
+            other_addresses: Vec::new(),
+            values,
+            unavailable: Vec::new(),
+            units: Vec::new(),
+            time_ms,
+            origin,
+            max_delay_ms: 0,
+            simultaneous: Vec::new(),
+        }
+    }
+
+    /// This report, and those that arrive with it.
+    pub(super) fn with_simultaneous(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.simultaneous)
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = &Name> {
@@ -122,7 +143,7 @@ impl Report {
     pub(super) fn find_rules(&self, index: &RuleIndex) -> Vec<(Name, bool)> {
         let mut rules = Vec::new();
         for device in self.addresses() {
-            for (value, _) in &self.values {
+            for value in self.values.iter().map(|(name, _)| name).chain(&self.unavailable) {
                 index.get(device, value).for_each(|(rule, is_wildcard)| rules.push((rule.clone(), is_wildcard)));
             }
         }
@@ -150,13 +171,31 @@ impl Report {
         self.values.iter().rev().find(|(own, _)| &**own == name).map(|(_, value)| value)
     }
 
+    /// Empty if the value has none.
+    pub(super) fn unit_of(&self, name: &str) -> &str {
+        self.units.iter().rev().find(|(own, _)| &**own == name).map_or("", |(_, unit)| unit)
+    }
+
     fn is_from(&self, device: &str) -> bool {
         self.addresses().any(|address| &**address == device)
     }
 
     /// The value at `address`, in which `*` stands for `instance`.
     pub(super) fn value_of(&self, address: &ValueRef, instance: &str) -> Option<&DeviceValue> {
-        let is_match = if address.is_wildcard() { &*self.device == instance } else { self.is_from(&address.device) };
-        if is_match { self.get(&address.value) } else { None }
+        if self.is_about(address, instance) {
+            return self.get(&address.value);
+        }
+        let device = if address.is_wildcard() { instance } else { &address.device };
+        let index = self.simultaneous.binary_search_by(|other| (*other.device).cmp(device)).ok()?;
+        self.simultaneous[index].get(&address.value)
+    }
+
+    /// Whether it says that the value at `address` is unavailable.
+    pub(super) fn lacks(&self, address: &ValueRef, instance: &str) -> bool {
+        self.unavailable.contains(&address.value) && self.is_about(address, instance)
+    }
+
+    fn is_about(&self, address: &ValueRef, instance: &str) -> bool {
+        if address.is_wildcard() { &*self.device == instance } else { self.is_from(&address.device) }
     }
 }

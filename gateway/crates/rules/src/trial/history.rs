@@ -6,17 +6,18 @@ use std::time::Instant;
 
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised_thread;
+use tidegate_base::reading::DiscreteValue;
 use tidegate_core::App;
-use tidegate_core::csv_readings::Sample;
 use tidegate_core::devices::address::{address_of, candidates};
 use tidegate_core::devices::value_names;
 use tidegate_core::history_query::page::EntryData;
-use tidegate_core::history_query::reader::{HistoryReader, SNAPSHOT_TIME, StoredValue};
+use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::series_set::SeriesName;
 use tidegate_plugin::DeviceValue;
 use tidegate_store::{LongReads, Snapshot, StoreError};
 
 use super::sample::{Period, SampleSource};
+use crate::csv_readings::Sample;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// How many devices a `*` can stand for.
@@ -37,13 +38,17 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
     let mut series_of_value = Vec::new();
     for ((device, address), names) in devices {
         for value in names {
-            stored.push(StoredValue::Discrete { device, name: String::from(&*value) });
+            stored.push(StoredValue::Discrete { device, name: String::from(&*value), is_text: false, holding: None });
             if !on_off.contains(&(device, String::from(&*value))) {
                 let numbers = app.long_reads.read_blocking(|snapshot| SeriesName::find(snapshot, device, &value))?;
+                // Like a live total, the readings keep their first unit.
+                let is_summed = rule.sources.iter().any(|source| source.is_daily() && source.address.value == value);
+                let unit = is_summed.then(String::new);
+                let needs = NumberNeeds { readings: true, previous: true, unit, ..NumberNeeds::default() };
                 stored.extend(numbers.into_iter().map(|name| StoredValue::Number {
                     device,
                     name,
-                    needs_previous: true,
+                    needs: needs.clone(),
                 }));
             }
             series_of_value.resize(stored.len(), series.len());
@@ -91,8 +96,9 @@ impl SampleReader {
             let Some((entry, _)) = self.reader.pop() else { return Ok(false) };
             let value = match entry.data {
                 EntryData::Number { number, .. } => DeviceValue::Number(number),
-                EntryData::Change(state) => state.into(),
-                EntryData::Statistics(_) | EntryData::Damaged { .. } => continue,
+                EntryData::Change(DiscreteValue::OnOff(is_on)) => DeviceValue::OnOff(is_on),
+                EntryData::Change(DiscreteValue::Text(text)) => DeviceValue::Text(text.into()),
+                _ => continue,
             };
             batch.push(Ok(Sample {
                 time_ms: entry.position.time_ms,
@@ -111,10 +117,12 @@ async fn find_devices(
     warnings: &mut Vec<String>,
 ) -> sqlx::Result<ValuesByDevice> {
     let mut devices = ValuesByDevice::new();
-    for (_, read) in rule.reads() {
+    for source in &rule.sources {
+        let read = &source.address;
+        let names = || std::iter::once(read).chain(&source.availability).map(|address| address.value.clone());
         if !read.is_wildcard() {
             if let [id] = candidates(app, tenant, &read.device).await?[..] {
-                devices.entry((id, read.device.clone())).or_default().insert(read.value.clone());
+                devices.entry((id, read.device.clone())).or_default().extend(names());
             }
             continue;
         }
@@ -125,7 +133,7 @@ async fn find_devices(
         }
         for id in ids.into_iter().take(MAX_DEVICES) {
             let address = address_of(app, tenant, id).await?;
-            devices.entry((id, address.into())).or_default().insert(read.value.clone());
+            devices.entry((id, address.into())).or_default().extend(names());
         }
     }
     Ok(devices)

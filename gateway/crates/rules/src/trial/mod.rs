@@ -26,18 +26,19 @@ use tidegate_base::message::Tenant;
 use tidegate_base::time::time_input::parse_bound;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
 use tidegate_core::App;
-use tidegate_core::csv_readings::CsvTable;
 use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::{RuleMode, World};
 use tidegate_server::http::problem::Problem;
 use tokio::sync::watch;
 
+use self::csv::CsvValues;
 use self::report::RuleTrialReport;
 pub use self::report::TrialFindings;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
 use super::calendar::Calendar;
+use super::csv_readings::CsvOptions;
 use super::logic::{Limits, RuleEngine, SandboxEvaluator};
 use super::spec::Rule;
 
@@ -77,6 +78,8 @@ pub struct RuleTrialRequest<'a> {
     pub to: Option<Cow<'a, str>>,
     /// Replaces the stored history.
     pub csv: Option<Cow<'a, str>>,
+    /// How to read `csv`.
+    pub csv_options: CsvOptions,
 }
 
 impl RuleTrialRequest<'_> {
@@ -101,8 +104,8 @@ impl RuleTrialRequest<'_> {
             return Ok(history::open(app, tenant, &self.rule, period).await?);
         };
         let max_samples = app.config.limits.bulk_bytes / BULK_BYTES_PER_CSV_VALUE;
-        let table = csv::parse(text, &self.rule, self.calendar.zone(), max_samples);
-        let CsvTable { series, samples, warnings, .. } = table.map_err(|reason| InvalidInput::new("csv", reason))?;
+        let table = csv::parse(text, &self.csv_options, &self.rule, self.calendar.zone(), max_samples);
+        let CsvValues { series, samples, warnings } = table.map_err(|reason| InvalidInput::new("csv", reason))?;
         let period = self.period(Some(samples[0].time_ms), samples[samples.len() - 1].time_ms)?;
         let samples = samples.into_iter().take_while(move |sample| sample.time_ms <= period.to_ms);
         Ok(SampleSource { period, series, samples: Box::new(samples.map(Ok)), warnings })

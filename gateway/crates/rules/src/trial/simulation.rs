@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidegate_core::csv_readings::Sample;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 use tidegate_store::StoreError;
 
 use super::report::RuleTrialReport;
 use super::sample::SampleSource;
+use crate::csv_readings::Sample;
 use crate::logic::{Cause, Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::spec::{Rule, Trigger};
 
@@ -28,6 +28,8 @@ pub(super) struct Simulation {
     evaluator: SandboxEvaluator,
     rule: Arc<Rule>,
     source: SampleSource,
+    /// For each series, whether the rule reads it without `*`.
+    is_named: Vec<bool>,
     next_sample: Option<Sample>,
     /// The inputs of the next step.
     inputs: Vec<TimedEvent>,
@@ -47,12 +49,14 @@ impl Simulation {
     ) -> Result<Self, StoreError> {
         engine.insert_rule(rule.clone(), Vec::new(), source.period.from_ms);
         let max_step_ms = max_step_ms(&rule, &source);
+        let is_named = source.series.iter().map(|name| rule.reads().any(|(_, read)| read == name)).collect();
         let next_sample = source.samples.next().transpose()?;
         let mut simulation = Self {
             engine,
             evaluator,
             rule,
             source,
+            is_named,
             next_sample,
             inputs: Vec::new(),
             now_ms: None,
@@ -70,7 +74,7 @@ impl Simulation {
             latest.insert(sample.series, sample);
         }
         for sample in latest.into_values() {
-            self.add_input(sample, Freshness::Stored);
+            self.add_row(vec![sample], Freshness::Stored);
         }
         Ok(())
     }
@@ -85,12 +89,12 @@ impl Simulation {
 
     pub(super) async fn step(&mut self) -> Result<(), ApiError> {
         let mut until_ms = self.step_end_ms();
+        let mut report_count = 0;
         while let Some(sample) = self.take_sample_until(until_ms)? {
             let time_ms = sample.time_ms;
-            self.add_input(sample, Freshness::Live);
-            if self.inputs.len() >= STEP_SIZE
-                && !self.next_sample.as_ref().is_some_and(|next| self.joins_last_report(next))
-            {
+            let row = self.take_row(sample)?;
+            report_count += self.add_row(row, Freshness::Live);
+            if report_count >= STEP_SIZE {
                 until_ms = time_ms;
                 break;
             }
@@ -128,27 +132,47 @@ impl Simulation {
         Ok(sample)
     }
 
-    /// Different values of one device with the same time count as one message.
-    fn joins_last_report(&self, sample: &Sample) -> bool {
-        let Some(TimedEvent { event: Event::Report(last), .. }) = self.inputs.last() else { return false };
-        let series = &self.source.series[sample.series];
-        last.time_ms == sample.time_ms
-            && last.device == series.device
-            && last.values.iter().all(|(name, _)| *name != series.value)
+    /// Takes the samples that arrive together with `first`: those with its time, until a series repeats.
+    fn take_row(&mut self, first: Sample) -> Result<Vec<Sample>, StoreError> {
+        let time_ms = first.time_ms;
+        let mut series = BTreeSet::from([first.series]);
+        let mut row = vec![first];
+        while self.next_sample.as_ref().is_some_and(|next| next.time_ms == time_ms && series.insert(next.series)) {
+            row.extend(self.take_sample_until(time_ms)?);
+        }
+        Ok(row)
     }
 
-    fn add_input(&mut self, sample: Sample, origin: Freshness) {
-        let series = &self.source.series[sample.series];
-        self.report.add_sample(series, &sample);
-        let joins_last_report = self.joins_last_report(&sample);
-        let value = (series.value.clone(), sample.value);
-        if joins_last_report && let Some(TimedEvent { event: Event::Report(last), .. }) = self.inputs.last_mut() {
-            last.values.push(value);
-            return;
+    /// Returns the number of devices in the row.
+    fn add_row(&mut self, mut row: Vec<Sample>, origin: Freshness) -> usize {
+        let names = &self.source.series;
+        row.sort_by_key(|sample| &names[sample.series]);
+        let mut reports: Vec<Report> = Vec::new();
+        let mut named_device = None;
+        for sample in row {
+            let name = &names[sample.series];
+            self.report.add_sample(name, &sample);
+            let value = (name.value.clone(), sample.value);
+            match reports.last_mut().filter(|last| last.device == name.device) {
+                Some(last) => last.values.push(value),
+                None => reports.push(Report::new(name.device.clone(), vec![value], sample.time_ms, origin)),
+            }
+            if self.is_named[sample.series] {
+                named_device = Some(reports.len() - 1);
+            }
         }
-        let time_ms = sample.time_ms;
-        let report = Report::new(series.device.clone(), vec![value], time_ms, origin);
-        self.inputs.push(TimedEvent { at_ms: time_ms.max(self.source.period.from_ms), event: Event::Report(report) });
+        let device_count = reports.len();
+        // A value that the rule names reaches all its instances, and takes the others along. Without one, each device
+        // only concerns its own instance.
+        if let Some(index) = named_device.filter(|_| device_count > 1) {
+            let report = reports.remove(index);
+            reports = vec![Report { simultaneous: reports, ..report }];
+        }
+        for report in reports {
+            let at_ms = report.time_ms.max(self.source.period.from_ms);
+            self.inputs.push(TimedEvent { at_ms, event: Event::Report(report) });
+        }
+        device_count
     }
 
     pub(super) fn into_report(mut self) -> RuleTrialReport {

@@ -16,12 +16,13 @@ use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::suggestion;
+use tidegate_base::{json, spec};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
+use tidegate_rules::csv_readings::CsvOptions;
 use tidegate_rules::spec::{Rule, check_name};
 use tidegate_rules::trial::{RuleTrialRequest, Trial, TrialFindings};
 use tidegate_server::access::{Principal, Role};
@@ -41,7 +42,7 @@ use super::{ROLE, TAG, TRIALS_PATH, no_such_rule, with_field_errors};
 use crate::site::field_errors::{DocumentError, FieldError, FieldErrors, SitePath};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
-const FIELDS: [&str; 6] = ["name", "rule", "site", "from", "to", "csv"];
+const FIELDS: [&str; 7] = ["name", "rule", "site", "from", "to", "csv", "csvOptions"];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request to try a rule.
@@ -64,6 +65,9 @@ pub struct NewRuleTrial {
     /// Timed values to use instead of the stored history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub csv: Option<String>,
+    /// What the file does not say about itself.
+    #[serde(rename = "csvOptions", skip_serializing_if = "Option::is_none")]
+    pub csv_options: Option<CsvOptions>,
 }
 
 /// The result of a trial.
@@ -214,8 +218,16 @@ async fn prepare(
     validator.check_for_running(std::slice::from_ref(&candidate)).await;
     errors.into_result()?;
     let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
-    let request =
-        RuleTrialRequest { rule: candidate.rule, calendar, from: text("from")?, to: text("to")?, csv: text("csv")? };
+    let csv_options =
+        fields.get("csvOptions").map(spec::parse).transpose().map_err(|error| error.within("csvOptions"))?;
+    let request = RuleTrialRequest {
+        rule: candidate.rule,
+        calendar,
+        from: text("from")?,
+        to: text("to")?,
+        csv: text("csv")?,
+        csv_options: csv_options.unwrap_or_default(),
+    };
     if request.csv.is_none() {
         principal.require(Role::MeasurementRead)?;
     }

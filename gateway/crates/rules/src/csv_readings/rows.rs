@@ -1,10 +1,17 @@
 //! Splits CSV text into rows and cells.
+//!
+//! Unlike the `csv` crate, it lends the cells from the text, allows spaces before a quote, refuses a quote that is
+//! never closed, and can be cloned to look ahead.
 
 use std::borrow::Cow;
 
-/// More cells in a row are an error, so that a row takes little memory.
-const MAX_COLUMNS: usize = 10_000;
+use tidegate_base::text::shorten;
 
+/// More cells in a row are an error, so that a row takes little memory.
+pub(super) const MAX_COLUMNS: usize = 10_000;
+const MAX_ECHO_CHARS: usize = 120;
+
+#[derive(Clone)]
 pub(super) struct RowReader<'a> {
     rest: &'a str,
     pub(super) separator: u8,
@@ -29,6 +36,11 @@ impl<'a> RowReader<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// A cell of the current row. A short row ends with empty cells.
+    pub(super) fn cell(&self, index: usize) -> &str {
+        self.cells.get(index).map_or("", |cell| cell)
     }
 
     fn read_row(&mut self) -> Result<(), String> {
@@ -73,4 +85,14 @@ impl<'a> RowReader<'a> {
         self.rest = &text[end + 1..];
         Ok(Some(quoted))
     }
+}
+
+/// Ignores the case of ASCII letters.
+pub(super) fn is_one_of(text: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
+
+/// Quotes text from the file for a message.
+pub(super) fn quote(text: &str) -> String {
+    format!("'{}'", shorten(text, MAX_ECHO_CHARS))
 }
