@@ -38,9 +38,9 @@ enum ImportCommand {
         #[command(flatten)]
         options: ReadOptions,
     },
-    /// Add older readings to the history of existing values; skips those that are already stored
+    /// Add older readings from a CSV file to the history; skips those that are already stored
     Csv {
-        /// CSV file with a header such as time,inside/temperature
+        /// Export of Home Assistant, InfluxDB, Grafana, Shelly or a spreadsheet
         file: PathBuf,
         #[command(flatten)]
         options: CsvImportOptions,
@@ -56,7 +56,7 @@ pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::
         ImportCommand::Mosquitto { file, dry_run, options } => {
             import_mosquitto(gateway, &file, &options, dry_run).await
         }
-        ImportCommand::Csv { file, options } => csv::run(&login::client(gateway)?, &file, options).await,
+        ImportCommand::Csv { file, options } => csv::run(&login::client(gateway)?, &file, &options).await,
     }
 }
 

@@ -11,6 +11,7 @@ use tidegate_store::ObjectRow;
 use super::ingestible::Ingestible;
 use super::object::{Arrival, NewObject};
 use crate::error::ApiError;
+use crate::measurements::measurement::Measurement;
 use crate::processing_mode::ProcessingOptions;
 use crate::reported::{ReportedValues, ValueReport};
 use crate::{App, ownership};
@@ -80,6 +81,23 @@ pub async fn prepare<T: Ingestible>(
     Ok((IngestRequest { engine_request, observed }, created_objects))
 }
 
+/// Stores measurements from the past. They trigger no rule, and are no sign that their devices are alive. Unless
+/// `is_forwarded` is set, no subscription gets them either.
+pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarded: bool) -> Result<(), ApiError> {
+    check_access::<Measurement>(app, caller, &new).await?;
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
+    let now_ms = app.clock.now_ms();
+    let mode = ProcessingOptions::persistent();
+    let mut request = mode.clone().into_request();
+    for (id, object) in (first_id..).zip(new) {
+        add_to_request::<Measurement>(app, caller, &mode, (id, now_ms), object, &mut request);
+    }
+    if !is_forwarded {
+        request.messages.clear();
+    }
+    Ok(app.pipeline.submit(&caller.principal.tenant, request).await?)
+}
+
 /// Shows the objects that have series to the value observer.
 fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
     let Some(observer) = app.observer() else { return Vec::new() };
@@ -97,13 +115,19 @@ pub(crate) async fn react_unstored(app: &App, tenant: &Tenant, observed: Vec<Val
     }
 }
 
-/// Checks that the caller may create these objects and that their devices exist. If so, records activity for the
-/// devices, even if the messages are later rejected for lack of space.
+/// Runs [`check_access`], and then records activity for the devices, even if the messages are later rejected for lack
+/// of space.
 async fn authorize<T: Ingestible>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
+    check_access::<T>(app, caller, new).await?;
+    app.availability.record_activity(new.iter().map(|object| object.source), &app.clock);
+    Ok(())
+}
+
+/// Checks that the caller may create these objects and that their devices exist.
+async fn check_access<T: Ingestible>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
     let sources = || new.iter().map(|object| object.source);
     let principal = ownership::require(app, caller, T::KIND.admin_role, sources()).await?;
     T::KIND.check_sources(app, principal, sources())?;
-    app.availability.record_activity(sources(), &app.clock);
     Ok(())
 }
 

@@ -6,6 +6,7 @@
 
 mod bridges;
 pub mod document;
+pub mod readings;
 mod retained;
 mod users;
 
@@ -30,7 +31,7 @@ use crate::{AdminRoute, AdminStateExtractor};
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(IMPORT_PATH).post(create, describe_create)]
+    vec![HttpRoute::new(IMPORT_PATH).post(create, describe_create), readings::route()]
 }
 
 fn describe_create() -> Operation {
