@@ -100,7 +100,7 @@ async fn random_glitches_leave_the_true_total_in_history_and_in_a_rule() {
     let rule = json!({"values": {"used": {"value": "*/live", "increase": "day"}}, "when": "used > 2000",
         "maxLate": "1d", "then": [{"event": "a spike was counted"}]});
     put_rule(&gateway, "used", &rule).await.expect(201);
-    let mut rng = SeededRng::new("counter glitches");
+    let mut rng = SeededRng::with_default("COUNTER_SEED", 1);
     let meters: Vec<_> = (0..24).map(|index| Meter::draw(&mut rng, index % 6)).collect();
     for (number, meter) in meters.iter().enumerate() {
         let device = create_device(&gateway, &format!("m{number:02}")).await;

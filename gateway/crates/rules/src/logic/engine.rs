@@ -12,8 +12,9 @@ use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, RuleIndex};
 use super::instance::Instance;
 use super::reconciler::{Intervention, Reconciler};
-use super::state::{DailyTotal, InstanceState};
+use super::state::InstanceState;
 use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
+use super::totals::DailyTotal;
 use super::values::LatestValues;
 use crate::calendar::Calendar;
 use crate::spec::{Name, Rule, ValueRef};
@@ -191,6 +192,7 @@ impl RuleEngine {
         self.environment.now_ms = now_ms;
         self.environment.reconciler.shift(jump_ms, now_ms);
         self.rules.values_mut().for_each(|running| running.common_values.shift(jump_ms));
+        self.rules.values_mut().flat_map(|running| &mut running.common_totals).for_each(|total| total.shift(jump_ms));
         self.realign(|instance| instance.shift(jump_ms));
     }
 
@@ -372,7 +374,8 @@ impl RunningRule {
 }
 
 fn indexed_values(rule: &Rule) -> impl Iterator<Item = &ValueRef> {
-    rule.reads().map(|(_, address)| address).chain(rule.set_targets().filter(|_| rule.override_ms.is_some()))
+    let read = rule.reads().map(|(_, address)| address).chain(rule.availabilities());
+    read.chain(rule.set_targets().filter(|_| rule.override_ms.is_some()))
 }
 
 /// Whether every device with an instance of the old rule also has one of the new rule.

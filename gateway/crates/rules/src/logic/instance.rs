@@ -44,8 +44,10 @@ pub(super) struct Instance {
     pub(crate) wake_ms: Option<i64>,
     /// The next time of `at` or `every`.
     pub(crate) occurrence_ms: Option<i64>,
-    /// After a restore, the times up to this one may have run already.
+    /// After a restore, or an error of the clock, the times up to this one may have run already.
     pub(crate) restored_ms: Option<i64>,
+    /// Up to when the times had run before the clock went far back. It matters if that jump is undone.
+    scheduled_before_jump_ms: Option<i64>,
     pub(crate) rate_window_end_ms: i64,
     pub(crate) rate_window_firings: u32,
     pub(crate) watched: Vec<WatchedTarget>,
@@ -78,6 +80,7 @@ impl Instance {
             wake_ms: None,
             occurrence_ms: None,
             restored_ms: None,
+            scheduled_before_jump_ms: None,
             rate_window_end_ms: now_ms,
             rate_window_firings: 0,
             watched,
@@ -119,6 +122,7 @@ impl Instance {
             *time_ms += jump_ms;
         }
         self.state.plugin_wake_ms = self.state.plugin_wake_ms.map(|wake_ms| wake_ms.saturating_add(jump_ms));
+        self.state.totals.iter_mut().for_each(|total| total.shift(jump_ms));
         self.values.shift(jump_ms);
     }
 
@@ -128,6 +132,7 @@ impl Instance {
         state.start_times().for_each(|time_ms| *time_ms = now_ms.min(*time_ms));
         state.delayed.sort_by_key(DelayedAction::due_ms);
         for total in &mut state.totals {
+            total.skip_downtime(now_ms, calendar);
             total.day_end_ms = total.day_end_ms.min(calendar.next_midnight(now_ms));
         }
         // No time runs twice after a small correction. An interval must not pause for much longer than itself.
@@ -138,7 +143,12 @@ impl Instance {
         };
         if let Some(max_correction_ms) = max_correction_ms {
             let handled_ms = state.scheduled_ms.filter(|time_ms| *time_ms <= now_ms + max_correction_ms);
+            if handled_ms.is_none() {
+                self.scheduled_before_jump_ms = self.scheduled_before_jump_ms.max(state.scheduled_ms);
+            }
             state.scheduled_ms = handled_ms.or(Some(now_ms));
+            let passed_ms = self.scheduled_before_jump_ms.take_if(|time_ms| *time_ms <= now_ms);
+            self.restored_ms = self.restored_ms.max(passed_ms);
         }
         self.last_step_ms = None;
         self.plan_occurrence(rule, calendar, now_ms);
@@ -218,6 +228,7 @@ impl Instance {
         offer(self.repeat_ms(rule), "repeat");
         offer(self.state.has_backlog.then_some(self.backlog_end_ms), "backlog");
         offer(self.state.plugin_wake_ms, "plugin");
+        self.state.totals.iter().for_each(|total| offer(total.next_heartbeat_ms(), "integrate"));
         if self.state.is_postponed {
             let blocked_ms = self.blocked_until_ms(rule).filter(|time_ms| Some(*time_ms) > self.last_step_ms);
             offer(blocked_ms.or(Some(self.rate_window_end_ms)), "postponed");
@@ -232,7 +243,8 @@ impl Instance {
             Trigger::Condition => {
                 offer(self.grace_end_ms(rule), "maxAge");
                 self.state.totals.iter().for_each(|total| offer(Some(total.day_end_ms), "midnight"));
-                if rule.reads_clock {
+                let stepped_ms = self.last_step_ms.unwrap_or(self.started_ms);
+                if rule.reads_clock || self.state.totals.iter().any(|total| total.is_running(stepped_ms)) {
                     offer(Some(self.last_step_ms.map_or(self.started_ms, |ms| next_multiple(ms, MINUTE_MS))), "clock");
                 }
             }

@@ -33,6 +33,7 @@ mod status;
 mod step;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod triggers;
 mod values;
 

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::firing::{Effect, is_default};
 use super::reconciler::ReleasedCommand;
+use super::totals::DailyTotal;
 use crate::spec::{Branch, Name, Severity, ValueRef, name_as_text};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -127,18 +128,6 @@ pub(super) struct OpenAlarm {
     pub(crate) severity: Severity,
     /// The other branch clears the alarm.
     pub(crate) branch: Branch,
-}
-
-/// The sum for `increase` or `integrate`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct DailyTotal {
-    pub(crate) address: ValueRef,
-    /// The time of `last` for `integrate`, and `None` for `increase`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) last_ms: Option<i64>,
-    pub(crate) last: f64,
-    pub(crate) sum: f64,
-    pub(crate) day_end_ms: i64,
 }
 
 impl InstanceState {

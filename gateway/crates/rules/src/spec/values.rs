@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
+use tidegate_core::discrete::ONLINE;
 use tidegate_plugin::DeviceValue;
 
 use super::fields::{RuleSpec, ValueSpec, parse_duration, refuse_combination};
@@ -111,6 +112,8 @@ pub(crate) struct ValueSource {
     pub(crate) address: ValueRef,
     pub(crate) max_age_ms: Option<i64>,
     pub(crate) derivation: Derivation,
+    /// For an integral, the value that says whether its device is online.
+    pub(crate) availability: Option<ValueRef>,
 }
 
 impl ValueSource {
@@ -132,7 +135,13 @@ impl ValueSource {
             ValueSpec::Table(table) => table,
             ValueSpec::Address(text) => {
                 let address = ValueRef::parse("", text, None)?;
-                return Ok(Self { alias: alias.into(), address, max_age_ms, derivation: Derivation::Latest });
+                return Ok(Self {
+                    alias: alias.into(),
+                    address,
+                    max_age_ms,
+                    derivation: Derivation::Latest,
+                    availability: None,
+                });
             }
         };
         let derivations = [
@@ -147,9 +156,12 @@ impl ValueSource {
             None if table.integrate.is_some() => Derivation::DailyIntegral,
             None => Derivation::Latest,
         };
+        let address = ValueRef::parse("value", &table.value, table.device.as_deref())?;
+        let online = || ValueRef { device: address.device.clone(), value: ONLINE.into() };
         Ok(Self {
             alias: alias.into(),
-            address: ValueRef::parse("value", &table.value, table.device.as_deref())?,
+            availability: (derivation == Derivation::DailyIntegral).then(online),
+            address,
             max_age_ms: parse_duration("maxAge", &table.max_age)?.or(max_age_ms),
             derivation,
         })

@@ -1,0 +1,115 @@
+//! `increase` and `integrate`.
+
+use serde_json::json;
+
+use super::site::{DAY, Site, ms, report};
+use crate::logic::{Event, Freshness, Report};
+
+const INTEGRAL: &str = "values.e = { value = 'a/w', integrate = 'day' }; on = 'e'; then = [{ event = '{e}' }]";
+
+fn read_in(site: &mut Site, minute: i64, address: &str, number: f64, unit: &str) {
+    let reading = report(minute, address, number, Freshness::Live);
+    site.deliver(minute, Report { units: vec![(reading.values[0].0.clone(), unit.into())], ..reading });
+}
+
+fn notices(site: &Site, minute: i64) -> String {
+    site.status(minute, "energy")["instances"][0]["notices"].to_string()
+}
+
+#[test]
+fn a_rule_does_not_act_on_a_spike_and_says_that_it_waits() {
+    let mut site = Site::from_guide(&["energy"]);
+    let alarm = json!({"values": {"used": {"value": "meter/energy", "increase": "day"}}, "when": "used > 10",
+        "then": [{"event": "too much"}]});
+    site.put(0, "alarm", &alarm);
+    site.read("meter/energy", &[(0, 2400.0), (1, 2400.5), (2, 4200.5)]);
+    assert!(notices(&site, 2).contains("meter/energy: the jump from 2400.5 to 4200.5 is not counted"));
+    site.restart(3);
+    site.read("meter/energy", &[(3, 2401.0), (4, 7.0), (5, 2401.5)]);
+    site.expect(5, &["0 today=0", "1 today=0.5", "2 today=0.5", "3 today=1", "4 today=1", "5 today=1.5"]);
+    assert_eq!(notices(&site, 5), "null");
+    site.read("meter/energy", &[(6, 2500.0), (7, 2500.0)]);
+    site.expect(7, &["6 today=1.5", "7 too much", "7 today=100"]);
+}
+
+#[test]
+fn a_total_keeps_its_unit_or_says_that_it_cannot() {
+    let mut site = Site::from_guide(&["energy"]);
+    read_in(&mut site, 0, "meter/energy", 122.0, "kWh");
+    read_in(&mut site, 1, "meter/energy", 123.0, "kWh");
+    site.restart(2);
+    read_in(&mut site, 2, "meter/energy", 124_000.0, "Wh");
+    assert!(notices(&site, 2).contains("in Wh are converted to kWh"));
+    read_in(&mut site, 3, "meter/energy", 9000.0, "m³");
+    read_in(&mut site, 4, "meter/energy", 9001.0, "m³");
+    site.expect(4, &["0 today=0", "1 today=1", "2 today=2", "3 today=2", "4 today=3"]);
+    assert!(notices(&site, 4).contains("in m³ cannot be converted to kWh"));
+    assert_eq!(notices(&site, DAY), "null");
+}
+
+#[test]
+fn a_counter_that_keeps_falling_is_a_problem_until_it_rises() {
+    let mut site = Site::from_guide(&["energy"]);
+    site.read("meter/energy", &[(0, 100), (1, 99), (2, 98), (3, 97)]);
+    assert_eq!(site.status(3, "energy")["problem"], "meter/energy: it keeps falling, so it is probably not a counter");
+    site.read("meter/energy", &[(4, 98)]);
+    assert!(site.status(4, "energy")["problem"].is_null());
+}
+
+#[test]
+fn the_totals_of_earlier_releases_go_on() {
+    let mut site = Site::from_guide(&["energy"]);
+    let total =
+        json!({"address": {"device": "meter", "value": "energy"}, "last": 100, "sum": 5, "day_end_ms": ms(DAY)});
+    site.stored.insert(("energy".into(), "".into()), json!([7, {"totals": [total]}]).to_string().into());
+    site.restart(1);
+    site.read("meter/energy", &[(2, 102), (3, 4000), (4, 103)]);
+    site.expect(4, &["2 today=7", "3 today=7", "4 today=8"]);
+}
+
+#[test]
+fn a_load_that_is_reported_only_when_it_changes_is_integrated() {
+    let mut site = Site::with(INTEGRAL);
+    site.read("a/w", &[(60, 0), (120, 2000)]);
+    site.expect(150, &["60 0", "120 0"]);
+    assert_eq!(site.status(150, "rule")["instances"][0]["values"]["e"], 1000);
+    site.restart(151);
+    site.read("a/w", &[(180, 0), (DAY - 60, 60), (3 * DAY + 30, 0)]);
+    site.expect(4 * DAY, &["180 2000", "1380 2000", "4350 30"]);
+}
+
+#[test]
+fn a_condition_on_an_integral_needs_no_further_reading() {
+    let mut site =
+        Site::with("values.e = { value = 'a/w', integrate = 'day' }; when = 'e > 100'; then = [{ event = 'x' }]");
+    site.read("a/w", &[(0, 600)]);
+    site.expect(60, &["11 x"]);
+}
+
+#[test]
+fn an_integral_stops_while_the_device_is_offline_or_has_no_value() {
+    let mut site = Site::with(INTEGRAL);
+    site.read("a/w", &[(0, 60)]);
+    site.read("a/online", &[(10, false)]);
+    site.restart(15);
+    site.read("a/online", &[(100, true)]);
+    let empty = Report::new("a".into(), Vec::new(), ms(105), Freshness::Live);
+    site.send(105, Event::Report(Report { unavailable: vec!["w".into()], ..empty }));
+    site.read("a/online", &[(110, false), (120, true)]);
+    site.read("a/w", &[(200, 60), (201, 0)]);
+    site.expect(300, &["0 0", "200 15", "201 16"]);
+}
+
+#[test]
+fn an_integral_leaves_out_downtime_and_what_is_beyond_the_maximum_age() {
+    let mut site = Site::with(INTEGRAL);
+    site.read("a/w", &[(0, 60)]);
+    site.expect(60, &["0 0"]);
+    site.restart(600);
+    site.read("a/w", &[(605, 0)]);
+    site.expect(605, &["605 65"]);
+
+    let mut site = Site::with(&format!("maxAge = '20m'; {INTEGRAL}"));
+    site.read("a/w", &[(0, 60), (100, 0)]);
+    site.expect(100, &["0 0", "100 20"]);
+}
