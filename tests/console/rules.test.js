@@ -85,7 +85,13 @@ test("rules", async (t) => {
     }
     await tryOn("time,t\nnoon,35");
     await see("line 2", page.getByRole("alert"));
-    await tryOn(["time,t", ...[35, 41, 20].map((value, hour) => `2026-07-01T1${hour}:00:00Z,${value}`)].join("\n"));
+    const rows = [35, 41, 20].map((value, hour) => `01/07/2026 1${hour}:00;${value}`);
+    await tryOn(Buffer.from(["Zeit;Küche", ...rows].join("\n"), "latin1"));
+    await see("'Küche=t'", page.getByRole("alert"));
+    await page.getByText("File format").click();
+    await label("Map").fill("Küche=t");
+    await label("Date order").selectOption("dmy");
+    await click("Try");
     await row("Alarm: Too hot: 41 °C").waitFor();
     assert.equal(await markCount(), 1);
     await checkPage(page, "rule-form");

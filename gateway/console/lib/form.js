@@ -279,3 +279,18 @@ export function folded(title, ...children) {
   element.addEventListener("invalid", () => (element.open = true), true);
   return element;
 }
+
+/**
+ * Reads a file in the encodings that spreadsheets save.
+ * @param {File} file
+ */
+export async function spreadsheetText(file) {
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.slice(0, 2).join()];
+  if (!encoding && bytes.includes(0)) throw new Error(`${file.name} is not text. Save the sheet as CSV.`);
+  try {
+    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
+  } catch {
+    return new TextDecoder("windows-1252").decode(bytes);
+  }
+}

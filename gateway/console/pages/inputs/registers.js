@@ -2,7 +2,7 @@
 
 import { h } from "../../lib/dom.js";
 import { boundFields } from "../../lib/form-model.js";
-import { field, fields, folded, formDialog, input } from "../../lib/form.js";
+import { field, fields, folded, formDialog, input, spreadsheetText } from "../../lib/form.js";
 import { MIB } from "../../lib/format.js";
 import { table } from "../../lib/table.js";
 import { button, download, row, showError } from "../../lib/ui.js";
@@ -49,6 +49,7 @@ const MAIN_FIELDS = {
 
 /** @type {Record<string, FieldSpec>} */
 const MORE_FIELDS = {
+  class: { label: "Kind of value", type: [["", "Default"], "gauge", "counter", "state"] },
   min: { label: "Lowest value to set", type: "number" },
   max: { label: "Highest value to set", type: "number" },
   absolute: { label: "Safe to write again", type: "boolean", example: "Default: no" },
@@ -114,20 +115,10 @@ export function registerList(model, unit) {
   ];
 }
 
-/**
- * Reads a file in the encodings that spreadsheets save.
- * @param {File} file
- */
+/** @param {File} file */
 async function readCsv(file) {
   if (file.size > MAX_MAP_BYTES) throw new Error(`${file.name} is too large for a register map.`);
-  const bytes = new Uint8Array(await file.arrayBuffer());
-  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.slice(0, 2).join()];
-  if (!encoding && bytes.includes(0)) throw new Error(`${file.name} is not text. Save the sheet as CSV.`);
-  try {
-    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
-  } catch {
-    return new TextDecoder("windows-1252").decode(bytes);
-  }
+  return spreadsheetText(file);
 }
 
 /**

@@ -4,7 +4,7 @@ import { request } from "../../lib/api.js";
 import { chart } from "../../lib/chart.js";
 import { DAY_MS } from "../../lib/chart/time.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, input, select } from "../../lib/form.js";
+import { field, fields, folded, input, linesOf, select, spreadsheetText, textArea } from "../../lib/form.js";
 import { count, dateTime, number } from "../../lib/format.js";
 import { badge, button, card, errorNotice, muted } from "../../lib/ui.js";
 import { parseRef } from "./spec.js";
@@ -75,6 +75,26 @@ async function report(result) {
   ];
 }
 
+/** The options that errors in a CSV file name. */
+function csvFormat() {
+  const [map, units] = [textArea("", "", { rows: 2 }), textArea("", "", { rows: 2 })];
+  const [groupBy, timeColumn, timeZone] = [input("", ""), input("", ""), input("", "")];
+  const dateOrder = select("", [["", "Detect"], ["dmy", "dmy"], ["mdy", "mdy"], ["ymd", "ymd"]], "");
+  const decimalMark = select("", [["", "Detect"], ["point", "Point"], ["comma", "Comma"]], "");
+  const element = folded("File format", fields(
+    field("Map", map, "SERIES=ALIAS on each line."), field("Unit", units, "SERIES=UNIT on each line."),
+    field("Date order", dateOrder), field("Decimal mark", decimalMark), field("Time column", timeColumn),
+    field("Time zone of the file", timeZone), field("Group by", groupBy, "Columns, or a comma for none.")));
+  const pairs = (/** @type {{value: string}} */ { value }) =>
+    Object.fromEntries(linesOf(value).map((line) => line.split(/\s*=\s*(?=[^=]*$)/)));
+  const chosen = () => Object.entries({ timeColumn, timeZone, dateOrder, decimalMark }).filter(([, { value }]) => value);
+  const read = () => ({
+    map: pairs(map), units: pairs(units), groupBy: groupBy.value ? groupBy.value.split(/\s*,\s*/) : undefined,
+    ...Object.fromEntries(chosen().map(([name, { value }]) => [name, value])),
+  });
+  return { element, read };
+}
+
 /**
  * @param {() => object} subject The name of a stored rule, or an unsaved rule.
  * @param {AbortSignal} signal
@@ -82,7 +102,9 @@ async function report(result) {
  */
 export function trialCard(subject, signal, editor) {
   const file = input("", null, { type: "file", accept: ".csv,.txt" });
-  const fileField = field("CSV file", file, "A header such as time,inside/temperature, then one row for each time.");
+  const format = csvFormat();
+  const fileField = h("div", { class: "stack" },
+    field("CSV file", file, "From Home Assistant, InfluxDB, Grafana or a spreadsheet."), format.element);
   fileField.hidden = true;
   /** @type {HTMLSelectElement} */
   const source = select("", SOURCES, "7",
@@ -94,7 +116,7 @@ export function trialCard(subject, signal, editor) {
   async function data() {
     if (source.value !== "csv") return { from: new Date(Date.now() - Number(source.value) * DAY_MS) };
     if (!file.files?.[0]) throw new Error("Choose a CSV file.");
-    return { csv: await file.files[0].text() };
+    return { csv: await spreadsheetText(file.files[0]), csvOptions: format.read() };
   }
 
   async function run() {
