@@ -128,6 +128,7 @@ fn units_are_read_from_the_header_a_row_or_a_column() {
     let expected = ["Active energy Wh (1): 2.1Wh", "Min V: 232V", "Phase A: 1"];
     assert_eq!(samples(shelly), expected.map(|sample| format!("2026-12-05T12:00 {sample}")));
     assert_eq!(values("Site,Home\nFrom,2026-12-05\n\nMoment,a,b\n,[kW],°C\n2026-12-05,1,2"), ["a: 1kW", "b: 2°C"]);
+    assert_eq!(values("time,ENERGY WH (1)\n2026-12-05,1"), ["ENERGY WH (1): 1Wh"]);
     let long = "time,device,name,value,unit\n2026-12-05,plug,power,1.5,kW\n2026-12-06,plug,power,900,W";
     assert_eq!(values(long), ["plug power: 1500W", "plug power: 900W"]);
 }

@@ -18,6 +18,7 @@ fn normalize(unit: &str) -> &str {
         "%H" | "%RH" | "%rH" => "%",
         "μg/m³" | "ug/m3" => "µg/m³",
         "lux" => "lx",
+        "wh" | "WH" => "Wh",
         "kwh" | "KWh" | "KWH" => "kWh",
         "KW" | "kw" => "kW",
         "VAr" => "var",
@@ -45,13 +46,15 @@ pub(super) fn is_mere_letter(unit: &str) -> bool {
 pub(super) fn split_header(header: &str) -> (&str, &str) {
     let bracketed = header.strip_suffix([')', ']', '）']).and_then(|rest| rest.rsplit_once(['(', '[', '（']));
     let name = match bracketed {
-        Some((name, unit)) if is_known(unit.trim()) => return (name.trim_end(), unit.trim()),
+        Some((name, unit)) if is_known(unit.trim()) => return (name.trim_end(), normalize(unit.trim())),
         // Shelly appends the number of the meter.
         Some((name, number)) if number.parse::<u8>().is_ok() => name.trim_end(),
         _ => header,
     };
     match name.rsplit_once(' ') {
-        Some((name, unit)) if is_known(unit) && !is_mere_letter(unit) && unit != "min" => (name.trim_end(), unit),
+        Some((name, unit)) if is_known(unit) && !is_mere_letter(unit) && unit != "min" => {
+            (name.trim_end(), normalize(unit))
+        }
         _ => (header, ""),
     }
 }

@@ -103,14 +103,15 @@ async fn look_up_first(client: &GatewayClient, values: Vec<ValueRef>) -> anyhow:
 }
 
 async fn look_up(client: &GatewayClient, value: ValueRef) -> anyhow::Result<Target> {
-    let parameters = [("device", &*value.device), ("value", &*value.value), ("limit", "1")];
+    // Only the kind and the unit are needed. The search for the unit of a value that has ended can take long.
+    let parameters = [("device", &*value.device), ("value", &*value.value), ("from", "now"), ("limit", "1")];
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish();
-    let history = match client.get(&format!("{HISTORY_PATH}?{query}")).await {
-        Err(client::Error::Refused { status: StatusCode::NOT_FOUND, message, .. }) => {
-            return Ok(Target::Missing { value, refusal: Some(message) });
-        }
-        result => result.with_context(|| format!("nothing was imported; check {value}"))?,
-    };
+    let result = client.get_unlimited(&format!("{HISTORY_PATH}?{query}")).await;
+    let error = result.as_ref().err().and_then(anyhow::Error::downcast_ref);
+    if let Some(client::Error::Refused { status: StatusCode::NOT_FOUND, message, .. }) = error {
+        return Ok(Target::Missing { value, refusal: Some(message.clone()) });
+    }
+    let history = result.with_context(|| format!("nothing was imported; check {value}"))?;
     let HistoryResponse { header, .. } = decode(&history)?;
     let number = header.values.into_iter().find(|description| description.kind == ValueKind::Number);
     Ok(number.map_or(Target::NoNumber, |description| Target::Existing { value, unit: description.unit }))
