@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::commands::expect_result;
 use crate::drivers::{set_value, wait_for_device};
 use crate::harness::{ChildProcess, Gateway, eventually};
-use crate::inputs::{create_input, input_status, measurements_of, register_device};
+use crate::inputs::{create_input, input_status, measurements_of};
 
 const SOURCES: &str = concat!(repository_root!(), "/tests/peers");
 const TYPES: [&str; 8] = ["u16", "i16", "u32", "i32", "f32", "u64", "i64", "f64"];
@@ -170,8 +170,6 @@ async fn poll(gateway: &Gateway, server: &Server) -> Value {
     let rows = formats().map(|((kind, order), address)| format!("{kind}_{order},input,{address},{kind},{order}\n"));
     let map = MAP.to_owned() + &rows.collect::<String>();
     let dead = format!("{name}-dead");
-    // A unit that has never answered creates no device.
-    register_device(gateway, &dead, &dead).await;
     let units = json!([
         {"id": 2, "device": dead, "seconds": 600, "registers": [{"name": "x", "table": "coil", "address": 0}]},
         {"id": 1, "device": name, "map": "all", "maxGap": 3, "writeMultiple": *framing == "rtu"},

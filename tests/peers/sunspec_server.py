@@ -56,6 +56,12 @@ def make_up(point):
     kind = point["type"]
     if point["name"].endswith("Ena"):
         return 0
+    # The driver corrects a power factor that cannot be in the model's unit.
+    if point["name"] == "PF_SF":
+        return -2
+    if point["name"] == "PF":
+        hundredths = 9550 if point.get("units") == "Pct" else 75
+        return hundredths / 100 if kind == "float32" else hundredths
     if kind == "enum16" and "symbols" in point:
         return random.choice(point["symbols"][:8])["value"]
     if kind == "string":

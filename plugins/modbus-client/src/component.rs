@@ -8,7 +8,7 @@ use crate::driver::Driver;
 use crate::profile::Profile;
 use crate::wit::exports::tidegate::plugin::decoding::{self, Decoded, DecodedObject, Interest, RawMessage};
 use crate::wit::exports::tidegate::plugin::driving::{self, Event, Step, WaitingCommand};
-use crate::wit::tidegate::plugin::{commands, control, discovery, notices, values};
+use crate::wit::tidegate::plugin::{commands, control, discovery, notices, quality, values};
 
 thread_local! {
     /// Holds a `Driver<P>`, because a static cannot be generic.
@@ -35,14 +35,18 @@ impl<P: Profile + 'static> decoding::Guest for Component<P> {
         Ok(Interest { source_key: None })
     }
 
-    fn decode(message: RawMessage, _state: Vec<u8>) -> Result<Decoded, String> {
-        let (device, output) = Self::with_driver(|driver| driver.decode(&message.payload))?;
+    fn decode(message: RawMessage, mut state: Vec<u8>) -> Result<Decoded, String> {
+        let (device, output) = Self::with_driver(|driver| driver.decode(&message.payload, &mut state))?;
         values::report(&device, None, None, &output.discrete);
+        if !output.unavailable.is_empty() {
+            quality::report_unavailable(&device, None, None, &output.unavailable);
+        }
         if let Some(settables) = &output.settables {
             control::add_traits(&output.traits);
             commands::declare(&device, None, Some(settables), "");
         }
         if !output.descriptions.is_empty() {
+            quality::add_facts(&output.facts);
             discovery::describe(&device, &output.descriptions);
         }
         for (subject, text) in &output.notices {
@@ -54,7 +58,7 @@ impl<P: Profile + 'static> decoding::Guest for Component<P> {
             external_id_type: None,
             body,
         };
-        Ok(Decoded { objects: output.measurements.into_iter().map(to_object).collect(), state: Vec::new() })
+        Ok(Decoded { objects: output.measurements.into_iter().map(to_object).collect(), state })
     }
 }
 

@@ -63,13 +63,13 @@ impl<P: Profile> Driver<P> {
     }
 
     /// Returns the device and the values of a message from [`Self::handle`].
-    pub fn decode(&self, payload: &[u8]) -> Result<(String, Output), String> {
+    pub fn decode(&self, payload: &[u8], state: &mut Vec<u8>) -> Result<(String, Output), String> {
         let poll = Poll::parse(payload).ok_or("this plugin decodes only what it has read as an input's driver")?;
         let mut output = Output::default();
-        output.availability(poll.is_online);
-        if poll.is_online {
-            self.profile.decode(&poll, &mut output);
+        if let Some(is_online) = poll.is_online {
+            output.availability(is_online);
         }
+        self.profile.decode(&poll, state, &mut output);
         Ok((poll.device, output))
     }
 
@@ -114,7 +114,8 @@ impl<P: Profile> Driver<P> {
             Event::Timer => return self.client.expire(now),
             Event::Command => {}
             Event::Query(query) => self.queries.push(query, step),
-            Event::Closed => self.close(now, step),
+            Event::Closed if self.is_open => self.close(now, step),
+            Event::Closed => self.polls.fail_unreachable(&self.profile, now, step),
         }
         Ok(None)
     }
@@ -127,6 +128,7 @@ impl<P: Profile> Driver<P> {
         self.complete(Err(Failure::Timeout), now, step);
         self.polls.finish(&self.profile, now, step);
         self.queries = Queries::default();
+        step.wake_at = self.polls.next_due().map(|(time, _)| time);
     }
 
     fn complete(&mut self, result: Response, now: u64, step: &mut Step) {

@@ -9,6 +9,7 @@ pub mod component;
 mod driver;
 #[cfg(not(target_family = "wasm"))]
 pub mod fuzzing;
+mod gaps;
 mod message;
 mod options;
 mod output;
@@ -24,6 +25,7 @@ pub mod wit;
 mod writes;
 
 pub use self::driver::Driver;
+pub use self::gaps::Gaps;
 pub use self::message::Poll;
 pub use self::options::{Options, check_device, read_seconds};
 pub use self::output::{Output, Series, absolute, settable};

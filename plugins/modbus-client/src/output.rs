@@ -8,7 +8,10 @@ use std::fmt::{Display, Write};
 use readings::measurement::MAX_SERIES;
 use readings::text::push_string;
 
-use crate::wit::{AnnouncedValue, Confirmation, DiscreteValue, NamedValue, Settable, SettableKind, ValueTraits};
+use crate::wit::{
+    AnnouncedValue, Confirmation, DiscreteValue, NamedValue, Settable, SettableKind, ValueClass, ValueFacts,
+    ValueTraits,
+};
 
 const EMPTY_MEASUREMENT: &str = r#"{"type":"telemetry"}"#;
 
@@ -42,12 +45,16 @@ pub struct Output {
     pub measurements: Vec<String>,
     /// The on/off and text values.
     pub discrete: Vec<NamedValue>,
+    /// The names of the values that the device does not have at present.
+    pub unavailable: Vec<String>,
     /// Replaces what the device can set.
     pub settables: Option<Vec<Settable>>,
     /// The traits of some of these values.
     pub traits: Vec<ValueTraits>,
     /// How to show values.
     pub descriptions: Vec<AnnouncedValue>,
+    /// The classes of some of these values.
+    pub facts: Vec<ValueFacts>,
     /// The subject and the text of each notice.
     pub notices: Vec<(String, String)>,
     series_count: usize,
@@ -78,6 +85,13 @@ impl Output {
     /// Adds a text value.
     pub fn text(&mut self, name: &str, text: String) {
         self.discrete.push(NamedValue { name: name.to_owned(), value: DiscreteValue::Text(text) });
+    }
+
+    /// Says what kind of value this is.
+    pub fn describe(&mut self, name: &str, class: ValueClass, is_diagnostic: bool) {
+        let name = name.to_owned();
+        self.facts.push(ValueFacts { name: name.clone(), class: Some(class), max_age_seconds: None });
+        self.descriptions.push(AnnouncedValue { name, label: None, unit: None, is_diagnostic, decimals: None });
     }
 
     pub(crate) fn availability(&mut self, is_online: bool) {

@@ -5,6 +5,7 @@
 
 use std::mem;
 
+use crate::gaps::{Misses, ReadHistory};
 use crate::message::Poll;
 use crate::profile::{Profile, Target};
 use crate::request::{Block, Failure, ReadResult, Request};
@@ -12,6 +13,11 @@ use crate::wit::Step;
 
 /// One is not enough, because frames get lost, and some units ignore requests for addresses that they lack.
 const UNANSWERED_READS_OF_DEAD_UNIT: usize = 2;
+/// Likewise, a unit that answers only with errors is offline after the second such poll.
+const EMPTY_POLLS_OF_FAILED_UNIT: u32 = 2;
+/// Keeps a step far below the gateway's limit on messages. Further units follow after the next attempt to connect.
+const MAX_UNREACHABLE_MESSAGES: usize = 64;
+const UNREACHABLE: &str = "no answer yet, since the equipment could not be reached";
 const MAX_BACKOFF_MS: u64 = 30_000;
 const MAX_PROBLEMS: usize = 32;
 
@@ -19,7 +25,11 @@ const MAX_PROBLEMS: usize = 32;
 struct TargetState {
     target: Target,
     due_at: u64,
-    is_online: bool,
+    /// Whether the unit answers, even if only with exceptions.
+    is_answering: bool,
+    /// The number of polls since the last one that had values. `None` before the first poll.
+    empty_polls: Option<u32>,
+    history: ReadHistory,
     /// Zero if the last poll was answered.
     backoff_ms: u64,
     problems: Vec<String>,
@@ -40,30 +50,50 @@ pub(crate) struct Polls {
     /// The next request of the active poll.
     prepared: Option<Request>,
     dead_units_wait_until: u64,
+    /// Whether the gateway has shown an outage since the last connection.
+    was_unreachable: bool,
     problems_changed: bool,
 }
 
 impl Polls {
     pub(crate) fn new(targets: Vec<Target>, timeout_ms: u64) -> Self {
-        let to_state =
-            |target| TargetState { target, due_at: 0, is_online: false, backoff_ms: 0, problems: Vec::new() };
         Self {
-            states: targets.into_iter().map(to_state).collect(),
+            states: targets.into_iter().map(TargetState::new).collect(),
             timeout_ms,
             active: None,
             prepared: None,
             dead_units_wait_until: 0,
+            was_unreachable: false,
             problems_changed: false,
         }
     }
 
-    /// Polls the live units at once, because the gateway may have marked them as offline. They keep their order, so
-    /// that a unit that breaks the connection does not starve those after it.
+    /// Polls all units at once after an outage, and otherwise only one that has just lost a request. Units keep their
+    /// order, so that one that breaks the connection does not starve those after it.
     pub(crate) fn open(&mut self, now: u64) {
-        for state in self.states.iter_mut().filter(|state| state.is_online) {
-            state.due_at = state.due_at.min(now);
+        let was_unreachable = mem::take(&mut self.was_unreachable);
+        for state in &mut self.states {
+            if was_unreachable || (state.is_answering && state.backoff_ms > 0) {
+                state.due_at = state.due_at.min(now);
+            }
         }
         self.problems_changed = true;
+    }
+
+    /// Fails the polls that are due during an outage.
+    pub(crate) fn fail_unreachable(&mut self, profile: &impl Profile, now: u64, step: &mut Step) {
+        self.was_unreachable = true;
+        for state in &mut self.states {
+            state.is_answering = false;
+            state.problems = vec![UNREACHABLE.to_owned()];
+        }
+        let mut due: Vec<_> = self.states.iter_mut().enumerate().filter(|(_, state)| state.due_at <= now).collect();
+        due.sort_by_key(|(_, state)| state.due_at);
+        for (target, state) in due.into_iter().take(MAX_UNREACHABLE_MESSAGES) {
+            state.due_at = now + state.target.interval_ms;
+            let misses = state.record_reads(&[], false);
+            step.messages.push(state.to_poll(Some(false), profile.context(target), Vec::new(), misses).to_message());
+        }
     }
 
     pub(crate) fn poll_soon(&mut self, target: usize, now: u64) {
@@ -71,10 +101,10 @@ impl Polls {
         state.due_at = state.due_at.min(now);
     }
 
-    /// Returns the unit id of a target that is online.
+    /// Returns the unit id of a target that answers. A unit with a fault may need a write to recover.
     pub(crate) fn online_unit(&self, target: usize) -> Option<u8> {
         let state = &self.states[target];
-        state.is_online.then_some(state.target.unit)
+        state.is_answering.then_some(state.target.unit)
     }
 
     pub(crate) fn are_all_dead(&self) -> bool {
@@ -127,12 +157,12 @@ impl Polls {
         let state = &mut self.states[poll.target];
         let problems = match failures.as_deref() {
             Some([.., failure]) => {
-                state.is_online &= state.backoff_ms == 0 && poll.done.len() < UNANSWERED_READS_OF_DEAD_UNIT;
+                state.is_answering &= state.backoff_ms == 0 && poll.done.len() < UNANSWERED_READS_OF_DEAD_UNIT;
                 self.back_off(&poll, now);
                 vec![failure.to_string()]
             }
             _ => {
-                state.is_online = true;
+                state.is_answering = true;
                 state.backoff_ms = 0;
                 profile.problems(poll.target, &poll.done)
             }
@@ -140,11 +170,36 @@ impl Polls {
         let state = &mut self.states[poll.target];
         self.problems_changed |= state.problems != problems;
         state.problems = problems;
-        let is_single_loss = state.is_online && failures.is_some();
-        if !is_single_loss {
-            let context = profile.context(poll.target);
-            step.messages.push(state.to_poll(context, poll.done).to_message());
+        let misses = state.record_reads(&poll.done, profile.has_values(poll.target, &poll.done));
+        let is_single_loss = state.is_answering && failures.is_some();
+        if is_single_loss {
+            return;
         }
+        let is_online = self.check_device(poll.target, now);
+        let context = profile.context(poll.target);
+        step.messages.push(self.states[poll.target].to_poll(is_online, context, poll.done, misses).to_message());
+    }
+
+    /// Returns whether the device is online after a poll, or `None` until all its targets have failed. If this one has
+    /// just stopped delivering values, the others are polled at once, because their last polls may be old.
+    fn check_device(&mut self, target: usize, now: u64) -> Option<bool> {
+        let empty_polls = self.states[target].empty_polls?;
+        if empty_polls == 0 {
+            return Some(true);
+        }
+        let device = self.states[target].target.device.clone();
+        let mut is_online = Some(false);
+        for (index, state) in self.states.iter_mut().enumerate() {
+            if state.target.device != device || state.has_failed() {
+                continue;
+            }
+            is_online = None;
+            let is_in_doubt = empty_polls <= EMPTY_POLLS_OF_FAILED_UNIT || state.empty_polls != Some(0);
+            if index != target && is_in_doubt {
+                state.due_at = state.due_at.min(now);
+            }
+        }
+        is_online
     }
 
     fn back_off(&mut self, poll: &ActivePoll, now: u64) {
@@ -177,10 +232,34 @@ impl Polls {
 }
 
 impl TargetState {
-    fn to_poll(&self, context: Vec<u8>, done: Vec<ReadResult>) -> Poll {
+    fn new(target: Target) -> Self {
+        Self {
+            target,
+            due_at: 0,
+            is_answering: false,
+            empty_polls: None,
+            history: ReadHistory::default(),
+            backoff_ms: 0,
+            problems: Vec::new(),
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.empty_polls.is_some_and(|count| count >= EMPTY_POLLS_OF_FAILED_UNIT || !self.is_answering)
+    }
+
+    fn record_reads(&mut self, done: &[ReadResult], has_values: bool) -> Misses {
+        // The first poll decides by itself.
+        let empty_polls = self.empty_polls.map_or(EMPTY_POLLS_OF_FAILED_UNIT, |count| count.saturating_add(1));
+        self.empty_polls = Some(if has_values { 0 } else { empty_polls });
+        self.history.add_poll(done, has_values)
+    }
+
+    fn to_poll(&self, is_online: Option<bool>, context: Vec<u8>, done: Vec<ReadResult>, misses: Misses) -> Poll {
         let to_block = |read: ReadResult| Some(Block { span: read.span, bytes: read.result.ok()? });
         let blocks = done.into_iter().filter_map(to_block).collect();
-        Poll { unit: self.target.unit, device: self.target.device.clone(), is_online: self.is_online, context, blocks }
+        let Target { unit, device, .. } = self.target.clone();
+        Poll { unit, device, is_online, context, blocks, misses }
     }
 }
 

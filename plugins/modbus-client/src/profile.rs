@@ -62,6 +62,11 @@ pub trait Profile: Sized {
     /// Returns what is wrong after a poll that the unit has answered. The driver adds the unit's id and name.
     fn problems(&self, target: usize, done: &[ReadResult]) -> Vec<String>;
 
+    /// Whether a poll has read any of the device's values. A unit that answers without them is offline.
+    fn has_values(&self, _target: usize, done: &[ReadResult]) -> bool {
+        done.iter().any(|read| read.result.is_ok())
+    }
+
     /// Returns what `decode` needs besides the registers, because it runs in another instance.
     fn context(&self, _target: usize) -> Vec<u8> {
         Vec::new()
@@ -77,6 +82,6 @@ pub trait Profile: Sized {
     /// Advances a query, given the results of the reads that it has asked for so far.
     fn query(&self, request: &str, done: &[ReadResult]) -> Result<QueryStep, String>;
 
-    /// Decodes a poll that the unit has answered, possibly under older settings.
-    fn decode(&self, poll: &Poll, output: &mut Output);
+    /// Decodes a poll, possibly a failed one, or under older settings. The gateway keeps `state` for each unit id.
+    fn decode(&self, poll: &Poll, state: &mut Vec<u8>, output: &mut Output);
 }

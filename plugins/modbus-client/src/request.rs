@@ -162,6 +162,11 @@ impl Failure {
         self == Self::Exception(DEVICE_FAILURE)
     }
 
+    /// Whether the unit itself says that it has no data.
+    pub(crate) fn is_refusal(self) -> bool {
+        !self.is_unanswered() && !self.is_busy()
+    }
+
     pub(crate) fn is_busy(self) -> bool {
         matches!(self, Self::Exception(IN_PROGRESS | BUSY))
     }
@@ -214,6 +219,14 @@ pub struct ReadResult {
     pub span: Span,
     /// The bytes, as in [`Block`]. Their number always fits the span.
     pub result: Result<Vec<u8>, Failure>,
+}
+
+impl ReadResult {
+    /// Whether the read at `index` was repeated in parts, which then tell what is wrong.
+    pub fn was_split(done: &[Self], index: usize) -> bool {
+        let start = |read: &Self| (read.span.table, read.span.address);
+        done.get(index + 1).map(start) == Some(start(&done[index]))
+    }
 }
 
 /// A PDU (function and data) for one unit, with the answer that it expects.

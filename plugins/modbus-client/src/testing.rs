@@ -1,13 +1,15 @@
 //! A driver that is wired to simulated units and a simulated clock, for native tests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
 use crate::driver::Driver;
 use crate::profile::Profile;
 use crate::request::{self, Table};
-use crate::wit::{DeviceValue, DiscreteValue, Event, Link, Query, Settable, ValueTraits, WaitingCommand};
+use crate::wit::{
+    DeviceValue, DiscreteValue, DriverMessage, Event, Link, Query, Settable, ValueClass, ValueTraits, WaitingCommand,
+};
 use crate::{rtu, tcp};
 
 const RECONNECT_MS: u64 = 1000;
@@ -22,6 +24,10 @@ pub type Intercept = Box<dyn FnMut(&[u8]) -> Option<Vec<u8>>>;
 pub struct Bench<P> {
     /// The device and the values of each message.
     pub polls: Vec<(String, Value)>,
+    /// The values that are unavailable now: they have been reported so, and have had no reading since.
+    pub unavailable: BTreeSet<String>,
+    /// The last class of each value.
+    pub classes: BTreeMap<String, ValueClass>,
     /// The current problems.
     pub problems: Vec<String>,
     /// The time, the unit and the PDU of each request.
@@ -42,6 +48,8 @@ pub struct Bench<P> {
     pub intercept: Intercept,
     driver: Driver<P>,
     decoder: Driver<P>,
+    /// The decoder's state, by topic.
+    states: BTreeMap<String, Vec<u8>>,
     link: Link,
     is_rtu: bool,
     units: BTreeMap<u8, BTreeMap<(Table, u32), u16>>,
@@ -62,6 +70,8 @@ impl<P: Profile> Bench<P> {
     pub fn with_link(settings: &str, link: Link) -> Self {
         Self {
             polls: Vec::new(),
+            unavailable: BTreeSet::new(),
+            classes: BTreeMap::new(),
             problems: Vec::new(),
             requests: Vec::new(),
             settables: Vec::new(),
@@ -73,6 +83,7 @@ impl<P: Profile> Bench<P> {
             intercept: Box::new(|_| None),
             driver: Driver::configure(settings).expect("valid settings"),
             decoder: Driver::configure(settings).expect("valid settings"),
+            states: BTreeMap::new(),
             link,
             is_rtu: matches!(link, Link::Serial(_)) || settings.contains("\"rtu\""),
             units: BTreeMap::new(),
@@ -104,6 +115,19 @@ impl<P: Profile> Bench<P> {
     /// Ends the connection, and opens the next a second later.
     pub fn disconnect(&mut self) {
         self.events = vec![(self.now, Event::Closed), (self.now + RECONNECT_MS, Event::Opened(self.link))];
+    }
+
+    /// Ends the connection. Each further attempt fails, until `ms` have passed.
+    pub fn make_unreachable(&mut self, ms: u64) {
+        self.events = vec![(self.now, Event::Closed)];
+        self.events.extend((1..ms / RECONNECT_MS).map(|attempt| (self.now + attempt * RECONNECT_MS, Event::Closed)));
+        self.events.push((self.now + ms, Event::Opened(self.link)));
+    }
+
+    /// Starts a new instance, as after a restart of the gateway.
+    pub fn restart(&mut self, settings: &str) {
+        self.driver = Driver::configure(settings).expect("valid settings");
+        self.events = vec![(self.now, Event::Opened(self.link))];
     }
 
     /// Adds a waiting command.
@@ -144,10 +168,11 @@ impl<P: Profile> Bench<P> {
         }
         let (time, event) = self.events.remove(0);
         self.now = time;
+        let is_closed = matches!(event, Event::Closed);
         let step = self.driver.handle(event, time, &self.commands);
         self.unconfirmed.extend(self.driver.take_unconfirmed());
         for message in &step.messages {
-            self.decode(&message.payload);
+            self.decode(message);
         }
         self.commands.retain(|command| Some(command.id) != step.started);
         for result in step.results {
@@ -162,7 +187,7 @@ impl<P: Profile> Bench<P> {
             self.transmit(&step.send);
         }
         self.events.retain(|(_, event)| !matches!(event, Event::Timer));
-        if let Some(wake_at) = step.wake_at {
+        if let Some(wake_at) = step.wake_at.filter(|_| !is_closed) {
             self.schedule(wake_at.max(time), Event::Timer);
         }
         if let Some(reason) = step.reopen {
@@ -172,8 +197,9 @@ impl<P: Profile> Bench<P> {
         true
     }
 
-    fn decode(&mut self, payload: &[u8]) {
-        let (device, output) = self.decoder.decode(payload).expect("the driver's own message");
+    fn decode(&mut self, message: &DriverMessage) {
+        let state = self.states.entry(message.topic.clone()).or_default();
+        let (device, output) = self.decoder.decode(&message.payload, state).expect("the driver's own message");
         let mut values = Map::new();
         for body in &output.measurements {
             let fragments: Map<String, Value> = serde_json::from_str(body).expect("JSON");
@@ -184,6 +210,9 @@ impl<P: Profile> Bench<P> {
             DiscreteValue::OnOff(is_on) => (named.name, is_on.into()),
             DiscreteValue::Text(text) => (named.name, text.into()),
         }));
+        self.unavailable.retain(|name| !values.contains_key(name));
+        self.unavailable.extend(output.unavailable);
+        self.classes.extend(output.facts.into_iter().filter_map(|facts| Some((facts.name, facts.class?))));
         if let Some(settables) = output.settables {
             self.settables = settables;
             self.traits = output.traits;

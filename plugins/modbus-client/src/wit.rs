@@ -11,6 +11,7 @@ pub use self::tidegate::plugin::commands::{Confirmation, NumberRange, Settable, 
 pub use self::tidegate::plugin::control::ValueTraits;
 pub use self::tidegate::plugin::device_types::DeviceValue;
 pub use self::tidegate::plugin::discovery::AnnouncedValue;
+pub use self::tidegate::plugin::quality::{ValueClass, ValueFacts};
 pub use self::tidegate::plugin::values::{DiscreteValue, NamedValue};
 
 impl Default for Step {

@@ -17,7 +17,9 @@ mod test_read;
 mod value;
 
 use modbus_client::wit::WaitingCommand;
-use modbus_client::{Block, Output, Poll, Profile, QueryStep, ReadResult, Setup, Span, Write, WritePlan, absolute};
+use modbus_client::{
+    Block, Gaps, Output, Poll, Profile, QueryStep, ReadResult, Setup, Span, Write, WritePlan, absolute,
+};
 
 use crate::plan::ReadPlan;
 use crate::register::Register;
@@ -63,9 +65,7 @@ impl Profile for Modbus {
     fn problems(&self, target: usize, done: &[ReadResult]) -> Vec<String> {
         let mut failures = done.iter().enumerate().filter_map(|(index, read)| {
             let failure = read.result.as_ref().err()?;
-            let start = |read: &ReadResult| (read.span.table, read.span.address);
-            let was_split = done.get(index + 1).map(start) == Some(start(read));
-            (!was_split).then_some((read.span, failure))
+            (!ReadResult::was_split(done, index)).then_some((read.span, failure))
         });
         let unit = &self.units.list[target];
         let listed = failures.by_ref().take(MAX_PROBLEMS);
@@ -76,6 +76,10 @@ impl Profile for Modbus {
             problems.push(format!("further failed reads: {unlisted}"));
         }
         problems
+    }
+
+    fn context(&self, target: usize) -> Vec<u8> {
+        (target as u16).to_be_bytes().to_vec()
     }
 
     fn plan_write(&self, command: &WaitingCommand) -> Result<WritePlan, String> {
@@ -100,10 +104,12 @@ impl Profile for Modbus {
         test_read::advance(request, done)
     }
 
-    fn decode(&self, poll: &Poll, output: &mut Output) {
+    fn decode(&self, poll: &Poll, _state: &mut Vec<u8>, output: &mut Output) {
         let mut settables = Vec::new();
-        for (_, unit) in self.units.of(&poll.device).filter(|(_, unit)| unit.id == poll.unit) {
-            decode_unit(unit, &poll.blocks, output);
+        for (target, unit) in self.units.of(&poll.device).filter(|(_, unit)| unit.id == poll.unit) {
+            // A poll says nothing about what it lacks of the device's other entries.
+            let gaps = (poll.context == self.context(target)).then(|| poll.gaps());
+            decode_unit(unit, &poll.blocks, gaps.as_ref(), output);
             settables.extend(unit.map.writable.iter().map(|register| register.settable()));
             let absolutes = unit.map.writable.iter().filter(|register| register.is_absolute);
             output.traits.extend(absolutes.map(|register| absolute(&register.name)));
@@ -112,15 +118,29 @@ impl Profile for Modbus {
     }
 }
 
-fn decode_unit(unit: &Unit, blocks: &[Block], output: &mut Output) {
+fn decode_unit(unit: &Unit, blocks: &[Block], gaps: Option<&Gaps>, output: &mut Output) {
     for block in blocks {
         for register in unit.map.within(block.span) {
             match register.read(block, blocks, unit.options.order) {
                 Some(Reading::Number(number)) => output.number(&register.series, number),
                 Some(Reading::OnOff(is_on)) => output.on_off(&register.series, is_on),
                 Some(Reading::Text(text)) => output.text(&register.name, text),
-                None => {}
+                None => {
+                    let is_certain = |gaps: &Gaps| !register.scale_register.is_some_and(|scale| gaps.is_pending(scale));
+                    if gaps.is_some_and(is_certain) {
+                        output.unavailable.push(register.name.clone());
+                    }
+                }
             }
+        }
+    }
+    let Some(gaps) = gaps else { return };
+    for register in &unit.map.registers {
+        if gaps.is_unavailable(register.span) {
+            output.unavailable.push(register.name.clone());
+        }
+        if let Some(class) = register.class {
+            output.describe(&register.name, class, false);
         }
     }
 }

@@ -1,21 +1,23 @@
 //! The definition of one value, and the checks that need no other.
 
+use modbus_client::wit::ValueClass;
 use modbus_client::{MAX_REGISTERS, MAX_WRITTEN_REGISTERS, Series, Span, Table};
 use readings::measurement::{RESERVED_FRAGMENTS, RESERVED_SERIES, push_key};
 
 use crate::address::{checked_span, read_address, read_start};
 use crate::format::{DataType, NumberType, Order, Part};
-use crate::row::{LIST_SEPARATOR, Row, parse_flag, parse_hexadecimal};
+use crate::row::{LIST_SEPARATOR, Row, keyword, parse_flag, parse_hexadecimal};
 use crate::scaling::Scaling;
 
 /// The fields of a register, which are also the columns of a CSV file.
-pub(crate) const FIELDS: [&str; 17] = [
+pub(crate) const FIELDS: [&str; 18] = [
     "name",
     "table",
     "address",
     "type",
     "order",
     "unit",
+    "class",
     "scale",
     "offset",
     "scaleRegister",
@@ -40,6 +42,7 @@ pub(crate) struct Register {
     pub(crate) origin: String,
     pub(crate) name: String,
     pub(crate) unit: Option<String>,
+    pub(crate) class: Option<ValueClass>,
     pub(crate) series: Series,
     pub(crate) span: Span,
     pub(crate) has_hexadecimal_address: bool,
@@ -69,6 +72,7 @@ impl Register {
             series: Series::new(&name, unit.as_deref()),
             name,
             unit,
+            class: row.read("class", parse_class)?,
             span: checked_span(table, address, read_length(row, data_type)?)?,
             has_hexadecimal_address: row.get("address").and_then(parse_hexadecimal).is_some(),
             data_type,
@@ -93,6 +97,10 @@ impl Register {
         }
         if self.min.zip(self.max).is_some_and(|(min, max)| min > max) {
             return Err("min: is above max; swap them".to_owned());
+        }
+        if self.class.is_some_and(|class| class != ValueClass::State) && !matches!(self.data_type, DataType::Number(_))
+        {
+            return Err("class: only a number can be a gauge or a counter; leave it out".to_owned());
         }
         if self.is_absolute && !self.is_writable {
             return Err("absolute: concerns only writes; add `writable`, or leave it out".to_owned());
@@ -134,6 +142,15 @@ fn parse_unit(text: &str) -> Result<String, String> {
         return Err(format!("must be a unit of measurement such as kWh, of up to {MAX_UNIT_BYTES} bytes"));
     }
     Ok(text.replace(char::is_control, " "))
+}
+
+fn parse_class(text: &str) -> Result<ValueClass, String> {
+    match keyword(text).as_str() {
+        "gauge" => Ok(ValueClass::Gauge),
+        "counter" => Ok(ValueClass::Counter),
+        "state" => Ok(ValueClass::State),
+        _ => Err("must be gauge, counter or state".to_owned()),
+    }
 }
 
 fn read_type(row: &Row, table: Table) -> Result<DataType, String> {

@@ -40,39 +40,52 @@ const TOTALS: [(&str, &str, &str, &str); 2] = [
     ("energy_export", "1-0:2.8.0", "1-0:2.8.1", "1-0:2.8.2"),
 ];
 
-/// Returns the values. One that lacks an operand is left out. Adds the codes of unreadable lines to `unreadable`.
-pub(crate) fn read(telegram: &Telegram, unreadable: &mut Vec<String>) -> Vec<Quantity> {
-    let mut number = |code: &str, unit| {
-        let thousandths = parse_thousandths(telegram.value(code)?, unit);
-        if thousandths.is_none() {
-            unreadable.push(code.to_owned());
+/// Whether a value of the electricity meter only rises.
+pub(crate) fn is_counter(name: &str) -> bool {
+    name.starts_with("energy_") || name.ends_with("power_failures")
+}
+
+/// The values of a telegram. One that lacks an operand is in neither list.
+#[derive(Default)]
+pub(crate) struct ElectricityValues {
+    pub(crate) quantities: Vec<Quantity>,
+    /// The names of those that depend on an unreadable line.
+    pub(crate) unavailable: Vec<String>,
+}
+
+/// Adds the codes of unreadable lines to `unreadable`.
+pub(crate) fn read(telegram: &Telegram, unreadable: &mut Vec<String>) -> ElectricityValues {
+    let number = |code: &str, unit| parse_thousandths(telegram.value(code)?, unit);
+    let mut values = ElectricityValues::default();
+    let mut add = |name: &str, unit, codes: &[&str], result: Option<i64>| {
+        let is_unreadable = |code: &&&str| telegram.value(code).is_some() && number(code, unit).is_none();
+        let bad_codes: Vec<_> = codes.iter().filter(is_unreadable).map(ToString::to_string).collect();
+        match result {
+            Some(thousandths) => values.quantities.push(Quantity { name: name.to_owned(), thousandths, unit }),
+            None if !bad_codes.is_empty() => values.unavailable.push(name.to_owned()),
+            None => {}
         }
-        thousandths
-    };
-    let mut quantities = Vec::new();
-    let mut add = |name: &str, unit, number: Option<i64>| {
-        if let Some(thousandths) = number {
-            quantities.push(Quantity { name: name.to_owned(), thousandths, unit });
-        }
+        unreadable.extend(bad_codes);
     };
     for (name, code, unit) in DIRECT {
-        add(name, unit, number(code, unit));
+        add(name, unit, &[code], number(code, unit));
     }
     for (name, import, export) in NET_POWERS {
         let operands = number(import, W).zip(number(export, W));
-        add(name, W, operands.map(|(import, export)| import - export));
+        add(name, W, &[import, export], operands.map(|(import, export)| import - export));
     }
     for (name, total, first, second) in TOTALS {
-        add(name, KWH, number(total, KWH).or_else(|| Some(number(first, KWH)? + number(second, KWH)?)));
+        let sum = number(total, KWH).or_else(|| Some(number(first, KWH)? + number(second, KWH)?));
+        add(name, KWH, &[total, first, second], sum);
     }
-    quantities
+    values
 }
 
 /// Converts a field such as `01.193*kW` to thousandths of `unit`.
 fn parse_thousandths(field: &str, unit: Option<&str>) -> Option<i64> {
     let (number, written_unit) = field.split_once('*').unwrap_or((field, ""));
     match (written_unit, unit.unwrap_or_default()) {
-        ("kW", "W") => parse_scaled(number, 6),
+        ("kW", "W") | ("kV", "V") | ("kA", "A") => parse_scaled(number, 6),
         ("Wh", "kWh") => parse_scaled(number, 0),
         (written, expected) if written == expected => parse_scaled(number, 3),
         _ => None,

@@ -18,7 +18,7 @@ mod telegram;
 #[cfg(test)]
 mod tests;
 
-pub use self::decoder::{DecodedMessage, decode};
+pub use self::decoder::{DecodedMessage, ValueKind, decode};
 #[cfg(not(target_arch = "wasm32"))]
 pub use self::fuzzing::fuzz;
 pub use self::listener::Listener;

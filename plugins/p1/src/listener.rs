@@ -8,7 +8,10 @@ use crate::settings::MeterSettings;
 use crate::telegram::{Damage, Telegram};
 
 pub(crate) const TELEGRAM_TOPIC: &str = "telegram";
+/// No telegram has arrived for the timeout.
 pub(crate) const OFFLINE_TOPIC: &str = "offline";
+/// The connection is lost, but the timeout has not passed yet.
+pub(crate) const UNREACHABLE_TOPIC: &str = "unreachable";
 /// The payload is the text of a notice.
 pub(crate) const DISCARDED_TOPIC: &str = "discarded";
 
@@ -24,6 +27,7 @@ type Message = (&'static str, Vec<u8>);
 pub struct Listener {
     settings: MeterSettings,
     framer: Framer,
+    is_open: bool,
     deadline: u64,
     store_at: u64,
     /// The number of bytes since the last intact telegram, apart from line breaks.
@@ -40,9 +44,10 @@ impl Listener {
     pub fn new(settings: MeterSettings) -> Self {
         let framer = Framer::default();
         Self {
+            deadline: settings.timeout_ms,
             settings,
             framer,
-            deadline: 0,
+            is_open: false,
             store_at: 0,
             unusable_bytes: 0,
             discarded: 0,
@@ -71,10 +76,20 @@ impl Listener {
 
     /// Starts on a new connection.
     pub fn open(&mut self, now: u64) {
+        self.is_open = true;
         self.framer = Framer::default();
         self.deadline = now + self.settings.timeout_ms;
         self.store_at = now;
         self.unusable_bytes = 0;
+    }
+
+    /// Ends the connection. Without one, the gateway shows an outage, and the result marks the meter as offline.
+    pub fn close(&mut self, now: u64) -> Option<Message> {
+        if std::mem::take(&mut self.is_open) {
+            return None;
+        }
+        self.problem.get_or_insert_with(|| "no telegram yet, since the meter could not be reached".to_owned());
+        Some((if now < self.deadline { UNREACHABLE_TOPIC } else { OFFLINE_TOPIC }, Vec::new()))
     }
 
     /// Returns the messages that the bytes complete.

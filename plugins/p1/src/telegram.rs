@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use readings::crc::crc16_arc;
 
-/// Keeps scaled numbers and their sums within an `i64`.
+/// Of the whole part. Keeps scaled numbers and their sums within an `i64`.
 const MAX_DIGITS: usize = 12;
 
 /// Why a telegram is discarded.
@@ -74,6 +74,7 @@ impl<'a> Telegram<'a> {
             return previous_code;
         }
         let is_code = code.bytes().all(|byte| byte.is_ascii_digit() || b"-:.*".contains(&byte));
+        let code = without_sixth_group(code);
         if !is_code || self.lines.contains_key(code) {
             return None;
         }
@@ -89,6 +90,12 @@ impl<'a> Telegram<'a> {
     pub(crate) fn value(&self, code: &str) -> Option<&'a str> {
         self.fields(code)?.last().copied()
     }
+}
+
+/// Some meters append `*255` or `.255`, which stands for the current billing period.
+fn without_sixth_group(code: &str) -> &str {
+    let short = code.strip_suffix("*255").or_else(|| code.strip_suffix(".255"));
+    short.filter(|short| short.matches('.').count() == 2).unwrap_or(code)
 }
 
 /// Removes white space, and the NUL bytes that a serial line can give when it is idle.
@@ -107,10 +114,9 @@ pub(crate) struct Quantity {
 /// Parses a number such as `001.19`, and multiplies it by 10 to the power of `exponent`, which is at most 6.
 pub(crate) fn parse_scaled(text: &str, exponent: u32) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits = [whole, fraction].concat();
-    if whole.is_empty() || digits.len() > MAX_DIGITS {
+    if whole.is_empty() || whole.len() > MAX_DIGITS || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let number: i64 = digits.parse().ok()?;
-    Some(number * 10_i64.pow(exponent) / 10_i64.pow(fraction.len() as u32))
+    let decimals = exponent as usize;
+    format!("{whole}{fraction:0<decimals$.decimals$}").parse().ok()
 }

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use crate::decoder::{DecodedMessage, decode};
+use crate::decoder::{DecodedMessage, ValueKind, decode};
 use crate::framing::MAX_TELEGRAM_BYTES;
 use crate::fuzzing::{fuzz, with_checksum};
 use crate::listener::{DISCARDED_TOPIC, Listener, TELEGRAM_TOPIC};
@@ -20,17 +20,21 @@ struct Meter {
     listener: Listener,
     state: Vec<u8>,
     notices: Vec<String>,
+    /// Of the last message.
+    unavailable: Vec<String>,
 }
 
 impl Meter {
     fn new(settings: &str) -> Self {
         let mut listener = Listener::new(MeterSettings::parse(settings).unwrap());
         listener.open(0);
-        Self { listener, state: Vec::new(), notices: Vec::new() }
+        Self { listener, state: Vec::new(), notices: Vec::new(), unavailable: Vec::new() }
     }
 
     fn decode(&mut self, (topic, payload): (&str, Vec<u8>)) -> DecodedMessage {
-        decode(self.listener.settings(), topic, &payload, &mut self.state).unwrap()
+        let decoded = decode(self.listener.settings(), topic, &payload, &mut self.state).unwrap();
+        self.unavailable.clone_from(&decoded.unavailable);
+        decoded
     }
 
     /// Returns each value with its unit as text, or null if there are none.
@@ -110,14 +114,62 @@ fn damage_is_refused_and_counted_even_with_the_checksum_turned_off() {
 }
 
 #[test]
-fn unreadable_number_leaves_a_gap_in_all_that_depends_on_it() {
+fn unreadable_number_makes_all_that_depends_on_it_unavailable() {
     for field in ["", "*kW", "01.835", "01.835*V", "1e3*kW", "1.8.3*kW", ".-5*kW", "9999999999999*kW"] {
         let mut meter = Meter::new("{}");
+        meter.read(DSMR_5);
         let values = meter.read(edited(DSMR_5, "01.835*kW", field));
+        assert_eq!(meter.unavailable, ["power", "power_export"], "{field}");
         assert!(values["power"].is_null() && values["power_export"].is_null(), "{field}");
         assert_eq!(values["power_import"], "0 W");
         assert!(meter.notices[0].contains("1-0:2.7.0 is left out"));
     }
+}
+
+#[test]
+fn other_units_and_the_sixth_group_of_a_code_are_read() {
+    let lines = "1-0:32.7.0(0000.231*kV)\n1-0:51.7.0(0.0125*kA)\n1-0:1.7.0*255(00.300*kW)\n1-0:31.7.0.255(002*A)\n\
+                 1-0:1.8.0*255(00002536.6023542*kWh)\n1-0:2.8.0*01(7*kWh)\n";
+    let expected = json!({
+        "voltage_l1": "231 V", "current_l2": "12.5 A", "power_import": "300 W", "current_l1": "2 A",
+        "energy_import": "2536.602 kWh",
+    });
+    assert_eq!(Meter::new("{}").read(with_checksum(format!("/TEST\n{lines}").as_bytes())), expected);
+}
+
+#[test]
+fn sub_meter_that_vanishes_or_is_invalid_is_unavailable_until_it_returns() {
+    let line = "0-1:24.2.3(260614121002S)(00577.215*m3)";
+    for replacement in ["", "0-1:24.2.3(632525252525W)(00000.000*m3)"] {
+        let mut meter = Meter::new("{}");
+        meter.read(E_MUCS);
+        meter.read(edited(E_MUCS, line, replacement));
+        assert_eq!(meter.unavailable, ["gas"]);
+        assert_eq!(meter.read(E_MUCS)["gas"], "577.215 m³");
+    }
+}
+
+#[test]
+fn meter_readings_are_counters() {
+    let kinds = Meter::new("{}").decode((TELEGRAM_TOPIC, DSMR_5.into())).kinds;
+    let kind_of = |wanted| kinds.iter().find(|(name, _)| name == wanted).map(|(_, kind)| *kind);
+    let expected = [Some(ValueKind::Counter), Some(ValueKind::SubMeter), Some(ValueKind::State), None];
+    assert_eq!(["energy_import", "gas", "tariff", "power"].map(kind_of), expected);
+}
+
+#[test]
+fn outage_is_offline_at_once_and_unavailable_after_the_timeout() {
+    let mut meter = Meter::new("{}");
+    meter.read(DSMR_5);
+    assert_eq!(meter.listener.close(1_000), None);
+    for (now, is_unavailable) in [(2_000, false), (30_000, true)] {
+        let message = meter.listener.close(now).unwrap();
+        assert_eq!(meter.decode(message).is_online, Some(false));
+        assert_eq!(meter.unavailable.contains(&"power".to_owned()), is_unavailable);
+    }
+    meter.listener.open(31_000);
+    assert!(meter.listener.problem().unwrap().starts_with("no telegram yet"));
+    assert_eq!(meter.read(DSMR_5)["gas"], Value::Null, "the old reading is not stored again");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The supported models of the SunSpec standard, and the names of their points.
 
+use modbus_client::wit::ValueClass;
+
 use crate::point::PointType::{self, Acc32, Enum, F32, I16, OnOff, Text, U16, U32, U64};
 use crate::point::{Point, Unit};
 
@@ -68,18 +70,25 @@ fn expand(rows: &[Row], prefix: &str, shift: u16) -> Vec<Point> {
     points
 }
 
-const NONE: Unit = (None, 0);
-const A: Unit = (Some("A"), 0);
-const V: Unit = (Some("V"), 0);
-const W: Unit = (Some("W"), 0);
-const VA: Unit = (Some("VA"), 0);
-const VAR: Unit = (Some("var"), 0);
-const HZ: Unit = (Some("Hz"), 0);
-const CELSIUS: Unit = (Some("°C"), 0);
-const SECONDS: Unit = (Some("s"), 0);
-const PERCENT: Unit = (Some("%"), 0);
-const RATIO: Unit = (Some("%"), 2);
-const WH: Unit = (Some("kWh"), -3);
+const fn gauge(symbol: &'static str) -> Unit {
+    Unit { symbol: Some(symbol), exponent: 0, class: ValueClass::Gauge }
+}
+
+const STATE: Unit = Unit { symbol: None, exponent: 0, class: ValueClass::State };
+const COUNT: Unit = Unit { class: ValueClass::Counter, ..STATE };
+const A: Unit = gauge("A");
+const V: Unit = gauge("V");
+const W: Unit = gauge("W");
+const VA: Unit = gauge("VA");
+const VAR: Unit = gauge("var");
+const HZ: Unit = gauge("Hz");
+const CELSIUS: Unit = gauge("°C");
+const SECONDS: Unit = gauge("s");
+const PERCENT: Unit = gauge("%");
+const RATIO: Unit = Unit { exponent: 2, ..PERCENT };
+/// What a battery holds or can hold.
+const STORED_WH: Unit = Unit { exponent: -3, ..gauge("kWh") };
+const WH: Unit = Unit { class: ValueClass::Counter, ..STORED_WH };
 
 const CURRENTS: &[&str] = &["current", "current_l1", "current_l2", "current_l3"];
 const PHASE_VOLTAGES: &[&str] = &["voltage_l1", "voltage_l2", "voltage_l3"];
@@ -92,9 +101,9 @@ const STATES: &[&str] = &["off", "sleeping", "starting", "running", "throttled",
 const CHARGE_STATES: &[&str] = &["off", "empty", "discharging", "charging", "full", "holding", "testing"];
 
 const COMMON: &[Row] = &[
-    (&["manufacturer", "model"], 2, Text(16), None, NONE),
-    (&["firmware"], 42, Text(8), None, NONE),
-    (&["serial_number"], 50, Text(16), None, NONE),
+    (&["manufacturer", "model"], 2, Text(16), None, STATE),
+    (&["firmware"], 42, Text(8), None, STATE),
+    (&["serial_number"], 50, Text(16), None, STATE),
 ];
 
 const INVERTER: &[Row] = &[
@@ -112,9 +121,9 @@ const INVERTER: &[Row] = &[
     (&["dc_power"], 31, I16, Some(32), W),
     (TEMPERATURES, 33, I16, Some(37), CELSIUS),
     (&["temperature_other"], 36, I16, Some(37), CELSIUS),
-    (&["state"], 38, Enum(1, STATES), None, NONE),
-    (&["vendor_state"], 39, U16, None, NONE),
-    (&["events"], 40, U32, None, NONE),
+    (&["state"], 38, Enum(1, STATES), None, STATE),
+    (&["vendor_state"], 39, U16, None, STATE),
+    (&["events"], 40, U32, None, STATE),
 ];
 
 const FLOAT_INVERTER: &[Row] = &[
@@ -132,15 +141,15 @@ const FLOAT_INVERTER: &[Row] = &[
     (&["dc_power"], 38, F32, None, W),
     (TEMPERATURES, 40, F32, None, CELSIUS),
     (&["temperature_other"], 46, F32, None, CELSIUS),
-    (&["state"], 48, Enum(1, STATES), None, NONE),
-    (&["vendor_state"], 49, U16, None, NONE),
-    (&["events"], 50, U32, None, NONE),
+    (&["state"], 48, Enum(1, STATES), None, STATE),
+    (&["vendor_state"], 49, U16, None, STATE),
+    (&["events"], 50, U32, None, STATE),
 ];
 
 const DER_AC: &[Row] = &[
-    (&["state"], 4, Enum(0, STATES), None, NONE),
-    (&["grid_connected"], 5, OnOff, None, NONE),
-    (&["alarms"], 6, U32, None, NONE),
+    (&["state"], 4, Enum(0, STATES), None, STATE),
+    (&["grid_connected"], 5, OnOff, None, STATE),
+    (&["alarms"], 6, U32, None, STATE),
     (&["power"], 10, I16, Some(116), W),
     (&["apparent_power"], 11, I16, Some(118), VA),
     (&["reactive_power"], 12, I16, Some(119), VAR),
@@ -170,18 +179,18 @@ const MPPT_MODULE: &[Row] = &[
     (&["power"], 21, U16, Some(4), W),
     (&["energy"], 22, Acc32, Some(5), WH),
     (&["temperature"], 26, I16, None, CELSIUS),
-    (&["state"], 27, Enum(1, STATES), None, NONE),
+    (&["state"], 27, Enum(1, STATES), None, STATE),
 ];
 
 const CONTROLS: &[Row] = &[
     (&[POWER_LIMIT], 5, U16, Some(23), PERCENT),
-    (&[POWER_LIMIT_ENABLED], 9, OnOff, None, NONE),
+    (&[POWER_LIMIT_ENABLED], 9, OnOff, None, STATE),
     (&["power_limit_timeout"], 7, U16, None, SECONDS),
 ];
 
 const DER_CONTROLS: &[Row] = &[
     (&[POWER_LIMIT], 15, U16, Some(54), PERCENT),
-    (&[POWER_LIMIT_ENABLED], 14, OnOff, None, NONE),
+    (&[POWER_LIMIT_ENABLED], 14, OnOff, None, STATE),
     (&["power_limit_timeout"], 18, U32, None, SECONDS),
 ];
 
@@ -220,23 +229,23 @@ const STORAGE: &[Row] = &[
     (&["reserve"], 7, U16, Some(21), PERCENT),
     (&["level"], 8, U16, Some(22), PERCENT),
     (&["voltage"], 10, U16, Some(24), V),
-    (&["state"], 11, Enum(1, CHARGE_STATES), None, NONE),
+    (&["state"], 11, Enum(1, CHARGE_STATES), None, STATE),
 ];
 
 const DER_STORAGE: &[Row] = &[
-    (&["capacity", "energy"], 2, U16, Some(7), WH),
+    (&["capacity", "energy"], 2, U16, Some(7), STORED_WH),
     (&["level", "health"], 4, U16, Some(8), PERCENT),
-    (&["status"], 6, Enum(0, &["ok", "warning", "error"]), None, NONE),
+    (&["status"], 6, Enum(0, &["ok", "warning", "error"]), None, STATE),
 ];
 
 const BATTERY: &[Row] = &[
-    (&["capacity"], 3, U16, Some(53), WH),
+    (&["capacity"], 3, U16, Some(53), STORED_WH),
     (&["max_charge_power", "max_discharge_power"], 4, U16, Some(54), W),
     (&["reserve", "level"], 10, U16, Some(56), PERCENT),
     (&["health"], 13, U16, Some(58), PERCENT),
-    (&["cycles"], 14, U32, None, NONE),
-    (&["state"], 16, Enum(1, CHARGE_STATES), None, NONE),
-    (&["events"], 26, U32, None, NONE),
+    (&["cycles"], 14, U32, None, COUNT),
+    (&["state"], 16, Enum(1, CHARGE_STATES), None, STATE),
+    (&["events"], 26, U32, None, STATE),
     (&["voltage"], 34, U16, Some(59), V),
     (&["max_cell_voltage"], 37, U16, Some(60), V),
     (&["min_cell_voltage"], 40, U16, Some(60), V),

@@ -87,6 +87,14 @@ impl Device {
         self.models.iter().any(|model| model.role != Role::Common)
     }
 
+    /// Whether a poll has read a model. The scan does not count, nor does the common model if there are others.
+    pub(crate) fn has_read_values(&self, done: &[ReadResult]) -> bool {
+        let has_others = self.has_values();
+        let models = || self.models.iter().filter(|model| model.role != Role::Common || !has_others);
+        let mut reads = done.iter().skip(self.scan_reads).filter(|read| read.result.is_ok());
+        reads.any(|read| models().any(|model| model.location.contains(read.span.address)))
+    }
+
     fn marker_read(&self) -> Span {
         holding(MARKER_ADDRESSES[self.marker], MARKER_REGISTERS)
     }

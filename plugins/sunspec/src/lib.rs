@@ -5,20 +5,17 @@ mod config;
 mod device;
 mod model;
 mod point;
+mod power_factor;
 mod power_limit;
+mod values;
 
-use modbus_client::wit::{AnnouncedValue, WaitingCommand};
-use modbus_client::{
-    Block, Output, Poll, Profile, QueryStep, ReadResult, Series, Setup, Span, Target, Write, WritePlan,
-};
-use readings::text::push_number;
+use modbus_client::wit::WaitingCommand;
+use modbus_client::{Block, Output, Poll, Profile, QueryStep, ReadResult, Setup, Span, Target, Write, WritePlan};
 use serde_json::json;
 
-use self::catalog::Role;
 use self::config::{Config, UnitConfig};
 use self::device::Device;
 use self::model::{Location, Model};
-use self::point::{Point, Reading};
 
 modbus_client::export_driver!(SunSpec);
 
@@ -55,6 +52,10 @@ impl Profile for SunSpec {
         self.devices[target].problems(done)
     }
 
+    fn has_values(&self, target: usize, done: &[ReadResult]) -> bool {
+        self.devices[target].has_read_values(done)
+    }
+
     fn context(&self, target: usize) -> Vec<u8> {
         Location::encode_all(&self.devices[target].locations)
     }
@@ -84,39 +85,16 @@ impl Profile for SunSpec {
         Ok(QueryStep::Answer(json!({"models": models})))
     }
 
-    fn decode(&self, poll: &Poll, output: &mut Output) {
+    fn decode(&self, poll: &Poll, state: &mut Vec<u8>, output: &mut Output) {
         let models = Model::all(&Location::decode_all(&poll.context));
-        let mut reported = Vec::new();
-        for model in models.iter().filter(|model| !power_limit::is_superseded(model, &models, &poll.blocks)) {
-            for point in &model.points {
-                let Some((reading, _)) = model.read(point, &poll.blocks) else { continue };
-                // Several models can have the same value.
-                if let Err(index) = reported.binary_search(&&point.name) {
-                    reported.insert(index, &point.name);
-                    report(model.role, point, reading, output);
-                }
-            }
-        }
-        output.settables = Some(Vec::new());
-        if self.writable_target(&poll.device).is_ok() {
+        let is_unknown = models.is_empty() && state.is_empty();
+        values::decode(&models, poll, state, output);
+        if self.writable_target(&poll.device).is_err() {
+            output.settables = Some(Vec::new());
+        } else if is_unknown {
+            power_limit::declare_expected(output);
+        } else if poll.is_online == Some(true) {
             power_limit::declare(&models, &poll.blocks, output);
         }
-    }
-}
-
-fn report(role: Role, point: &Point, reading: Reading, output: &mut Output) {
-    let (unit, _) = point.unit;
-    match reading {
-        Reading::Number(number) => {
-            let mut json = String::new();
-            push_number(number, &mut json);
-            output.number(&Series::new(&point.name, unit), json);
-        }
-        Reading::OnOff(is_on) => output.on_off(&Series::new(&point.name, unit), is_on),
-        Reading::Text(text) => output.text(&point.name, text),
-    }
-    if role == Role::Common {
-        let name = point.name.clone();
-        output.descriptions.push(AnnouncedValue { name, label: None, unit: None, is_diagnostic: true, decimals: None });
     }
 }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use modbus_client::{Block, Span, Table};
+use modbus_client::{Block, Gaps, Span, Table};
 
 use crate::catalog::{self, Role};
 use crate::point::{Point, Reading, SCALE_FACTORS};
@@ -35,6 +35,10 @@ impl Location {
     /// Returns the address of the next model, unless it is beyond the address space.
     pub(crate) fn end(self) -> Option<u16> {
         self.address.checked_add(HEADER_REGISTERS)?.checked_add(self.length)
+    }
+
+    pub(crate) fn contains(self, address: u16) -> bool {
+        self.end().is_some_and(|end| (self.address..end).contains(&address))
     }
 
     pub(crate) fn is_header(self, bytes: &[u8]) -> bool {
@@ -118,6 +122,16 @@ impl Model {
 
     /// Returns a point's bytes and scale factor, if they were read consistently and the scale factor is valid.
     pub(crate) fn read_raw<'a>(&self, point: &Point, blocks: &'a [Block]) -> Option<(&'a [u8], i16)> {
+        self.read_consistently(point, blocks).filter(|(_, scale_factor)| SCALE_FACTORS.contains(scale_factor))
+    }
+
+    /// Whether a point without a reading has merely been missed, so that the next poll may have it.
+    pub(crate) fn is_pending(&self, point: &Point, blocks: &[Block], gaps: &Gaps) -> bool {
+        let mut parts = [0..HEADER_REGISTERS, point.registers()].into_iter().chain(point.scale_register());
+        self.read_consistently(point, blocks).is_none() && !parts.any(|part| gaps.is_unavailable(self.span(part)))
+    }
+
+    fn read_consistently<'a>(&self, point: &Point, blocks: &'a [Block]) -> Option<(&'a [u8], i16)> {
         let (_, header) = self.find(0..HEADER_REGISTERS, blocks).pop()?;
         if !self.location.is_header(header) {
             return None;
@@ -127,7 +141,7 @@ impl Model {
             Some(register) => self.scale_factor_around(register, blocks, index)?,
             None => 0,
         };
-        SCALE_FACTORS.contains(&scale_factor).then_some((bytes, scale_factor))
+        Some((bytes, scale_factor))
     }
 
     fn scale_factor_around(&self, register: Range<u16>, blocks: &[Block], index: usize) -> Option<i16> {

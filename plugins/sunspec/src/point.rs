@@ -2,6 +2,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use modbus_client::wit::ValueClass;
+
 /// The powers of ten that the standard allows. The marker is outside.
 pub(crate) const SCALE_FACTORS: RangeInclusive<i16> = -10..=10;
 
@@ -44,8 +46,14 @@ impl PointType {
     }
 }
 
-/// The unit in which a point is reported, and the power of ten that converts to it.
-pub(crate) type Unit = (Option<&'static str>, i16);
+/// How a point is reported.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Unit {
+    pub(crate) symbol: Option<&'static str>,
+    /// The power of ten that converts to it.
+    pub(crate) exponent: i16,
+    pub(crate) class: ValueClass,
+}
 
 #[derive(Debug)]
 pub(crate) enum Reading {
@@ -91,8 +99,7 @@ impl Point {
             PointType::U16 | PointType::U32 | PointType::U64 | PointType::Acc32 => raw.to_string(),
         };
         // Scaling the digits gives 230.1, where multiplying would give 230.10000000000002.
-        let (_, conversion) = self.unit;
-        format!("{digits}e{}", scale_factor + conversion).parse().ok().map(Reading::Number)
+        format!("{digits}e{}", scale_factor + self.unit.exponent).parse().ok().map(Reading::Number)
     }
 }
 

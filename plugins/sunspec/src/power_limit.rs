@@ -53,19 +53,27 @@ pub(crate) fn is_superseded(model: &Model, models: &[Model], blocks: &[Block]) -
 
 /// Declares the values that can be set, and their traits.
 pub(crate) fn declare(models: &[Model], blocks: &[Block], output: &mut Output) {
-    let settables = output.settables.get_or_insert_default();
+    output.settables = Some(Vec::new());
     for PowerLimit { percent, enabled, .. } in models.iter().filter_map(PowerLimit::of) {
-        if settables.iter().any(|settable| settable.name == percent.name) {
-            continue;
+        if !output.settables.iter().flatten().any(|settable| settable.name == percent.name) {
+            let step = choose(models, &percent.name, blocks).map(|(_, scale_factor)| resolution(scale_factor));
+            declare_limit(&percent.name, &enabled.name, step, output);
         }
-        let step = choose(models, &percent.name, blocks).map(|(_, scale_factor)| resolution(scale_factor));
-        let range = NumberRange { min: Some(0.0), max: Some(MAX_PERCENT), step, unit: Some("%".to_owned()) };
-        settables.push(settable(&percent.name, SettableKind::Number(range)));
-        settables.push(settable(&enabled.name, SettableKind::OnOff));
-        let enabled_by = Some(enabled.name.clone());
-        output.traits.push(ValueTraits { advisory_step: true, enabled_by, ..absolute(&percent.name) });
-        output.traits.push(absolute(&enabled.name));
     }
+}
+
+/// For an inverter whose models are not known yet, so that rules for it are accepted.
+pub(crate) fn declare_expected(output: &mut Output) {
+    declare_limit(POWER_LIMIT, POWER_LIMIT_ENABLED, None, output);
+}
+
+fn declare_limit(percent: &str, enabled: &str, step: Option<f64>, output: &mut Output) {
+    let range = NumberRange { min: Some(0.0), max: Some(MAX_PERCENT), step, unit: Some("%".to_owned()) };
+    let settables = output.settables.get_or_insert_default();
+    settables.push(settable(percent, SettableKind::Number(range)));
+    settables.push(settable(enabled, SettableKind::OnOff));
+    output.traits.push(ValueTraits { advisory_step: true, enabled_by: Some(enabled.to_owned()), ..absolute(percent) });
+    output.traits.push(absolute(enabled));
 }
 
 fn resolution(scale_factor: i16) -> f64 {

@@ -2,7 +2,7 @@
 
 use modbus_client::testing::{Bench, Random};
 use modbus_client::wit::DeviceValue::{Number, OnOff};
-use modbus_client::wit::SettableKind;
+use modbus_client::wit::{SettableKind, ValueClass};
 use modbus_client::{Driver, Table};
 use serde_json::{Value, json};
 use sunspec::SunSpec;
@@ -78,6 +78,86 @@ fn markers_and_invalid_scale_factors_are_left_out() {
 }
 
 #[test]
+fn only_a_point_that_was_implemented_becomes_unavailable() {
+    let mut bench = device("{}", &[model(103, 50, &[(14, 2301), (16, 0xffff), (25, 7)])]);
+    poll(&mut bench);
+    assert!(bench.unavailable.is_empty());
+    bench.set(1, Table::Holding, FIRST_MODEL + 15, &[0x8000]);
+    bench.set(1, Table::Holding, FIRST_MODEL + 25, &[0]);
+    bench.restart("{}");
+    assert_eq!(poll(&mut bench)["online"], true);
+    assert_eq!(Vec::from_iter(&bench.unavailable), ["energy", "power"]);
+}
+
+#[test]
+fn silence_makes_values_unavailable_with_the_third_poll_also_after_a_restart() {
+    for restarts in [false, true] {
+        let mut bench = device("{}", &[model(1, 65, &[(2, 0x4100)]), inverter()]);
+        poll(&mut bench);
+        bench.line = Box::new(|_, _| vec![]);
+        if restarts {
+            bench.restart("{}");
+        }
+        bench.run(INTERVAL_MS + 5000);
+        assert!(bench.unavailable.is_empty());
+        bench.run(2 * INTERVAL_MS);
+        assert!(bench.unavailable.contains("power") && !bench.unavailable.contains("manufacturer"));
+    }
+}
+
+#[test]
+fn device_whose_models_cannot_be_read_stays_offline_through_its_scans() {
+    let mut bench = device("{}", &[model(1, 65, &[]), inverter()]);
+    bench.intercept = Box::new(|pdu| (pdu[4] == 42).then(|| vec![0x83, 4]));
+    bench.run(200_000);
+    assert!(bench.polls.len() == 20 && bench.polls.iter().all(|(_, values)| values["online"] == false));
+}
+
+#[test]
+fn inverter_that_has_never_answered_accepts_a_power_limit() {
+    let mut bench = Bench::<SunSpec>::new(WRITABLE);
+    assert_eq!(poll(&mut bench), json!({"online": false}));
+    assert_eq!(bench.settables[0].name, "power_limit");
+}
+
+#[test]
+fn accumulators_are_counters_and_codes_are_states() {
+    let mut bench = device("{}", &[model(103, 50, &[(25, 7)]), model(713, 7, &[])]);
+    poll(&mut bench);
+    let classes = ["energy", "battery_energy", "power", "events"].map(|name| bench.classes[name]);
+    assert_eq!(classes, [ValueClass::Counter, ValueClass::Gauge, ValueClass::Gauge, ValueClass::State]);
+}
+
+#[test]
+fn power_factor_is_a_percentage_however_it_is_sent() {
+    for (power, apparent, raw, scale_factor, expected) in [
+        (998, 1000, 9980, -2, 99.8),
+        (998, 1000, 998, -3, 99.8),
+        (-500, 1000, -50, -2, -50.0),
+        (0, 0, 100, -2, 100.0),
+        (5, 1000, 50, -2, 0.5),
+    ] {
+        let inverter = model(103, 50, &[(14, power), (18, apparent), (22, raw), (23, scale_factor)]);
+        assert_eq!(poll(&mut device("{}", &[inverter]))["power_factor"], expected, "{raw}e{scale_factor}");
+    }
+    for scale_factor in [-3, -1] {
+        assert_eq!(
+            poll(&mut device("{}", &[model(701, 153, &[(13, 998), (117, scale_factor)])]))["power_factor"],
+            99.8
+        );
+    }
+}
+
+#[test]
+fn remembered_points_are_limited() {
+    let mut bench = device("{}", &vec![model(160, 8 + 32 * 20, &[]); 7]);
+    assert!(poll(&mut bench).as_object().expect("values").len() > 1100);
+    bench.intercept = Box::new(|_| Some(vec![0x83, 4]));
+    poll(&mut bench);
+    assert_eq!(bench.unavailable.len(), 1000);
+}
+
+#[test]
 fn scale_factor_is_read_in_the_same_request_as_its_value() {
     let mut bench = device("{}", &[model(1, 65, &[]), model(701, 153, &[(10, 15)])]);
     assert_eq!(poll(&mut bench)["power"], 15);
@@ -99,6 +179,7 @@ fn scale_factor_that_changes_within_a_split_model_gives_a_gap() {
         assert!(values.get("power").is_none_or(|power| power == 150), "{values}");
         assert_eq!(values["energy"], 7, "a point must not be split");
         assert!(bench.requests.iter().all(|(_, _, pdu)| pdu[4] <= 20));
+        assert!(bench.unavailable.is_empty());
         gaps += usize::from(values.get("power").is_none());
     }
     assert!((1..12).contains(&gaps));

@@ -55,7 +55,7 @@ impl Profile for ThreeRegisters {
             .map_or(QueryStep::Read(1, register(2)), |read| QueryStep::Answer(json!(read.result.clone().ok()))))
     }
 
-    fn decode(&self, poll: &Poll, output: &mut Output) {
+    fn decode(&self, poll: &Poll, _state: &mut Vec<u8>, output: &mut Output) {
         for Block { span, bytes } in &poll.blocks {
             output.number(&Series::new(&format!("r{}", span.address), None), u16::from_be_bytes([bytes[0], bytes[1]]));
         }

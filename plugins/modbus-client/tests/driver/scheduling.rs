@@ -1,6 +1,6 @@
 //! When requests are sent, and how units share the bus.
 
-use modbus_client::wit::{Event, Link, Query};
+use modbus_client::wit::{DiscreteValue, Event, Link, Query};
 use modbus_client::{Driver, Table};
 use serde_json::json;
 
@@ -98,11 +98,31 @@ fn one_request_lost_with_its_connection_does_not_show_as_offline() {
 }
 
 #[test]
+fn outage_fails_the_polls_of_each_unit_in_rotation() {
+    let mut driver = Driver::<ThreeRegisters>::configure(r#"{"units": 100}"#).expect("valid");
+    let mut topics = |now| Vec::from_iter(driver.handle(Event::Closed, now, &[]).messages.into_iter().map(|m| m.topic));
+    assert_eq!(topics(0).len(), 64);
+    assert_eq!(topics(5000)[..2], ["unit/65", "unit/66"]);
+    let problems = driver.handle(Event::Opened(Link::Tcp), 6000, &[]).problems.expect("problems");
+    assert!(problems[0].starts_with("unit 1 (d1): no answer yet"), "{problems:?}");
+}
+
+#[test]
+fn queued_poll_of_the_first_format_is_decoded() {
+    let driver = Driver::<ThreeRegisters>::configure("{}").expect("valid");
+    let payload = [1, 1, 1, 0, 1, b'd', 0, 0, 3, 0, 2, 0, 1, 0, 12];
+    let (device, output) = driver.decode(&payload, &mut Vec::new()).expect("a poll");
+    assert_eq!(device, "d");
+    assert_eq!(output.measurements, [r#"{"type":"telemetry","r2":{"r2":{"value":12}}}"#]);
+    assert!(matches!(output.discrete[0].value, DiscreteValue::OnOff(true)));
+}
+
+#[test]
 fn exceptions_are_explained_and_busy_is_retried() {
     for (code, count, values, problem) in [
         (6, 3, all_values(), ""),
         (6, 4, json!({"online": true, "r1": 11, "r2": 12}), "the unit is busy"),
-        (2, 3, json!({"online": true}), "illegal data address"),
+        (2, 3, json!({"online": false}), "illegal data address"),
         (11, 2, json!({"online": false}), "the converter got no answer"),
     ] {
         let mut bench = bench("{}", SERIAL);

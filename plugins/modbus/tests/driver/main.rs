@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod maps;
+mod quality;
 mod requests;
 mod values;
 mod writes;

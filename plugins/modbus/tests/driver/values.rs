@@ -9,7 +9,9 @@ use crate::{assert_contains, poll, register, settings, single};
 
 fn check(cases: &[(Value, &[u16], &str)]) {
     for (fields, words, expected) in cases {
-        assert_eq!(poll(&mut single(fields, words))["x"].to_string(), *expected, "{fields} of {words:x?}");
+        let mut bench = single(fields, words);
+        assert_eq!(poll(&mut bench)["x"].to_string(), *expected, "{fields} of {words:x?}");
+        assert_eq!(bench.unavailable.contains("x"), *expected == "null", "{fields} of {words:x?}");
     }
 }
 
@@ -62,7 +64,7 @@ fn scaling_adds_no_digits() {
 }
 
 #[test]
-fn unavailable_values_are_left_out_before_scaling() {
+fn markers_are_compared_before_scaling_and_make_a_value_unavailable() {
     check(&[
         (json!({"type": "i16", "scale": 0.1, "missing": "0x8000"}), &[0x8000], "null"),
         (json!({"type": "i16", "missing": [32767, -32768]}), &[0x8000], "null"),
@@ -85,6 +87,7 @@ fn scale_register_counts_only_in_its_own_poll() {
     }
     bench.intercept = Box::new(|pdu| (pdu[2] == 9).then(|| vec![0x83, 4]));
     assert_eq!(poll(&mut bench), json!({}));
+    assert!(bench.unavailable.contains("x"));
     assert_contains(&bench.problems[0], "the scale register at holding 9: exception 4");
 }
 
