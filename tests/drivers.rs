@@ -7,6 +7,7 @@ mod guide;
 mod javascript;
 mod modbus;
 mod modbus_mock;
+mod outages;
 mod polling;
 mod power_limit;
 mod pseudo_terminal;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -38,6 +39,7 @@ struct MockState {
     writes: Vec<RegisterWrite>,
     connections: usize,
     hook: Option<ResponseHook>,
+    idle_timeout: Option<Duration>,
     hang_up: CancellationToken,
 }
 
@@ -72,6 +74,10 @@ impl ModbusMock {
         self.state.lock().hook = Some(Box::new(hook));
     }
 
+    pub(crate) fn close_idle_connections_after(&self, timeout: Duration) {
+        self.state.lock().idle_timeout = Some(timeout);
+    }
+
     /// Closes all connections. An unreachable mock also closes new ones, but keeps its port.
     pub(crate) fn set_reachable(&self, is_reachable: bool) {
         let mut state = self.state.lock();
@@ -93,7 +99,8 @@ async fn accept(listener: TcpListener, shared: Arc<Mutex<MockState>>) {
 async fn serve(mut stream: TcpStream, state: Arc<Mutex<MockState>>) -> io::Result<()> {
     loop {
         let mut request = vec![0; HEADER_BYTES];
-        stream.read_exact(&mut request).await?;
+        let idle_timeout = state.lock().idle_timeout.unwrap_or(Duration::MAX);
+        tokio::time::timeout(idle_timeout, stream.read_exact(&mut request)).await??;
         request.resize(HEADER_BYTES + usize::from(words(&request)[2]), 0);
         stream.read_exact(&mut request[HEADER_BYTES..]).await?;
         let response = state.lock().respond(&request);

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
+use super::wait_for_device;
 use crate::harness::{Gateway, MockEndpoint, MockReply, PASSWORD, TestCa, basic_auth, eventually};
 use crate::inputs::{assert_notice, create_input, input_status, put_input};
 
@@ -151,6 +152,34 @@ async fn a_failed_poll_is_a_problem_and_never_a_message() {
         let status = wait_for_error(&gateway, &name, error).await;
         assert!(status["received"] == 0 && status["waitingMessages"] == 0, "{error}: {status}");
     }
-    create_input(&gateway, "good", &json!({"poll": {"url": serve_raw("200 OK\r\n\r\n21", true).await}})).await;
+    let sloppy = serve_raw("200 OK\r\nContent-Type : text/plain\r\nno colon\r\nA: b\r\n c\r\n\r\n21", true).await;
+    create_input(&gateway, "good", &json!({"poll": {"url": sloppy}})).await;
     assert_eq!(wait_for_value(&gateway, "good", "good").await["value"], 21);
+    wait_for_device(&gateway, "bad0", &json!({"online": false})).await;
+}
+
+#[tokio::test]
+async fn three_failed_polls_make_a_device_offline_and_its_values_unavailable() {
+    let mut gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
+    let endpoints = [MockEndpoint::start().await, MockEndpoint::start().await];
+    let names = ["refusing", "garbled"];
+    let expect_all = async |gateway: &Gateway, quality: Value| {
+        let values = json!({"flow": {"value": 35, "quality": quality}, "mode": {"value": "eco", "quality": quality}});
+        for name in names {
+            wait_for_device(gateway, name, &json!({"online": quality.is_null(), "values": values})).await;
+        }
+    };
+    let answer = |endpoint: &MockEndpoint| endpoint.set_default(MockReply::Json(json!({"flow": 35, "mode": "eco"})));
+    for (name, endpoint) in names.iter().zip(&endpoints) {
+        answer(endpoint);
+        create_input(&gateway, name, &json!({"poll": {"url": endpoint.url("/"), "seconds": 1}})).await;
+    }
+    expect_all(&gateway, Value::Null).await;
+
+    endpoints[0].set_default(MockReply::Status(500));
+    endpoints[1].set_default(MockReply::Text(200, r#"{"flow": "#.to_owned()));
+    gateway.restart().await;
+    expect_all(&gateway, "unavailable".into()).await;
+    endpoints.iter().for_each(answer);
+    expect_all(&gateway, Value::Null).await;
 }

@@ -101,3 +101,31 @@ async fn topics_that_feed_one_series_are_shown_until_the_input_changes() {
     publish_both(&mut client).await;
     assert_eq!(texts(&wait_for_status(&gateway, "rooms", &json!({"decoded": 4})).await), [""; 0]);
 }
+
+#[tokio::test]
+async fn two_inputs_that_write_one_value_are_reported_until_one_is_deleted() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
+    create_input(&gateway, "zigbee", &json_with("zigbee2mqtt/#", &json!({"family": "zigbee2mqtt"}))).await;
+    let mut client = connect(&gateway, "zigbee2mqtt").await;
+    for (component, name) in [("binary_sensor", "contact"), ("sensor", "temperature")] {
+        let announcement = json!({
+            "state_topic": "zigbee2mqtt/door", "value_template": format!("{{{{ value_json.{name} }}}}"), "name": name,
+            "payload_on": false, "payload_off": true, "device": {"identifiers": ["door"], "name": "door"},
+        });
+        publish(&mut client, &format!("homeassistant/{component}/door/{name}/config"), announcement.to_string()).await;
+    }
+    publish(&mut client, "zigbee2mqtt/door", r#"{"contact":true,"temperature":20,"linkquality":90}"#).await;
+    for input in ["home", "zigbee"] {
+        for value in ["door/contact", "door/temperature"] {
+            let text = format!("the inputs 'home' and 'zigbee' both write {value}");
+            assert_notice(&gateway, input, &format!("shared-value:{value}"), &text).await;
+        }
+    }
+    let (_, output, _) = gateway.run(&["status"], "");
+    assert!(output.contains("the inputs home and zigbee both write door/contact, door/temperature"), "{output}");
+    assert!(!output.contains("linkquality"), "{output}");
+
+    gateway.delete("/tidegate/v1/inputs/zigbee").await.expect(204);
+    assert_eq!(texts(&input_status(&gateway, "home").await), [""; 0]);
+}

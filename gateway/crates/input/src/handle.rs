@@ -26,6 +26,8 @@ use super::queue::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::queue::state::QueueState;
 use super::queue::{InputQueue, held};
 use super::spec::ActiveInput;
+use super::status::notices::InputNotice;
+use super::status::shared_values::SharedValue;
 use super::worker::InputWorker;
 use super::worker::batch::BatchKind;
 
@@ -66,6 +68,18 @@ impl Input {
             Some(discovery) => discovery.reads(topic),
             None => filters_overlap(&self.active().filter, topic),
         }
+    }
+
+    /// Some of the values that another input writes too.
+    pub fn shared_values(&self) -> Vec<SharedValue> {
+        let InputQueue { tenant, name, budget, clock, .. } = &*self.queue;
+        budget.value_writers.shared_by(tenant, name, clock.now_ms())
+    }
+
+    /// The probable mistakes, including those that involve another input.
+    pub fn notices(&self) -> Vec<InputNotice> {
+        let shared = self.shared_values().into_iter().map(InputNotice::from);
+        shared.chain(self.queue.notices.list()).collect()
     }
 
     /// What the decoder would get for this message.

@@ -58,5 +58,6 @@ pub use self::spec::json::schema;
 pub use self::spec::schema_fields::replace_secrets;
 pub use self::spec::{ActiveInput, InputOnFault, InputSpec};
 pub use self::status::notices::InputNotice;
+pub use self::status::shared_values::SharedValue;
 pub use self::status::statistics::{InputFault, InputStatistics};
 pub use self::worker::devices::{CreatedDevices, DevicePlan, PlannedDevice, generated_device, parse_objects};

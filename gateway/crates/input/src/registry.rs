@@ -234,6 +234,7 @@ impl Inputs {
         if stored.is_ok() {
             worker.on_changed(is_other_plugin);
             queue.notices.clear();
+            self.budget.value_writers.forget(&queue.tenant, &queue.name);
             if let Some(invalidation) = invalidation {
                 self.served.invalidate(queue.id, invalidation);
             }
@@ -368,6 +369,7 @@ impl Inputs {
     fn deactivate(&self, input: &Input) {
         input.deleted.cancel();
         self.declarers.remove(input.queue.id);
+        self.budget.value_writers.forget(&input.queue.tenant, &input.queue.name);
         self.served.invalidate(input.queue.id, Invalidation::Devices);
         self.update_subscription(&input.queue, input.active().spec.local_filter(), None);
         if let Some(source) = self.source_tasks.lock().remove(&input.queue.id) {

@@ -268,6 +268,10 @@ fn create_pool(connector: &PushConnector, max_idle_connections: usize) -> Connec
         .http1_max_buf_size(MAX_RESPONSE_HEADER_BYTES)
         // Some receivers treat header names as case-sensitive.
         .http1_title_case_headers(true)
+        // Small devices write sloppy headers, which browsers accept.
+        .http1_allow_spaces_after_header_name_in_responses(true)
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_ignore_invalid_headers_in_responses(true)
         .build(PoolConnector(connector.clone()))
 }
 

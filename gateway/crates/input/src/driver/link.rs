@@ -16,7 +16,7 @@ use super::queries::DriverQueries;
 pub struct DriverStatus {
     /// Whether the link to the equipment is open.
     pub is_connected: bool,
-    /// What the driver has reported on this connection.
+    /// What the driver has reported on its last connection. An outage replaces them.
     pub problems: Vec<String>,
     /// How often that link has been opened.
     pub connections: u64,
@@ -76,10 +76,7 @@ impl DriverLink {
                 status.is_connected = true;
                 status.connections += 1;
             }
-            ExchangeEntry::Closed => {
-                status.is_connected = false;
-                status.problems.clear();
-            }
+            ExchangeEntry::Closed => status.is_connected = false,
             ExchangeEntry::Sent(bytes) => status.sent_bytes += bytes.len() as u64,
             ExchangeEntry::Received(bytes) => status.received_bytes += bytes.len() as u64,
             _ => {}

@@ -6,6 +6,7 @@ use tokio::sync::Notify;
 
 use super::fair_share::Amount;
 use crate::driver::limits::DriverRates;
+use crate::status::shared_values::ValueWriters;
 
 /// What a small message takes on disk at most, once it is held with its source and error.
 const MIN_STORED_BYTES: u64 = 512;
@@ -36,6 +37,8 @@ pub(crate) struct InputBudget {
     pub(crate) overflow: Notify,
     /// What all drivers have used of their shared rate limits.
     pub(crate) driver_rates: Mutex<DriverRates>,
+    /// Which inputs write which values, within one limit for all.
+    pub(crate) value_writers: ValueWriters,
 }
 
 /// How much to evict from `used`. That is a little more than the excess, so that eviction is rare.
@@ -49,7 +52,13 @@ impl InputBudget {
         let store_bytes = config.store.max_bytes;
         let bytes = (store_bytes / 8).max((store_bytes / 2).min(2 << 20));
         let limit = Amount { messages: config.limits.input_messages.min(bytes / MIN_STORED_BYTES), bytes };
-        Self { limit, state: Mutex::default(), overflow: Notify::new(), driver_rates: Mutex::default() }
+        Self {
+            limit,
+            state: Mutex::default(),
+            overflow: Notify::new(),
+            driver_rates: Mutex::default(),
+            value_writers: ValueWriters::default(),
+        }
     }
 
     /// Call this once the stored inputs are loaded, so that a new or lowered limit deletes nothing.

@@ -43,6 +43,7 @@ use self::state::{FallbackTimer, QueueState, Storage, WaitingEntry, summarize};
 use super::discovery::shared::Discovery;
 use super::driver::link::DriverLink;
 use super::spec::{ActiveInput, InputOnFault};
+use super::status::failed_polls::FailedPolls;
 use super::status::notices::InputNotices;
 use super::status::samples::Sample;
 use super::status::statistics::InputStatistics;
@@ -77,6 +78,7 @@ pub struct InputQueue {
     pub discovery: Option<Arc<Discovery>>,
     /// What the input's driver, if any, shares with commands and the API.
     pub driver: DriverLink,
+    pub(crate) failed_polls: FailedPolls,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     /// Gives the queue to the fallback's task, which keeps it alive until all handovers have their replies.
@@ -142,6 +144,7 @@ impl InputQueue {
             notices: InputNotices::default(),
             discovery,
             driver: DriverLink::default(),
+            failed_polls: FailedPolls::default(),
             wakeup: Notify::new(),
             fallback,
             this: this.clone(),

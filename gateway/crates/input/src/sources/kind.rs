@@ -94,6 +94,11 @@ pub trait InputSource: SourceData {
         false
     }
 
+    /// Whether the input fetches one payload at an interval. The gateway then decides whether its devices are online.
+    fn is_polled(&self) -> bool {
+        false
+    }
+
     /// Whether the source belongs to the box and not to a tenant, so that only an operator may define the input.
     fn needs_operator(&self) -> bool {
         false

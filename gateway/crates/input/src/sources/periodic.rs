@@ -42,6 +42,7 @@ pub(super) async fn run(
     let topic = if &**filter == ANY_TOPIC { &queue.name } else { filter };
     let interval = Duration::from_secs(seconds.into());
     let mut due = Instant::now();
+    queue.failed_polls.reset();
     while let Some(fetched) = stop.run_until_cancelled(source.fetch(&reader)).await {
         let elapsed = due.elapsed();
         due += next_fetch_after(interval, elapsed, fetched.as_ref().err());
@@ -53,6 +54,9 @@ pub(super) async fn run(
             if !payload.is_empty() {
                 queue.append_polled(kind.transport, topic.to_string(), payload);
             }
+        } else {
+            queue.failed_polls.add();
+            queue.wakeup.notify_one();
         }
         stop.run_until_cancelled(sleep_until(due)).await;
     }

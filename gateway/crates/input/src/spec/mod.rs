@@ -200,6 +200,8 @@ impl InputSpec {
 pub struct BuiltInSettings {
     /// The template that names the devices.
     pub device: Option<String>,
+    /// The type of their external ids, unless it is the default.
+    pub(crate) id_type: Option<String>,
     /// Whether the decoder knows the topics of a device family, and names devices and series by them.
     pub has_family: bool,
 }
@@ -256,7 +258,8 @@ impl ActiveInput {
         }
         let settings: serde_json::Value = serde_json::from_str(self.decoder.settings()).ok()?;
         let device = settings["device"].as_str().map(str::to_owned);
-        Some(BuiltInSettings { device, has_family: settings["family"].is_string() })
+        let id_type = settings["idType"].as_str().map(str::to_owned);
+        Some(BuiltInSettings { device, id_type, has_family: settings["family"].is_string() })
     }
 
     /// The source of a message.

@@ -16,6 +16,7 @@ use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_plugin::{DecoderNotices, Notice, StatefulOutcome};
 
 use super::shared_series::SharedSeries;
+use super::shared_values::SharedValue;
 
 /// At this limit, a new notice replaces the one that was reported longest ago.
 const MAX_NOTICES: usize = 32;
@@ -34,6 +35,17 @@ pub struct InputNotice {
     pub time_ms: i64,
     /// The topic of the last message that it applied to.
     pub topic: Option<Box<str>>,
+}
+
+impl From<SharedValue> for InputNotice {
+    fn from(SharedValue { value, inputs: [first, second], time_ms }: SharedValue) -> Self {
+        let text = format!(
+            "the inputs '{first}' and '{second}' both write {value}, so it is stored twice, perhaps with different \
+             meanings; narrow the topic of one, exclude or rename the value there, or delete that input"
+        );
+        let notice = Notice { subject: format!("shared-value:{value}").into(), text: text.into() };
+        Self { notice, count: 1, time_ms, topic: None }
+    }
 }
 
 /// The notices of one input.

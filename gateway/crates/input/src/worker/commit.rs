@@ -11,6 +11,7 @@ use std::sync::Arc;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_objects;
+use tidegate_core::ranges;
 use tidegate_engine::writer::{Change, LateRows, WriteError};
 use tidegate_server::http::caller::Caller;
 use tidegate_store::WriteEffect;
@@ -25,6 +26,7 @@ use crate::queue::InputQueue;
 use crate::queue::handovers::{PendingHandover, reply_to_all};
 use crate::queue::ownership::Readiness;
 use crate::queue::state::QueueState;
+use crate::status::out_of_range;
 
 /// A batch whose rows are final.
 struct SealedBatch<'a> {
@@ -50,7 +52,7 @@ impl BatchCommitter {
         sources_with_state: usize,
         delay: &CancellationToken,
     ) -> Result<Vec<Disposition>, ApiError> {
-        let DecodedResults { batch, dispositions, objects, reports, missing_device, outcomes, .. } = results;
+        let DecodedResults { batch, dispositions, mut objects, mut reports, missing_device, outcomes, .. } = results;
         let (app, queue) = (&self.context.app, &self.queue);
         let now_ms = app.clock.now_ms();
         if batch.kind != BatchKind::New && self.finish_unchanged_retry(&batch, &dispositions, now_ms) {
@@ -63,6 +65,7 @@ impl BatchCommitter {
         self.when_ready(&seqs, |state, _| state.in_pipeline_since_ms = Some(app.clock.monotonic_ms())).await?;
         fault_points::async_point("input-decoded").await;
 
+        let checked = ranges::enforce(app, &queue.tenant, &mut objects, &mut reports);
         queue.notices.check_retention(&objects, app, now_ms);
         let object_count = objects.len() as u64;
         // Without objects, stored messages only move or disappear, which must also work in a full store.
@@ -101,6 +104,8 @@ impl BatchCommitter {
         fault_points::async_point("input-committed").await;
         queue.notices.record_unwritten(&unwritten, missing_device.as_deref(), now_ms);
         queue.notices.record_decoded(&outcomes, now_ms);
+        queue.budget.value_writers.record(&queue.tenant, &queue.name, &outcomes, now_ms);
+        out_of_range::record(app, &queue.tenant, &queue.notices, &checked, now_ms);
         queue.update_statistics(|statistics| statistics.sources_with_state = sources_with_state);
         self.finish(sealed.expect("invariant: a committed change has its late rows"), object_count, now_ms);
         Ok(dispositions)

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
 use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
 use super::late_results::LateMessage;
+use super::online_reports::online_reports;
 use super::state_shares::StateShares;
 use crate::queue::InputQueue;
 use crate::queue::fair_share::Origin;
@@ -241,7 +242,7 @@ impl DecodedBatch<'_> {
         }
         let arrival = Arrival { is_late: claimed.held.is_some(), ..arrival_of(message, claimed.seq) };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
-        for reported in &outcome.values {
+        for reported in outcome.values.iter().chain(&online_reports(decoder.active, message, outcome)) {
             match self.devices.add_values(reported, !outcome.objects.is_empty(), arrival, message) {
                 Ok(report) => self.reports.extend(report),
                 // As faults, the status messages of foreign devices would fill the input with held messages.

@@ -171,7 +171,7 @@ impl<'a> DevicePlan<'a> {
     }
 
     /// Adds the device of on/off and text values. Returns `None` for the last will of an unknown device, which a broker
-    /// may retain long after the device is gone.
+    /// may retain long after the device is gone. Equipment that the input asks in vain does get a device.
     pub(crate) fn add_values(
         &mut self,
         reported: &ReportedValues,
@@ -186,7 +186,11 @@ impl<'a> DevicePlan<'a> {
             return Ok(Some((PlannedDevice::Existing(device), report)));
         }
         let id = ExternalId::new(kind, &reported.external_id).map_err(|error| error.to_string())?;
-        if report.is_offline_report() && !self.new.contains_key(&id) {
+        if report.has_only_outages() && !self.new.contains_key(&id) {
+            return Ok(None);
+        }
+        let asks_equipment = self.spec.source.has_driver() || self.spec.source.is_polled();
+        if report.is_offline_report() && !asks_equipment && !self.new.contains_key(&id) {
             return Ok(None);
         }
         Ok(Some((self.add_one(id, message)?, report)))

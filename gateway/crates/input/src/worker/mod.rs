@@ -13,6 +13,8 @@ pub(crate) mod decoding;
 pub(crate) mod descriptions;
 pub(crate) mod devices;
 pub(crate) mod late_results;
+mod online_reports;
+mod polled_devices;
 pub(crate) mod results;
 pub(crate) mod scheduler;
 pub(crate) mod state_shares;
@@ -157,6 +159,9 @@ impl InputWorker {
             self.queue.identify_senders().await?;
             self.must_identify_senders = false;
         }
+        if self.queue.failed_polls.is_report_due() && active.spec.source.is_polled() {
+            self.report_failed_polls(active).await?;
+        }
         self.retry_held(active).await?;
         let next_batch_at = self.decode_next(active).await;
         if next_batch_at.is_err() {
@@ -170,6 +175,15 @@ impl InputWorker {
             None => self.queue.inspect(|state| self.retries.next_pass_at(state, Instant::now())),
         };
         Ok([next_batch_at, next_commit_at, next_retry_at].into_iter().flatten().min())
+    }
+
+    async fn report_failed_polls(&mut self, active: &ActiveInput) -> Result<(), ApiError> {
+        self.flush().await;
+        // A waiting message may end the outage, unless it only waits for the store.
+        if self.queue.inspect(|state| state.waiting().is_empty()) || self.queue.is_store_failing() {
+            Box::pin(polled_devices::report_outage(&self.committer, active, &mut self.created_devices)).await?;
+        }
+        Ok(())
     }
 
     /// Alternates between waiting messages and the retained ones that discovery reads.
@@ -399,6 +413,9 @@ impl InputWorker {
             let results = batch.messages.iter().zip(&dispositions);
             let successes = results.filter(|(_, disposition)| matches!(disposition, Disposition::Decoded));
             self.scheduler.record_successes(successes.map(|(message, _)| message.origin));
+            if active.spec.source.is_polled() {
+                count_failed_polls(queue, &dispositions);
+            }
         }
 
         let new_devices = devices.new_count() as u64;
@@ -433,5 +450,14 @@ impl InputWorker {
             DecodedResults { batch, dispositions, objects, reports, missing_device, outcomes, inventory_revision };
         self.uncommitted.add(results, states, &state_shares);
         Ok(last_seq)
+    }
+}
+
+fn count_failed_polls(queue: &InputQueue, dispositions: &[Disposition]) {
+    for disposition in dispositions {
+        match disposition {
+            Disposition::Decoded => queue.failed_polls.reset(),
+            _ => queue.failed_polls.add(),
+        }
     }
 }

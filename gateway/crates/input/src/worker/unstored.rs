@@ -10,6 +10,7 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, show_unstored};
+use tidegate_core::ranges;
 use tidegate_core::reported::Arrival;
 use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
 use tidegate_engine::stateful_calls::call_and_parse;
@@ -18,6 +19,7 @@ use tidegate_plugin::{PluginFault, StatefulInput, StatefulOutcome};
 use super::commit::BatchCommitter;
 use super::decoding::arrival_of;
 use super::devices::parse_objects;
+use super::online_reports::online_reports;
 use crate::command::declarations::DeclarationRecorder;
 use crate::spec::ActiveInput;
 
@@ -91,7 +93,8 @@ impl UnstoredDecoder {
             for (id, object) in parsed {
                 objects.extend(find(&id.kind, &id.value).map(|device| (device, object.with_arrival(arrival))));
             }
-            for reported in &outcome.values {
+            queue.failed_polls.reset();
+            for reported in outcome.values.iter().chain(&online_reports(active, &message, &outcome)) {
                 let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
                 let Some(device) = find(kind, &reported.external_id) else { continue };
                 let values = reported.values.clone();
@@ -101,6 +104,7 @@ impl UnstoredDecoder {
             outcomes.push((message, outcome));
         }
         DeclarationRecorder { app, served, queue, active }.record_decoded(&outcomes);
+        ranges::enforce(app, &queue.tenant, &mut objects, &mut reports);
         show_unstored(app, &queue.tenant, &objects, &reports).await;
     }
 }

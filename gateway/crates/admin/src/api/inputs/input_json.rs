@@ -70,7 +70,7 @@ impl InputResponse {
             link: format!("{base_url}{INPUTS_PATH}/{name}"),
             decoder: (!has_driver).then(|| PluginUse::from(&spec.decoder)),
             driver: has_driver.then(|| PluginUse::from(&spec.decoder)),
-            status: InputStatus::new(statistics, &input.queue.notices.list()),
+            status: InputStatus::new(statistics, &input.notices()),
             definition,
         }
     }

@@ -1,7 +1,8 @@
 //! The task of an input with `connect`: starts its driver, connects, and repeats both after failures.
 //!
 //! Much equipment closes connections that are idle or old. So the end of a connection that has given messages is no
-//! outage: the task reconnects, shows no error, and leaves the devices online.
+//! outage: the task reconnects, shows no error, and leaves the devices online. The same holds for further connections
+//! while the driver has nothing to ask.
 
 use std::future::pending;
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub(super) async fn run(address: ConnectAddress, reader: ReaderContext) {
         reader.queue.set_connection_error(None);
         // They could not be replayed with the new settings.
         link.clear_frames();
+        link.status.lock().problems.clear();
         let mut supervisor = DriverSupervisor { address: &address, reader: &reader, are_devices_offline: false };
         tokio::select! {
             biased;
@@ -78,12 +80,12 @@ impl DriverSupervisor<'_> {
             self.are_devices_offline &= !has_messages;
             match end {
                 SessionEnd::Fault(fault) => return fault,
-                SessionEnd::Closed(reason) if has_messages => {
+                SessionEnd::Closed(reason) => {
                     self.reader.queue.driver.queries.fail_started(&reason);
                     backoff.reset();
                     sleep(MIN_RETRY_DELAY).await;
                 }
-                SessionEnd::Closed(reason) => self.back_off(reason, &mut backoff).await,
+                SessionEnd::Outage(reason) => self.back_off(reason, &mut backoff).await,
             }
         }
     }
@@ -93,6 +95,7 @@ impl DriverSupervisor<'_> {
         let ReaderContext { context, queue, .. } = self.reader;
         queue.driver.queries.fail_all(&reason);
         queue.set_connection_error(Some(reason));
+        queue.driver.status.lock().problems.clear();
         if !self.are_devices_offline {
             // After a failure, which the writer logs, this is repeated with the next attempt.
             let marked = timeout(MARK_OFFLINE_TIMEOUT, mark_devices_offline(context, queue)).await;

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
-use nix::sys::termios::{ControlFlags, FlushArg, tcflush};
+use nix::sys::termios::{ControlFlags, FlushArg, InputFlags, tcflush};
 use serial2_tokio::rs4xx::Rs485Config;
-use serial2_tokio::{SerialPort, Settings};
+use serial2_tokio::{Parity, SerialPort, Settings};
 
 use super::address::SerialAddress;
 
@@ -99,6 +99,12 @@ fn configure(mut settings: Settings, address: &SerialAddress, kind: TerminalKind
     settings.as_termios_mut().c_cflag |= (ControlFlags::CREAD | ControlFlags::CLOCAL).bits();
     settings.set_baud_rate(address.baud)?;
     settings.set_stop_bits(address.stop_bits);
+    if address.parity != Parity::None {
+        // A byte with the wrong parity then reads as 0. Dropping it could turn one number into another.
+        let flags = &mut settings.as_termios_mut().c_iflag;
+        *flags |= InputFlags::INPCK.bits();
+        *flags &= !(InputFlags::IGNPAR | InputFlags::PARMRK).bits();
+    }
     // Linux resets these on a pseudo-terminal, which the library reports as an error.
     if kind == TerminalKind::Hardware {
         settings.set_char_size(address.data_bits);

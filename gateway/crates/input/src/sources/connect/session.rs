@@ -20,10 +20,14 @@ const MAX_READS_AHEAD: usize = 4;
 /// An outage ends with the first message, or once a connection has lasted this long. Commands wait until then, because
 /// busy equipment accepts a connection and closes it at once, which would use up their only attempt.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(2);
+/// Equipment that closes a connection sooner has refused it, and has not found it idle.
+const MIN_IDLE_TIME: Duration = Duration::from_millis(500);
 
 pub(super) enum SessionEnd {
-    /// The connection has ended for this reason, or could not be opened.
+    /// The connection has ended for this reason.
     Closed(String),
+    /// It could not be opened, or has ended without the expected messages.
+    Outage(String),
     /// The instance is unusable.
     Fault(PluginFault),
 }
@@ -42,8 +46,10 @@ pub(super) struct RunningDriver<'a> {
     rates: DriverRates,
     /// What has not been charged to `rates` yet.
     usage: DriverUsage,
-    /// Whether the last event was `closed`.
-    is_closed: bool,
+    /// Until when the driver expects no message, as it has said after the last connection that had some.
+    idle_until: Option<Instant>,
+    /// Whether the driver has given up a connection since its last message. Only a message then ends an outage.
+    awaits_message: bool,
 }
 
 impl<'a> RunningDriver<'a> {
@@ -54,7 +60,8 @@ impl<'a> RunningDriver<'a> {
             started: Instant::now(),
             rates: DriverRates::default(),
             usage: DriverUsage::default(),
-            is_closed: false,
+            idle_until: None,
+            awaits_message: false,
         }
     }
 
@@ -62,26 +69,56 @@ impl<'a> RunningDriver<'a> {
     pub(super) async fn connect_and_serve(&mut self, address: &ConnectAddress) -> (SessionEnd, bool) {
         self.usage.connections += 1;
         self.wait_for_limits().await;
-        let (mut end, has_messages) = match EquipmentConnection::open(address).await {
-            Ok(connection) => {
-                let mut session = DriverSession::new(self, connection);
-                let Err(end) = session.serve().await;
-                (end, session.has_messages)
-            }
-            Err(reason) => (reason.into(), false),
+        let mut has_messages = false;
+        let end = self.serve_connection(address, &mut has_messages).await;
+        (end.unwrap_or_else(SessionEnd::Fault), has_messages)
+    }
+
+    async fn serve_connection(
+        &mut self,
+        address: &ConnectAddress,
+        has_messages: &mut bool,
+    ) -> Result<SessionEnd, PluginFault> {
+        let connection = match EquipmentConnection::open(address).await {
+            Ok(connection) => connection,
+            Err(reason) => return self.start_outage(reason).await,
         };
-        if matches!(end, SessionEnd::Closed(_)) && !self.is_closed {
-            match self.call(DriverEvent::Closed, Vec::new()).await {
-                Ok(mut step) => self.append_messages(&mut step),
-                Err(fault) => end = SessionEnd::Fault(fault),
-            }
+        let opened_at = Instant::now();
+        let mut session = DriverSession::new(self, connection);
+        let Err(end) = session.serve().await;
+        *has_messages = session.has_messages;
+        drop(session);
+        let SessionEnd::Closed(reason) = end else { return Ok(end) };
+        let is_idle = self.idle_until.is_some_and(|until| opened_at < until) && opened_at.elapsed() >= MIN_IDLE_TIME;
+        let idle_until = self.notify_closed().await?;
+        if *has_messages {
+            self.idle_until = idle_until;
+        } else if !is_idle || self.awaits_message {
+            return self.start_outage(reason).await;
         }
-        (end, has_messages)
+        Ok(SessionEnd::Closed(reason))
+    }
+
+    /// The driver recognizes an outage by `closed` without an open connection.
+    async fn start_outage(&mut self, reason: String) -> Result<SessionEnd, PluginFault> {
+        self.idle_until = None;
+        self.notify_closed().await?;
+        Ok(SessionEnd::Outage(reason))
+    }
+
+    /// Returns until when the driver is idle.
+    async fn notify_closed(&mut self) -> Result<Option<Instant>, PluginFault> {
+        let mut step = self.call(DriverEvent::Closed, Vec::new()).await?;
+        self.append_messages(&mut step);
+        Ok(self.wake_time(step.wake_at))
+    }
+
+    fn wake_time(&self, elapsed_ms: Option<u64>) -> Option<Instant> {
+        self.started.checked_add(Duration::from_millis(elapsed_ms?))
     }
 
     async fn call(&mut self, event: DriverEvent, commands: Vec<WaitingCommand>) -> Result<DriverStep, PluginFault> {
         self.usage.calls += 1;
-        self.is_closed = matches!(event, DriverEvent::Closed);
         let offered: Vec<u64> = commands.iter().map(|command| command.id).collect();
         let step = self.instance.handle(event, self.started.elapsed().as_millis() as u64, commands).await;
         if let Err(fault) = &step {
@@ -122,27 +159,28 @@ struct DriverSession<'a, 'b> {
     driver: &'b mut RunningDriver<'a>,
     connection: EquipmentConnection,
     wake_at: Option<Instant>,
-    /// When the outage ends, if there is one.
+    shows_outage: bool,
+    /// Until when commands wait after an outage.
     established_at: Option<Instant>,
     has_messages: bool,
 }
 
 impl<'a, 'b> DriverSession<'a, 'b> {
     fn new(driver: &'b mut RunningDriver<'a>, connection: EquipmentConnection) -> Self {
-        let has_outage = driver.queue.inspect(|state| state.statistics.connection_error.is_some());
-        let established_at = has_outage.then(|| Instant::now() + ESTABLISHED_AFTER);
-        Self { driver, connection, wake_at: None, established_at, has_messages: false }
+        let shows_outage = driver.queue.inspect(|state| state.statistics.connection_error.is_some());
+        let established_at = shows_outage.then(|| Instant::now() + ESTABLISHED_AFTER);
+        Self { driver, connection, wake_at: None, shows_outage, established_at, has_messages: false }
     }
 
     async fn serve(&mut self) -> Result<Infallible, SessionEnd> {
         let link = &self.driver.queue.driver;
         self.handle(DriverEvent::Opened { baud: self.connection.baud }).await?;
         loop {
-            let has_outage = self.established_at.is_some();
+            let is_established = self.established_at.is_none();
             tokio::select! {
                 bytes = self.connection.read() => self.handle(DriverEvent::Received(bytes?)).await?,
                 () = wait_until(self.wake_at) => self.wake(Wakeup::Timer).await?,
-                () = link.commands.wakeup.notified(), if !has_outage => self.wake(Wakeup::Command).await?,
+                () = link.commands.wakeup.notified(), if is_established => self.wake(Wakeup::Command).await?,
                 () = link.queries.wait_for_new() => self.wake(Wakeup::Query).await?,
                 () = wait_until(self.established_at) => self.mark_established(),
             }
@@ -178,7 +216,12 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         }
         let link = &self.driver.queue.driver;
         let commands = if self.established_at.is_none() { link.commands.waiting() } else { Vec::new() };
-        let step = self.driver.call(event, commands).await.map_err(SessionEnd::Fault)?;
+        let is_opened = matches!(event, DriverEvent::Opened { .. });
+        let mut step = self.driver.call(event, commands).await.map_err(SessionEnd::Fault)?;
+        if is_opened {
+            // The problems of the last connection stay only if the driver repeats them.
+            step.problems.get_or_insert_default();
+        }
         self.apply(step).await?;
         self.driver.wait_for_limits().await;
         Ok(())
@@ -188,6 +231,7 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         let link = &self.driver.queue.driver;
         if !step.messages.is_empty() {
             self.has_messages = true;
+            self.driver.awaits_message = false;
             self.mark_established();
         }
         self.driver.append_messages(&mut step);
@@ -213,7 +257,8 @@ impl<'a, 'b> DriverSession<'a, 'b> {
         if let Some(problems) = step.problems {
             link.status.lock().problems = problems;
         }
-        self.wake_at = step.wake_at.and_then(|at_ms| self.driver.started.checked_add(Duration::from_millis(at_ms)));
+        self.wake_at = self.driver.wake_time(step.wake_at);
+        self.driver.awaits_message |= step.reopen.is_some();
         step.reopen.map_or(Ok(()), |reason| Err(format!("the driver closed the connection: {reason}")))
     }
 
@@ -240,8 +285,11 @@ impl<'a, 'b> DriverSession<'a, 'b> {
     }
 
     fn mark_established(&mut self) {
-        if self.established_at.take().is_some() {
+        if self.shows_outage && !self.driver.awaits_message {
+            self.shows_outage = false;
             self.driver.queue.set_connection_error(None);
+        }
+        if self.established_at.take().is_some() {
             self.driver.queue.driver.commands.wakeup.notify_one();
         }
     }

@@ -44,6 +44,10 @@ impl InputSource for HostSpec {
         Some(PluginRef { plugin: "senml".to_owned(), ..PluginRef::default() })
     }
 
+    fn is_polled(&self) -> bool {
+        true
+    }
+
     fn check_topic(&self, filter: &str) -> Result<(), &'static str> {
         periodic::check_topic(filter)
     }

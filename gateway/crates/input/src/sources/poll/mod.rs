@@ -86,6 +86,10 @@ impl InputSource for PollSpec {
         Some(PluginRef { plugin: "json".to_owned(), ..PluginRef::default() })
     }
 
+    fn is_polled(&self) -> bool {
+        true
+    }
+
     fn check_topic(&self, filter: &str) -> Result<(), &'static str> {
         periodic::check_topic(filter)
     }
