@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { matchesFilter } from "../../gateway/console/lib/mqtt.js";
+import { filtersOverlap, matchesFilter } from "../../gateway/console/lib/mqtt.js";
 import { highlight } from "../../gateway/console/pages/workbench/highlight.js";
-import { propose } from "../../gateway/console/pages/workbench/proposal.js";
+import { narrow, propose } from "../../gateway/console/pages/workbench/proposal.js";
 import {
   ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
   visit,
@@ -38,6 +38,16 @@ test("proposed filters select all devices of a kind", () => {
     assert.ok(matchesFilter(filter, topic) && /^[a-z][a-z\d-]*$/.test(proposal.name), topic);
   }
   assert.ok(matchesFilter("a/#", "a") && !matchesFilter("a/+", "a") && !matchesFilter("#", "$SYS/x"));
+});
+
+test("a narrowed proposal keeps the device's name, and overlaps are found in both directions", () => {
+  const { filter, settings } = narrow(propose("tele/plug1/SENSOR", "{}"), "tele/plug1/SENSOR");
+  assert.deepEqual([filter, settings.device], ["tele/plug1/SENSOR", "plug1"]);
+  for (const [first, second, overlap] of [
+    ["a/+/c", "a/b/+", true], ["a/#", "a", true], ["a/+", "a", false], ["a/b", "a/c", false], ["#", "$SYS/x", false],
+  ]) {
+    assert.deepEqual([filtersOverlap(first, second), filtersOverlap(second, first)], [overlap, overlap], first);
+  }
 });
 
 test("highlighting keeps every character", () => {
@@ -252,7 +262,7 @@ test("the workbench", async (t) => {
     await see("No messages yet");
     await page.getByLabel("Plugin").selectOption("Paste a LoRaWAN codec");
     await click("Paste a message");
-    await dialog.getByLabel("Payload").fill('{"deviceInfo":{"devEui":"00aa11bb22cc33dd"},"data":"Kg=="}');
+    await dialog.getByLabel("Payload").fill('{"deviceInfo":{"devEui":"00aa11bb22cc33dd"},"fPort":1,"data":"Kg=="}');
     await click("Add");
     await see("00aa11bb22cc33dd", results.locator("strong"));
     await edit("bytes[0]", "bytes[1].oops");
@@ -279,6 +289,24 @@ test("the workbench", async (t) => {
     assert.equal((await input()).decoder.version, 1);
   });
 
+  await step("next to discovered devices, only the selected topic is proposed", async () => {
+    await gateway.api("PUT", "/tidegate/v1/inputs/home", { discovery: "homeassistant" });
+    const door = { state_topic: "zigbee2mqtt/door", name: "Contact", device: { identifiers: ["door"], name: "door" } };
+    await publish("homeassistant/binary_sensor/door/contact/config", JSON.stringify(door));
+    await eventually("the door is discovered",
+      async () => (await gateway.api("GET", "/tidegate/v1/inputs/home")).status.discovery.active > 0);
+    await publish("zigbee2mqtt/radiator", '{"local_temperature":19.5}');
+    await visit(page, "#/workbench?topic=zigbee2mqtt/radiator");
+    await see("This reads only the selected topic");
+    await see("19.5", results);
+    assert.equal(await page.getByLabel("Topic filter").inputValue(), "zigbee2mqtt/radiator");
+    await page.getByLabel("Topic filter").fill("zigbee2mqtt/#");
+    await click("Deploy");
+    await see("The input home already reads such topics.", dialog);
+    await confirm("Cancel");
+    await gateway.api("DELETE", "/tidegate/v1/inputs/home");
+  });
+
   await step("proposed settings keep switches and add units", async () => {
     const relay = { id: 0, output: true, apower: 8, aenergy: { total: 5, minute_ts: 1_700_000_000 } };
     for (const [topic, payload, name, values] of [
@@ -291,6 +319,7 @@ test("the workbench", async (t) => {
       await visit(page, `#/workbench?topic=${topic}`);
       assert.equal(await results.locator("strong").textContent(), name);
       assert.deepEqual((await results.locator("dd").allTextContents()).sort(), values);
+      if ("contact" in payload) assert.deepEqual(await results.locator("dt").allTextContents(), ["battery", "closed"]);
     }
   });
 

@@ -1,11 +1,14 @@
 // The kinds of input and their fields: how the console names, edits and shows them.
 
+import { path } from "./api.js";
 import { ON_FULL } from "./consumers.js";
 import { h } from "./dom.js";
 import { checkbox, field, fields, input, passwordInput, select, urlInput } from "./form.js";
 import { MIB, number } from "./format.js";
 import { CONNECT } from "./inputs/connect.js";
 import { HOST, POLL } from "./inputs/polled.js";
+import { filtersOverlap } from "./mqtt.js";
+import { INPUTS, canChange, getAllPages } from "./resources.js";
 import { hasRole } from "./session.js";
 import { card, code, copyable, muted, notice } from "./ui.js";
 
@@ -142,6 +145,23 @@ export function hasChosenPlugin(input) {
 /** @param {any} input */
 export function readsOwnBroker(input) {
   return kindOfInput(input) === OWN_BROKER;
+}
+
+/**
+ * Returns a function that finds those inputs that read some topic of a filter at the gateway's own broker.
+ * @param {any[]} inputs
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<(filter: string) => any[]>}
+ */
+export async function loadReaders(inputs, signal) {
+  /** @type {string[][]} */
+  const filters = await Promise.all(inputs.map(async (input) => {
+    if (readsOwnBroker(input)) return [input.topic];
+    if (!input.discovery || !canChange(INPUTS)) return [];
+    const entities = await getAllPages(path`/tidegate/v1/inputs/${input.name}/entities`, signal, { state: "active" });
+    return entities.flatMap(({ stateTopics }) => stateTopics);
+  }));
+  return (filter) => inputs.filter((_, index) => filters[index].some((other) => filtersOverlap(other, filter)));
 }
 
 /** @param {any} input */

@@ -18,6 +18,22 @@ export function matchesFilter(filter, topic) {
   return fits && expected.every((level, index) => level === "+" || level === levels[index]);
 }
 
+/**
+ * Whether some topic matches both filters.
+ * @param {string} first
+ * @param {string} second
+ */
+export function filtersOverlap(first, second) {
+  const [a, b] = [first.split("/"), second.split("/")];
+  if ([a[0], b[0]].some((level) => level.startsWith("$")) && a[0] !== b[0]) return false;
+  for (let index = 0; index < Math.max(a.length, b.length); index++) {
+    const levels = [a.at(index), b.at(index)];
+    if (levels.includes("#")) return true;
+    if (levels.includes(undefined) || (levels[0] !== levels[1] && !levels.includes("+"))) return false;
+  }
+  return true;
+}
+
 /** @param {string} text */
 function shellWord(text) {
   return /^[\w./:@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;

@@ -59,9 +59,18 @@ export const canReadTopics = () => hasRole(...STATISTICS_ROLES);
  * @param {Record<string, string>} [query]
  */
 export async function getAll(target, signal, query) {
+  return hasRole(...ROLES[target]) ? getAllPages(target, signal, query) : [];
+}
+
+/**
+ * Reads all pages of a list whose field has the name of the path's last segment.
+ * @param {string} target
+ * @param {AbortSignal} [signal]
+ * @param {Record<string, string>} [query]
+ */
+export async function getAllPages(target, signal, query) {
   /** @type {any[]} */
   const items = [];
-  if (!hasRole(...ROLES[target])) return items;
   for (let currentPage = 1; ; currentPage++) {
     const response = await get(target, { ...query, pageSize: MAX_PAGE_SIZE, currentPage }, signal);
     const page = response[target.slice(target.lastIndexOf("/") + 1)];

@@ -3,8 +3,7 @@
 import { get, path } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { bytes, dateTime } from "../../lib/format.js";
-import { readsOwnBroker } from "../../lib/inputs.js";
-import { matchesFilter } from "../../lib/mqtt.js";
+import { loadReaders } from "../../lib/inputs.js";
 import { formatPayload, viewsOf } from "../../lib/payload.js";
 import { INPUTS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
@@ -21,10 +20,9 @@ const MAX_HISTORY = 20;
  * @param {AbortSignal} signal
  */
 async function describeInputs(topic, signal) {
-  const inputs = await getAll(INPUTS, signal);
-  const found = inputs.filter((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
-  const exception = inputs.some(({ discovery }) => discovery) && ", unless a discovered device has announced it";
-  if (found.length === 0) return notice("neutral", "No input reads this topic yet", exception, ".");
+  const findReaders = await loadReaders(await getAll(INPUTS, signal), signal);
+  const found = findReaders(topic);
+  if (found.length === 0) return notice("neutral", "No input reads this topic yet.");
   const links = found.map(({ name }, index) => [index > 0 && ", ", h("a", { href: path`#/inputs/${name}` }, name)]);
   return notice("good", found.length === 1 ? "Read by the input " : "Read by the inputs ", links, ".");
 }

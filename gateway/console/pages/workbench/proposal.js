@@ -43,7 +43,10 @@ export function propose(topic, payload) {
   const known = FAMILIES.find(([, , pattern]) => pattern.test(topic));
   if (known) {
     const [family, name, pattern, filter, settings] = known;
-    return { family, name, filter: topic.replace(pattern, filter), plugin: "json", settings: { ...settings } };
+    // Zigbee2MQTT's `contact` is true for a closed door, but discovery's is on for an open one.
+    const extra = settings === ZIGBEE && /"contact"\s*:/.test(payload) && { rename: { contact: "closed" } };
+    const proposed = { ...settings, ...extra };
+    return { family, name, filter: topic.replace(pattern, filter), plugin: "json", settings: proposed };
   }
   const levels = topic.split("/");
   if (levels.length > 1 && !/[+#]/.test(topic)) levels[deviceLevel(levels, payload)] = "+";
@@ -53,6 +56,20 @@ export function propose(topic, payload) {
   const device = /[+#]/.test(filter) ? "{1}" : "{topic}";
   const booleans = SWITCH_STATE.test(payload) || /":\s*(true\b|false\b|"(on|off)")/i.test(payload) || undefined;
   return { name, filter, plugin: "json", settings: { device, booleans } };
+}
+
+/**
+ * Narrows a proposal to the topic that it was made for. The device keeps its name.
+ * @param {Proposal} proposal
+ * @param {string} topic
+ * @returns {Proposal}
+ */
+export function narrow(proposal, topic) {
+  const wildcard = topic.split("/")[proposal.filter.split("/").indexOf("+")];
+  /** @type {Record<string, any>} */
+  const settings = { ...proposal.settings };
+  if (settings.device === "{1}") settings.device = wildcard;
+  return { ...proposal, name: toName(topic) || proposal.name, filter: topic, settings };
 }
 
 /**

@@ -2,15 +2,14 @@
 
 import { ApiError, get, path, requestExactly } from "../../lib/api.js";
 import { h, isolate } from "../../lib/dom.js";
-import { canUseKind, kindOfInput, pluginOfInput, readsOwnBroker } from "../../lib/inputs.js";
+import { canUseKind, kindOfInput, loadReaders, pluginOfInput, readsOwnBroker } from "../../lib/inputs.js";
 import { isSameJson } from "../../lib/json.js";
-import { matchesFilter } from "../../lib/mqtt.js";
 import { updateSelector } from "../../lib/plugin-list.js";
 import { stepsOf } from "../../lib/plugins.js";
 import { INPUTS, checkIsNew, describeSelector, getAll, getSelectors, unusedName } from "../../lib/resources.js";
 import { notice, tabs } from "../../lib/ui.js";
 import { faultText } from "./outcome.js";
-import { propose, toName } from "./proposal.js";
+import { narrow, propose, toName } from "./proposal.js";
 import { brokerSamples, inputSamples, selectorSamples } from "./samples.js";
 
 /** @import { Child } from "../../lib/dom.js" */
@@ -50,6 +49,17 @@ export function changedElsewhere(what) {
 }
 
 /**
+ * @param {string} filter
+ * @param {string} [ownName] The input that is being changed.
+ */
+async function overlapWarning(filter, ownName) {
+  const others = (await getAll(INPUTS)).filter(({ name }) => name !== ownName);
+  const [twin] = (await loadReaders(others))(filter);
+  return twin && `The input ${twin.name} already reads such topics. A value that both write is stored twice, ` +
+    "perhaps with different meanings.";
+}
+
+/**
  * @param {string | undefined} topic `undefined` for a webhook.
  * @param {AbortSignal} signal
  * @returns {Promise<Target>}
@@ -58,18 +68,25 @@ export async function newInputTarget(topic, signal) {
   const [inputs, samples] = await Promise.all([
     getAll(INPUTS, signal), brokerSamples(topic ?? "", signal).catch(() => []),
   ]);
-  const { name, filter, plugin, settings, family } = topic
+  const wide = topic
     ? propose(topic, samples.at(-1)?.message.payload ?? "")
     : { name: "webhook", filter: "#", plugin: "json", settings: { device: "{topic}" }, family: "" };
-  const existing = topic && inputs.find((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
+  const findReaders = await loadReaders(topic ? inputs : [], signal);
+  const [existing] = findReaders(topic ?? "");
+  const [neighbour] = findReaders(wide.filter);
+  const isNarrowed = topic && neighbour && wide.filter !== topic && !/[+#]/.test(topic);
+  const { name, filter, plugin, settings, family } = isNarrowed ? narrow(wide, topic) : wide;
   return {
     address: topic ? path`#/workbench?topic=${topic}` : "#/workbench?webhook",
     title: topic ? "New input" : "New webhook",
     description: topic
       ? [family ? `Recognized as ${family}: ` : "Proposed for ", isolate(topic), ". Check the results, and deploy."]
       : "Deploy it to get its URL and secret. Each path below that URL is a topic.",
-    intro: existing && notice("warning", "The input ", inputLink(existing.name),
-      " already reads this topic. A second input would store its data twice."),
+    intro: existing
+      ? notice("warning", "The input ", inputLink(existing.name),
+        " already reads this topic. Exclude the values that it has, or both inputs write them.")
+      : isNarrowed && notice("info", "This reads only the selected topic, because the input ",
+        inputLink(neighbour.name), " already reads others of its kind."),
     world: "decoder",
     role: INPUT_ROLE,
     fields: { name: unusedName(name, inputs), filter, onFault: "set-aside" },
@@ -80,11 +97,7 @@ export async function newInputTarget(topic, signal) {
       if (!/^[\w-]{1,64}$/.test(name)) throw new Error("The input's name needs 1 to 64 letters, digits, - and _.");
       await checkIsNew(INPUTS, "input", name);
     },
-    async warn({ filter = "" }) {
-      const overlaps = (/** @type {string} */ other) => matchesFilter(other, filter) || matchesFilter(filter, other);
-      const twin = (await getAll(INPUTS)).find((input) => topic && readsOwnBroker(input) && overlaps(input.topic));
-      return twin && `The input ${twin.name} already reads such topics. Their data would be stored twice.`;
-    },
+    warn: async ({ filter = "" }) => (topic ? overlapWarning(filter) : undefined),
     async apply(decoder, { name = "", filter, onFault }) {
       const json = { topic: filter, decoder, onFault, webhook: topic ? undefined : {} };
       const { webhook } = await requestExactly("PUT", path`/tidegate/v1/inputs/${name}`, { json });
@@ -129,6 +142,8 @@ export async function inputTarget(name, signal) {
     loadSamples: ({ filter = input.topic }) => inputSamples(input, filter, signal),
     loadStatus: async () => (await get(url, {}, signal)).status,
     check: loadUnchanged,
+    warn: async ({ filter = input.topic }) =>
+      (readsOwnBroker(input) && filter !== input.topic ? overlapWarning(filter, name) : undefined),
     async apply(use, { filter: topic = input.topic, onFault = input.onFault }) {
       // A PUT replaces all fields, also those that this page does not show.
       await requestExactly("PUT", url, { json: { ...(await loadUnchanged()), topic, onFault, [world]: use } });
