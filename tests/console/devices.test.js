@@ -90,7 +90,9 @@ test("devices and alarms", async (t) => {
     await tile("Pressure.P").getByText("1,013.25 hPa").waitFor();
     await tile("v1.battery.cell.a").getByText("87 %").waitFor();
     await page.getByRole("img", { name: "Chart of Temperature.inlet, Temperature.outlet in °C" }).waitFor();
-    assert.equal(await page.locator(".chart").count(), 2);
+    // The battery's only reading is older than the range, and still holds.
+    await page.getByRole("img", { name: /^Chart of .*battery.* in %$/ }).waitFor();
+    assert.equal(await page.locator(".chart").count(), 3);
     await checkPage(page, "device");
     // Later measurements of another value must not hide the new pressure.
     const common = { source: { id: pump.id }, type: "t", time: minutesAgo(0) };
