@@ -15,6 +15,8 @@ const RECOVERY_MS: i64 = 10_000;
 const MIN_SAVE_INTERVAL_MS: i64 = 1_000;
 /// Saving holds up the rules, and a locked database takes seconds to refuse.
 const SAVE_PAUSE_FACTOR: i64 = 10;
+/// How long a new report takes at most from its arrival to the rules.
+const MAX_DECODING_DELAY_MS: i64 = 10_000;
 
 /// The course of an outage.
 #[derive(Default)]
@@ -23,8 +25,24 @@ pub(crate) struct StoreOutage {
     since_ms: Option<i64>,
     last_refusal_ms: i64,
     next_save_ms: i64,
-    /// By device, the arrival of the last report that rules have acted on without its commit.
-    handled_until_ms: FastHashMap<u64, i64>,
+    /// By device.
+    handled: FastHashMap<u64, HandledArrivals>,
+}
+
+/// The arrival times of the reports that rules have acted on without their commit.
+struct HandledArrivals {
+    last_ms: i64,
+    /// Later than `last_ms` if the clock has been set back in between.
+    max_ms: i64,
+}
+
+impl HandledArrivals {
+    fn contains(&self, received_ms: i64, now_ms: i64) -> bool {
+        // After the clock has been set back, a time can belong to an old report or to one that has just arrived.
+        let follows_last = received_ms > self.last_ms || self.last_ms > now_ms;
+        let has_just_arrived = follows_last && (0..=MAX_DECODING_DELAY_MS).contains(&(now_ms - received_ms));
+        received_ms <= self.max_ms && !has_just_arrived
+    }
 }
 
 impl StoreOutage {
@@ -51,17 +69,21 @@ impl StoreOutage {
     }
 
     pub(crate) fn record_handled(&mut self, reports: &[ValueReport]) {
-        self.handled_until_ms.extend(reports.iter().map(|report| (report.device, report.arrival.received_ms)));
+        for report in reports {
+            let last_ms = report.arrival.received_ms;
+            let max_ms = self.handled.get(&report.device).map_or(last_ms, |handled| handled.max_ms.max(last_ms));
+            self.handled.insert(report.device, HandledArrivals { last_ms, max_ms });
+        }
     }
 
     /// Removes the reports that an input submits again after the store has refused them. `now_ms` is the wall time.
     pub(crate) fn skip_handled(&mut self, reports: &mut Vec<ValueReport>, now_ms: i64) {
         reports.retain(|report| {
-            let Some(&until_ms) = self.handled_until_ms.get(&report.device) else { return true };
-            // If that time is in the future, the clock has been set back.
-            let is_new = report.arrival.received_ms > until_ms || until_ms > now_ms;
-            if is_new {
-                self.handled_until_ms.remove(&report.device);
+            let Some(handled) = self.handled.get(&report.device) else { return true };
+            let is_new = !handled.contains(report.arrival.received_ms, now_ms);
+            // An input submits its messages in order, so no repetition follows a new one once the outage is over.
+            if is_new && self.since_ms.is_none() {
+                self.handled.remove(&report.device);
             }
             is_new
         });
@@ -99,6 +121,8 @@ impl UnsavedWork {
 
 #[cfg(test)]
 mod tests {
+    use tidegate_core::reported::Arrival;
+
     use super::StoreCondition::{Failing, LongFailing, Working};
     use super::*;
 
@@ -108,5 +132,28 @@ mod tests {
         let polls = [(true, 0), (false, 5), (true, 59), (true, 60), (false, 69), (false, 70), (true, 71)];
         let results = polls.map(|(is_failing, seconds)| outage.update(is_failing, seconds * 1000));
         assert_eq!(results, [Failing, Working, Failing, LongFailing, Working, Working, Failing]);
+    }
+
+    /// Shows a report to rules that run from memory, and returns whether they act on it.
+    fn is_new(outage: &mut StoreOutage, received_s: i64, now_s: i64) -> bool {
+        let arrival = Arrival { received_ms: received_s * 1000, ..Arrival::default() };
+        let mut reports = vec![ValueReport { arrival, ..ValueReport::new(1, 0, Vec::new()) }];
+        outage.skip_handled(&mut reports, now_s * 1000);
+        outage.record_handled(&reports);
+        !reports.is_empty()
+    }
+
+    #[test]
+    fn a_repetition_is_skipped_even_if_the_clock_has_been_set_back_since_its_arrival() {
+        let mut outage = StoreOutage::default();
+        outage.update(true, 0);
+        assert!(is_new(&mut outage, 500, 500));
+        assert!(!is_new(&mut outage, 500, 501));
+        assert!(is_new(&mut outage, 100, 100));
+        for now_s in [110, 520] {
+            assert!(!is_new(&mut outage, 500, now_s));
+            assert!(!is_new(&mut outage, 100, now_s));
+        }
+        assert!(is_new(&mut outage, 521, 521));
     }
 }

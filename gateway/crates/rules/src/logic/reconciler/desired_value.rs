@@ -33,8 +33,9 @@ pub(super) const STABLE_MS: i64 = 30_000;
 const RESUMED_RENEWAL_DELAY_MS: i64 = 500;
 /// The number of corrections in a row that raises the alarm.
 const REFUSALS_FOR_ALARM: u32 = 3;
-/// A safe value that is unconfirmed for this long is a problem, even if its command has a longer timeout.
-const OVERDUE_MS: i64 = MINUTE_MS;
+/// A safe value that is unconfirmed for this long is a problem, even if its command has a longer timeout. It is less
+/// than a minute, because the end of a backlog is only noticed after a pause.
+const OVERDUE_MS: i64 = 55_000;
 
 /// 5 seconds after the first of `count` attempts, and twice as long after each further one.
 pub(super) fn backoff_ms(count: u32) -> i64 {
@@ -107,7 +108,7 @@ pub(in crate::logic) struct DesiredValue {
     pub(super) is_manually_changed: bool,
     /// Whether the device has not reported the value since a start that may have lost commits.
     #[serde(default, skip_serializing_if = "is_default")]
-    is_unverified: bool,
+    pub(super) is_unverified: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) traits: TargetTraits,
     #[serde(skip)]

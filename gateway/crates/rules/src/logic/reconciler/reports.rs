@@ -69,8 +69,10 @@ impl DesiredValue {
     fn track_connection(&mut self, report: &Report, has_value: bool, now_ms: i64) -> bool {
         let is_online = report.get(ONLINE).map(|value| !is_off(value));
         let was_offline = std::mem::replace(&mut self.progress.is_offline, is_online == Some(false));
-        // A poll says "online" with each reading.
-        let has_changed = was_offline || is_online == Some(false) || (is_online.is_some() && !has_value);
+        // A poll says "online" with each reading, so only its first one after a crash is a return, however late.
+        let is_first_since_crash = self.is_unverified && self.progress.heard_ms.is_none();
+        let has_returned = is_online.is_some() && (!has_value || is_first_since_crash);
+        let has_changed = was_offline || is_online == Some(false) || has_returned;
         if !has_changed {
             return false;
         }

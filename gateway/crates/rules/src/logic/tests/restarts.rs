@@ -49,6 +49,16 @@ fn schedules_follow_the_jumps_of_the_clock_and_durations_ignore_them() {
 }
 
 #[test]
+fn a_time_does_not_run_again_when_a_clock_that_was_far_behind_is_corrected() {
+    let mut site = Site::with("at = '07:00'; then = [{ set = 'gate/POWER', to = true }]");
+    site.expect(421, &["420 gate on"]);
+    site.engine.clock_changed(ms(100) - ms(421), ms(100));
+    site.expect(101, &[]);
+    site.engine.clock_changed(ms(422) - ms(101), ms(422));
+    site.expect(1861, &["1860 gate on"]);
+}
+
+#[test]
 fn a_duration_ends_after_downtime_without_a_reading_if_its_actions_are_harmless() {
     for (then, expected) in [
         ("{ alarm = 'open' }", &["9 MAJOR open"][..]),

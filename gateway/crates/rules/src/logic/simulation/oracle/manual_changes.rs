@@ -7,6 +7,7 @@ use tidegate_input::command::CommandState;
 
 use super::situation::{Situation, Violation};
 use crate::logic::simulation::circuit::{HIGH, LEASE_MS, LOW, Purpose, UpkeepOption};
+use crate::logic::simulation::clock::{MINUTE_MS, SECOND_MS};
 use crate::logic::simulation::journal::{ChangeCause, Issuer, Observation};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub(super) struct ManualChangeCheck {
     has_rules: bool,
     /// Whether a rule has occasion to ask for "off", and for "on".
     occasions: [bool; 2],
+    /// If the safe times of two rules have come together, the rate limit can postpone one of them until this true time.
+    second_occasion_until_ms: i64,
     /// The value that a rule has decided on, until it is confirmed.
     decision: Option<bool>,
     /// Whether the device has carried out that decision.
@@ -93,7 +96,12 @@ impl ManualChangeCheck {
             Observation::Reading { value, .. } if value == if safe { LOW } else { HIGH } => {
                 self.occasions[usize::from(safe)] |= std::mem::take(&mut self.has_left_safe_range);
             }
-            Observation::TimeCame { is_on } if !circuit.has_state() => self.occasions[usize::from(is_on)] = true,
+            Observation::TimeCame { is_on } if !circuit.has_state() => {
+                let had_occasion = std::mem::replace(&mut self.occasions[usize::from(is_on)], true);
+                if had_occasion && is_on == safe {
+                    self.second_occasion_until_ms = situation.true_ms + MINUTE_MS + SECOND_MS;
+                }
+            }
             // Another rule takes the target from a thermostat, which may take it back.
             Observation::RuleRequested { ref rule, is_on, .. } if circuit.has_state() && *rule != circuit.rule => {
                 self.occasions = [true; 2];
@@ -108,7 +116,9 @@ impl ManualChangeCheck {
                 self.change = None;
             }
             Observation::Finished { issuer: Issuer::Rule, is_on, state: CommandState::Confirmed } => {
-                self.is_safe_pending &= is_on != safe;
+                // Exception: a misdated report can confirm a command that the device has never carried out.
+                let is_false = self.change.is_some_and(|change| change.is_on != is_on);
+                self.is_safe_pending &= is_on != safe || is_false;
                 self.confirm(is_on);
             }
             Observation::Executed { issuer: Issuer::Person, is_on, .. } => {
@@ -170,7 +180,10 @@ impl ManualChangeCheck {
         // So is a repetition for a device whose value the rules do not know.
         let is_unknown = situation.circuit.purpose == Purpose::ExportLimit || !self.has_reported;
         let is_correction = is_unknown && self.change.is_none_or(|change| change.is_on == is_on);
-        if std::mem::take(&mut self.occasions[usize::from(is_on)]) || is_correction {
+        let has_occasion = std::mem::take(&mut self.occasions[usize::from(is_on)])
+            || (is_on == situation.circuit.safe_value()
+                && situation.true_ms <= std::mem::take(&mut self.second_occasion_until_ms));
+        if has_occasion || is_correction {
             self.decision = Some(is_on);
             self.is_executed = false;
             self.change = None;

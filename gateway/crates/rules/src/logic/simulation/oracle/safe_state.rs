@@ -76,6 +76,8 @@ pub(super) struct SafeStateCheck {
     /// The latest time that the gateway's clock has shown for a report.
     latest_report_ms: i64,
     has_misdated_report: bool,
+    /// Until the device's next report, which `enforce` needs in order to correct it.
+    is_falsely_confirmed: bool,
     is_on: bool,
     is_connected: bool,
     /// The cause of the last change, until the gateway can know of it.
@@ -137,6 +139,7 @@ impl SafeStateCheck {
             {
                 situation.coverage.count("exception: a misdated report confirms a lost command");
                 self.excuse = self.excuse.max(Some(Excuse::FalseConfirmation));
+                self.is_falsely_confirmed = true;
             }
             Observation::RuleRequested { ref rule, is_on, .. } => {
                 let is_own = *rule == circuit.rule || circuit.purpose == Purpose::Schedule;
@@ -181,6 +184,7 @@ impl SafeStateCheck {
                 self.excuse_change(situation);
                 self.unreported = None;
                 self.excuse.take_if(|excuse| is_on == safe && *excuse <= Excuse::Hand);
+                self.is_falsely_confirmed = false;
             }
             // The report has crossed the change, and misleads the gateway until the next one.
             Observation::Reported { .. } => {
@@ -258,7 +262,7 @@ impl SafeStateCheck {
     fn valid_excuse(&self, situation: &Situation<'_>) -> Option<Excuse> {
         let is_held = self.rule.call.is_some_and(|call| call.is_held);
         self.excuse.filter(|excuse| match situation.circuit.upkeep {
-            UpkeepOption::Enforce if is_held => *excuse == Excuse::LaterRule,
+            UpkeepOption::Enforce if is_held => *excuse == Excuse::LaterRule || self.is_falsely_confirmed,
             UpkeepOption::Refresh if is_held => *excuse > Excuse::Hand,
             _ => true,
         })
