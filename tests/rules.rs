@@ -11,6 +11,7 @@ mod instances;
 mod leases;
 mod plug_site;
 mod plugins;
+mod quality;
 mod random_week;
 mod repetition;
 mod restarts;

@@ -4,12 +4,12 @@ import { h } from "./dom.js";
 import { dateTime, number, shorten, withExponent } from "./format.js";
 import { follow } from "./live.js";
 import { hasRole } from "./session.js";
-import { timeAgo } from "./ui.js";
+import { badge, timeAgo } from "./ui.js";
 
 /**
  * @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string,
- *   decimals?: number, isDiagnostic: boolean, retained?: boolean, fragment?: string, series?: string}} Value Only an
- *   ambiguous name has a fragment and a series.
+ *   decimals?: number, isDiagnostic: boolean, retained?: boolean, fragment?: string, series?: string,
+ *   quality?: string, hidden?: boolean, class?: string}} Value Only an ambiguous name has a fragment and a series.
  */
 
 const MAX_SUMMARY_VALUES = 4;
@@ -18,7 +18,7 @@ const MAX_SUMMARY_CHARS = 30;
 const MAX_DECIMALS = 20;
 const REDRAW_MS = 250;
 /** What devices are usually installed for, in the order in which they are shown. */
-const MAIN = [/temperature/i, /humidity|moisture/i, /(^|[._])(state|action|contact|occupancy|a?power\d*)$/i,
+const MAIN = [/temperature/i, /humidity|moisture/i, /(^|[._])(state|action|contact|closed|occupancy|a?power\d*)$/i,
   /(^|[._])(co2|pressure|illuminance|brightness|energy|today|total)$/i];
 /** Values about the device itself, unless it says otherwise. */
 const DIAGNOSTIC =
@@ -70,6 +70,14 @@ export function ageOf({ time, retained }) {
 }
 
 /**
+ * Says that the last good reading no longer holds.
+ * @param {Value} reading
+ */
+export function qualityBadge({ quality }) {
+  return Boolean(quality) && badge(quality === "stale" ? "Stale" : "Unavailable", "warning");
+}
+
+/**
  * Lets a long name wrap between its parts, instead of inside a word.
  * @param {string} name
  */
@@ -84,8 +92,9 @@ export function breakable(name) {
  * @returns {Value}
  */
 export function describedValue(device, name, reported = device.values?.[name]) {
-  const { diagnostic = DIAGNOSTIC.test(name) || SUPPLY.test(name), ...description } = device.descriptions?.[name] ?? {};
-  return { name, label: name.replace(/^c8y_/, ""), isDiagnostic: diagnostic, ...description, ...reported };
+  const { diagnostic, unannounced, ...description } = device.descriptions?.[name] ?? { unannounced: true };
+  const isDiagnostic = unannounced ? DIAGNOSTIC.test(name) || SUPPLY.test(name) : diagnostic;
+  return { name, label: name.replace(/^c8y_/, ""), isDiagnostic, ...description, ...reported };
 }
 
 /** @param {Value} value */
@@ -125,7 +134,8 @@ export function valueSummary(device) {
   return h("div", { class: "values" },
     values.slice(0, MAX_SUMMARY_VALUES).map((value) => h("span", { title: dateTime(value.time) },
       h("span", { class: "muted" }, shorten(value.label, MAX_SUMMARY_CHARS)), " ",
-      h("strong", null, shorten(`${readingText(value)} ${value.unit ?? ""}`.trim(), MAX_SUMMARY_CHARS)))),
+      h("strong", null, shorten(`${readingText(value)} ${value.unit ?? ""}`.trim(), MAX_SUMMARY_CHARS)),
+      value.quality && [" ", qualityBadge(value)])),
     rest > 0 && h("span", { class: "muted" }, `+${number(rest)} more`));
 }
 
@@ -133,8 +143,12 @@ export function valueSummary(device) {
  * Adds a report to a device. Readings can arrive out of order, and the later one is current.
  * @param {any} device
  * @param {Record<string, Value>} values
+ * @param {string[]} unavailable
  */
-function merge(device, values) {
+function merge(device, values, unavailable) {
+  for (const name of unavailable.filter((name) => device.values?.[name])) {
+    device.values = { ...device.values, [name]: { ...device.values[name], quality: "unavailable" } };
+  }
   for (const [name, reported] of Object.entries(values)) {
     const current = device.values?.[name];
     if (reported.time < current?.time && !current.retained) continue;
@@ -160,10 +174,10 @@ export function followValues(query, signal, redraw, reload) {
   let timer = 0;
 
   /** @param {any} report */
-  function apply({ objectId, values }) {
+  function apply({ objectId, values, unavailable = [] }) {
     const device = devices.find((one) => one.objectId === objectId);
     if (!device) return;
-    merge(device, values);
+    merge(device, values, unavailable);
     timer ||= setTimeout(() => {
       timer = 0;
       redraw(devices);

@@ -12,8 +12,9 @@ import { captionOf, historyView } from "../lib/history/view.js";
 import { PINNED_CHARTS, RULES, canChange, missingRoleError } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { button, card, emptyState, infoDialog, notice, pageHeader, row } from "../lib/ui.js";
+import { deleteReadings } from "./charts/deletion.js";
 import { chooseDates, downloadCsv, pinChart } from "./charts/dialogs.js";
-import { findSources } from "./charts/sources.js";
+import { findSources, toSource } from "./charts/sources.js";
 import { pickValue } from "./rules/picker.js";
 import { openSiteSettings } from "./rules/site.js";
 
@@ -22,7 +23,7 @@ import { openSiteSettings } from "./rules/site.js";
 /** @import { Shown } from "../lib/history/view.js" */
 /** @typedef {(fields: ChartSpec) => unknown} Change */
 
-/** A value with such a unit is a counter, and starts as bars. */
+/** A counter starts as bars. A value without a class is taken for one if it has such a unit. */
 const COUNTER_UNIT = /^([kMG]?Wh|m³|m3)$/;
 /** Tasmota's `Yesterday` and `Period` have such a unit, but do not count up. */
 const NO_COUNTER = /yesterday|period/i;
@@ -31,6 +32,7 @@ const ALARMS_KEPT_MS = 60 * DAY_MS;
 const MARK_KINDS = [["bad", "alarm", "alarms"], ["warning", "rule firing", "rule firings"],
   ["neutral", "rule cleared", "rules cleared"]];
 const HINT = "Drag across a chart to zoom. Keys: + and − zoom, arrows show values, Shift and arrows move.";
+const DELETION_HINT = " Double-click a wrong reading, or press Delete there, to delete it.";
 
 /**
  * @param {() => ChartSpec} current The chart can change again before the chips are replaced.
@@ -129,7 +131,8 @@ export async function render({ root, query, signal }) {
   let { spec } = parsed;
   /** @type {Shown | undefined} */
   let shown;
-  const view = historyView(signal, { onZoom: change, onShown });
+  const mayDelete = hasRole("MEASUREMENT_ADMIN");
+  const view = historyView(signal, { onZoom: change, onPick: mayDelete ? deleteIn : undefined, onShown });
   const bar = rangeBar(change, () => shown);
   const add = button("Add a value", addValue, { icon: "plus" });
   const chips = row(add);
@@ -143,7 +146,8 @@ export async function render({ root, query, signal }) {
   const intro = h("div", { class: "stack" }, explanation, await pinnedLinks(signal));
   const actions = row(
     hasRole("INVENTORY_ADMIN") && button("Pin to Home", () => shown && pinChart(spec, shown.history), { icon: "pin" }),
-    button("Download CSV", () => shown && downloadCsv(spec, shown.history), { icon: "download" }));
+    button("Download CSV", () => shown && downloadCsv(spec, shown.history), { icon: "download" }),
+    mayDelete && button("Delete readings", () => shown && deleteIn(shown.history.span, shown.history.tracks)));
   const warning = notice("warning", `A chart has up to ${MAX_VALUES} values, each as DEVICE/VALUE, and one range. `,
     `These parts of the address were ignored: ${shorten(parsed.ignored.join(", "), 200)}`);
   warning.hidden = parsed.ignored.length === 0;
@@ -153,12 +157,23 @@ export async function render({ root, query, signal }) {
     if (values.length + consumption.length >= MAX_VALUES) {
       throw new Error(`A chart has up to ${MAX_VALUES} values. Remove one first.`);
     }
-    return pickValue(false, false, ({ device, value }, _, unit = "") => {
+    return pickValue(false, false, ({ device, value }, _, described) => {
       const key = joinKey(device, value);
       if ([...values, ...consumption].includes(key)) return;
-      const isCounter = COUNTER_UNIT.test(unit) && !NO_COUNTER.test(value);
+      const looksLikeCounter = COUNTER_UNIT.test(described?.unit ?? "") && !NO_COUNTER.test(value);
+      const isCounter = described?.class ? described.class === "counter" : looksLikeCounter;
       change(isCounter ? { consumption: [...consumption, key] } : { values: [...values, key] });
     });
+  }
+
+  /**
+   * @param {import("../lib/history/spec.js").Span} span
+   * @param {Track[]} tracks
+   */
+  function deleteIn(span, tracks) {
+    // The names of bars in a chart say "per day", but their readings are the counter's.
+    const targets = tracks.map((track) => toSource(track.device, track.reading));
+    deleteReadings(targets, span, shown?.history.timeZone, show);
   }
 
   /** @param {Shown} result */
@@ -173,7 +188,7 @@ export async function render({ root, query, signal }) {
     fill(chips, valueChips(() => spec, history.tracks, change), add);
     fill(legend, markLegend(result), setZone);
     fill(caption, captionOf(history), notes.join(" "), isOld && " Alarms that have expired are not marked.",
-      h("br"), HINT);
+      h("br"), HINT, mayDelete && DELETION_HINT);
   }
 
   /** @param {ChartSpec} fields */

@@ -19,6 +19,8 @@ import { controlCard } from "./controls.js";
 import { desiredCard } from "./desired.js";
 import { deviceTable, rowsOfObjects } from "./list.js";
 import { operationCard } from "./operations.js";
+import { removeValueButton } from "./removal.js";
+import { settingsCard } from "./settings.js";
 import { valueCards } from "./values.js";
 
 /** @import { Child } from "../../lib/dom.js" */
@@ -133,7 +135,8 @@ function deviceActions(page, device) {
     button("Rename", rename),
     deleteButton({
       what: `the device ${deviceName(device)}`,
-      consequence: "Its values, history and alarms are deleted. An input can create it again at its next message.",
+      consequence: "Its values, history and alarms are deleted, but its settings stay. " +
+        "An input can create it again at its next message.",
       target,
       onDeleted: () => navigate("#/devices"),
     }),
@@ -165,6 +168,7 @@ export async function renderDevice(page, id) {
     ["Events", hasRole("EVENT_READ"), () => eventCard(page, device)],
     ["Operations", hasRole("DEVICE_CONTROL_READ"), () => operationCard(page, device)],
     ["Children", childKinds(device).length > 0, () => childCards(page, device)],
+    ["Settings", hasRole("INVENTORY_ADMIN"), () => settingsCard(page, current)],
     ["Details", true, () => detailCards(device, externalIds)],
   ];
   const shown = views.filter(([, isShown]) => isShown);
@@ -191,12 +195,15 @@ export async function renderDevice(page, id) {
   }
   const current = await refreshStatus();
   const type = modelOf(current) || ownType(device.type);
+  const mayRemove = title === "Values" && hasRole("MEASUREMENT_READ") && hasRole("MEASUREMENT_ADMIN");
   fill(root,
     pageHeader(deviceName(device), {
       parent: ["Devices", "#/devices"],
       status,
-      description: [type && [isolate(type), " · "], "ID ", h("code", null, current.id)],
-      actions: hasRole("INVENTORY_ADMIN") && "c8y_IsDevice" in device && deviceActions(page, device),
+      description: [...[current.area, type].map((text) => text && [isolate(text), " · "]),
+        "ID ", h("code", null, current.id)],
+      actions: [mayRemove && removeValueButton(page, id),
+        hasRole("INVENTORY_ADMIN") && "c8y_IsDevice" in device && deviceActions(page, device)],
     }),
     tabs(shown.map(([title]) => [title, address(title)]), address(title)));
   root.append(h("div", { class: "stack" }, await content()));

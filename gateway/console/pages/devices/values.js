@@ -8,7 +8,7 @@ import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { button, card, emptyState, infoDialog, stat } from "../../lib/ui.js";
-import { ageOf, breakable, orderedValues, readingText, valueText } from "../../lib/values.js";
+import { ageOf, breakable, orderedValues, qualityBadge, readingText, valueText } from "../../lib/values.js";
 import { historyCard } from "./history.js";
 
 const VALUES_PER_PAGE = 12;
@@ -36,15 +36,20 @@ async function showChanges(id, name) {
 /**
  * @param {string} id
  * @param {import("../../lib/values.js").Value} reading
+ * @param {{count: number, value: number}} [outOfRange]
  */
-function tile(id, reading) {
+function tile(id, reading, outOfRange) {
   const { name, label, value, unit } = reading;
   const changes = typeof value !== "number" &&
     button("History", () => showChanges(id, name), { small: true, kind: "quiet", label: `History of ${name}` });
   const element = stat(breakable(label), [shorten(readingText(reading), MAX_TEXT_CHARS), " ", h("small", null, unit)],
-    { detail: [ageOf(reading), changes] });
+    { detail: [ageOf(reading), qualityBadge(reading), changes] });
   element.dataset.key = name;
   element.title = name;
+  element.classList.toggle("doubtful", Boolean(reading.quality));
+  if (outOfRange) {
+    element.append(h("small", null, `${count(outOfRange.count, "reading")} out of range, last ${valueText(outOfRange.value)}`));
+  }
   return element;
 }
 
@@ -84,7 +89,8 @@ export function valueCards(page, id) {
       step("Previous", -VALUES_PER_PAGE), step("Next", VALUES_PER_PAGE),
     ]);
     const [main, diagnostic] = [false, true].map((kind) => {
-      const elements = shown.filter(({ isDiagnostic }) => isDiagnostic === kind).map((value) => tile(id, value));
+      const elements = shown.filter(({ isDiagnostic }) => isDiagnostic === kind)
+        .map((value) => tile(id, value, device.outOfRange?.[value.name]));
       return elements.length > 0 && h("div", { class: "stats devices-tiles" }, elements);
     });
     patch(tiles, shown.length > 0 ? [main, diagnostic && h("h2", null, "Diagnostics"), diagnostic] : card({}, filter

@@ -9,7 +9,7 @@ import { every } from "../../lib/live.js";
 import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { toast } from "../../lib/ui.js";
-import { describedValue, orderedValues, readingText, valueFormat } from "../../lib/values.js";
+import { describedValue, orderedValues, qualityBadge, readingText, valueFormat } from "../../lib/values.js";
 import { PENDING_REFRESH_MS, switchControl } from "../devices/controls.js";
 
 /** @import { Value } from "../../lib/values.js" */
@@ -20,7 +20,7 @@ const MAX_TEXT_CHARS = 40;
 /** A longer value takes both columns of its card, so that it does not break inside a word or number. */
 const COLUMN_CHARS = 8;
 /** Inputs with a `family` store these states as 1 and 0. */
-const STATE = /(^|\.)(state|contact|occupancy|output|POWER\d*)$/;
+const STATE = /(^|\.)(state|contact|closed|occupancy|output|POWER\d*)$/;
 const formatNumber = valueFormat(3, 1);
 
 /**
@@ -87,8 +87,11 @@ export function readingView(signal, redraw) {
     control?.show(value);
     const kind = isSwitch ? "switch" : typeof value;
     const text = shorten(readingText(reading, formatNumber), MAX_TEXT_CHARS);
-    return h("div", { class: `home-value home-${kind}`, "data-key": name, "data-wide": text.length > COLUMN_CHARS },
-      h("span", { class: "muted", title: name }, label),
+    // The card of an offline device says that once for all its values.
+    const mark = (device.online !== false || reading.quality !== "stale") && qualityBadge(reading);
+    const classes = `home-value home-${kind} ${reading.quality ? "doubtful" : ""}`;
+    return h("div", { class: classes, "data-key": name, "data-wide": text.length > COLUMN_CHARS },
+      h("span", { class: "muted", title: name }, label, mark && [" ", mark]),
       control && h("small", { role: "status" }, pending.has(key) && "Waiting…"),
       control?.element ?? h("strong", null, text, " ", h("small", null, unit)));
   };

@@ -39,9 +39,13 @@ function definition(rule) {
 }
 
 /** @param {any} instance */
-function valuesCell({ values, missing = [], tooOld = [] }) {
-  return [valueList(values), ...missing.map((/** @type {string} */ name) =>
-    h("small", { class: "detail fault" }, tooOld.includes(name) ? "Too old: " : "Waiting for ", isolate(name)))];
+function valuesCell({ values, missing = [], tooOld = [], unavailable = [], notices = [] }) {
+  /** @param {string} name */
+  const reason = (name) =>
+    unavailable.includes(name) ? "Unavailable: " : tooOld.includes(name) ? "Too old: " : "Waiting for ";
+  return [valueList(values), ...[...new Set([...missing, ...unavailable])].map((name) =>
+    h("small", { class: "detail fault" }, reason(name), isolate(name))),
+  ...notices.map((/** @type {string} */ text) => h("small", { class: "detail" }, text))];
 }
 
 /** @param {() => any} status */

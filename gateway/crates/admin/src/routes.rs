@@ -80,6 +80,8 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::devices::commands::routes(),
         api::devices::handlers::routes(),
         api::devices::pins::routes(),
+        api::devices::settings::routes(),
+        api::devices::value_deletion::routes(),
         api::held_messages::routes(),
         api::history_query::routes(),
         api::import::routes(),

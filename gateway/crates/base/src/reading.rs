@@ -4,13 +4,14 @@
 //! number is a value of the device, and everything else is ignored. The parser borrows from the body and does not check
 //! its syntax, so the body must be JSON that has already been validated.
 //!
-//! A stored body does not name its device, and its time is also a column. So the parser yields [`NamedValue`]s, and a
-//! caller that needs whole [`Reading`]s supplies the device and the time.
+//! Numbers are stored as such bodies, and other values as changes. Code that takes values of all types reads both forms
+//! as [`Reading`]s.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::json;
@@ -21,15 +22,90 @@ const AGGREGATES: [&str; 3] = ["min", "max", "count"];
 /// The reference to the device, which is not a fragment.
 const SOURCE_FIELD: &str = "source";
 
-/// One value of a device at one time.
-#[derive(Clone, Debug, PartialEq)]
+/// One value that a device has reported, of any type.
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Reading<'a> {
-    /// The id of the device.
-    pub(crate) device: u64,
-    /// Milliseconds since 1970.
-    pub time_ms: i64,
-    /// The name, number and unit.
-    pub value: NamedValue<'a>,
+    /// A value that is not a number has its whole name in both parts.
+    pub name: ValueName<'a>,
+    /// What was reported.
+    pub value: ReadingValue<'a>,
+}
+
+/// What a [`Reading`] holds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ReadingValue<'a> {
+    /// With its digits and its unit.
+    Number(&'a NamedValue<'a>),
+    /// On or off.
+    OnOff(bool),
+    /// A short text.
+    Text(&'a str),
+    /// The source has said that it has no value.
+    Unavailable,
+}
+
+/// The readings of one device and time, in the form in which they are stored.
+#[derive(Clone, Copy)]
+pub enum StoredReadings<'a> {
+    /// The fields of a valid measurement, without the braces.
+    Measurement(&'a [u8]),
+    /// The values that are not numbers.
+    Discrete(&'a [(String, DiscreteValue)]),
+}
+
+impl StoredReadings<'_> {
+    /// Calls `visit` with every reading, in the sender's order.
+    pub fn for_each(self, mut visit: impl FnMut(Reading<'_>)) {
+        match self {
+            Self::Measurement(fields) => {
+                let body = ["{", &String::from_utf8_lossy(fields), "}"].concat();
+                let parsed = for_each_value(&body, |number| {
+                    visit(Reading { name: number.name, value: ReadingValue::Number(&number) });
+                    Ok(())
+                });
+                parsed.expect("invariant: the measurement has been validated");
+            }
+            Self::Discrete(values) => {
+                for (name, value) in values {
+                    visit(Reading { name: ValueName { fragment: name, series: name }, value: value.into() });
+                }
+            }
+        }
+    }
+}
+
+impl<'a> From<&'a DiscreteValue> for ReadingValue<'a> {
+    fn from(value: &'a DiscreteValue) -> Self {
+        match value {
+            DiscreteValue::OnOff(is_on) => Self::OnOff(*is_on),
+            DiscreteValue::Text(text) => Self::Text(text),
+            DiscreteValue::Unavailable => Self::Unavailable,
+        }
+    }
+}
+
+/// Whether the last good reading of a value still holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum Quality {
+    /// Nothing speaks against it.
+    #[default]
+    Good,
+    /// It is older than its maximum age, or its device is offline.
+    Stale,
+    /// Since then, the source has said that it has no value, or has sent one out of range.
+    Unavailable,
+}
+
+impl fmt::Display for Quality {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Good => "good",
+            Self::Stale => "stale",
+            Self::Unavailable => "unavailable",
+        })
+    }
 }
 
 /// A value that is not a number, and so is not part of a measurement.
@@ -40,17 +116,32 @@ pub enum DiscreteValue {
     OnOff(bool),
     /// A short text.
     Text(String),
+    /// The source has said that it has no value, of whichever type. In JSON, this is `null`.
+    Unavailable,
 }
 
 impl DiscreteValue {
-    /// The length of the text, or 0 for on and off.
+    /// The length of the text, or 0 for other values.
     #[must_use]
     pub fn text_bytes(&self) -> usize {
         match self {
-            Self::OnOff(_) => 0,
+            Self::OnOff(_) | Self::Unavailable => 0,
             Self::Text(text) => text.len(),
         }
     }
+}
+
+/// What kind of quantity a value is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum ValueClass {
+    /// A level that rises and falls, such as a temperature.
+    Gauge,
+    /// A total that only rises until it is reset, such as a meter reading.
+    Counter,
+    /// One of several states, such as a mode or an error code.
+    State,
 }
 
 /// The discrete values that a device has reported together, with their names.
@@ -65,7 +156,17 @@ pub struct ValueName<'a> {
     pub series: &'a str,
 }
 
-impl ValueName<'_> {
+impl<'a> ValueName<'a> {
+    /// The displayed form. It is allocated only if the two parts differ.
+    #[must_use]
+    pub fn displayed(self) -> Cow<'a, str> {
+        if self.fragment == self.series {
+            self.series.into()
+        } else {
+            [self.fragment, ".", self.series].concat().into()
+        }
+    }
+
     /// Compares the displayed form without allocating it.
     #[must_use]
     pub fn is_displayed_as(self, text: &str) -> bool {
@@ -180,27 +281,14 @@ pub fn for_each_value(
     })
 }
 
-/// Like [`for_each_value`], for a measurement of `device` at `time_ms`.
-///
-/// # Errors
-/// See [`for_each_value`].
-pub fn for_each_reading(
-    device: u64,
-    time_ms: i64,
-    body: &str,
-    mut visit: impl FnMut(Reading<'_>) -> Result<(), InvalidInput>,
-) -> Result<(), InvalidInput> {
-    for_each_value(body, |value| visit(Reading { device, time_ms, value }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn describe(body: &str, describe_one: impl Fn(Reading<'_>) -> String) -> Vec<String> {
+    fn describe(body: &str, describe_one: impl Fn(NamedValue<'_>) -> String) -> Vec<String> {
         let mut found = Vec::new();
-        let result = for_each_reading(7, 1_500, body, |reading| {
-            found.push(describe_one(reading));
+        let result = for_each_value(body, |value| {
+            found.push(describe_one(value));
             Ok(())
         });
         assert_eq!(result, Ok(()));
@@ -212,7 +300,7 @@ mod tests {
         let body = r#"{"type":"t","c8y_T":{"T":{"value":1.5,"unit":"C"},"note":7,"U":{"value":null},"V":{"unit":"C"}},
             "a.b":{"c d":{"unit":2,"value":-3e2}},"T":{"value":7},"list":[{"value":1}],"deep":{"a":{"b":{"value":1}}},
             "source":{"x":{"value":1}},"odd":{"huge":{"value":1e999},"text":{"value":"1"}}}"#;
-        let found = describe(body, |Reading { value, .. }| {
+        let found = describe(body, |value| {
             format!("{}/{}={}{}", value.name.fragment, value.name.series, value.number, value.unit)
         });
         assert_eq!(found, ["c8y_T/T=1.5C", "a.b/c d=-300"]);
@@ -221,23 +309,21 @@ mod tests {
     #[test]
     fn name_is_one_word_if_fragment_and_series_are_equal() {
         let body = r#"{"power":{"power":{"value":1.50},"L1":{"value":2E0}}}"#;
-        let found = describe(body, |Reading { device, time_ms, value }| {
-            format!("{device}/{}={} {time_ms}", value.name, value.text)
-        });
-        assert_eq!(found, ["7/power=1.50 1500", "7/power.L1=2E0 1500"]);
+        let found = describe(body, |value| format!("{}={}", value.name, value.text));
+        assert_eq!(found, ["power=1.50", "power.L1=2E0"]);
     }
 
     #[test]
     fn a_value_has_the_text_of_its_series() {
         let body = r#"{"a": { "T" : { "value":1, "x":{"y":"}"} } ,"U":{"value":2}}}"#;
-        let found = describe(body, |reading| reading.value.raw.to_owned());
+        let found = describe(body, |value| value.raw.to_owned());
         assert_eq!(found, [r#"{ "value":1, "x":{"y":"}"} }"#, r#"{"value":2}"#]);
     }
 
     #[test]
     fn only_numbers_are_aggregates() {
         let body = r#"{"a":{"T":{"count":6,"max":"3","value":2,"min":1.0}}}"#;
-        let found = describe(body, |reading| format!("{:?}", Vec::from_iter(reading.value.aggregates())));
+        let found = describe(body, |value| format!("{:?}", Vec::from_iter(value.aggregates())));
         assert_eq!(found, [r#"[("min", "1.0"), ("count", "6")]"#]);
     }
 }

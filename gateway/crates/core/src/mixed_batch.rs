@@ -19,6 +19,7 @@ use super::device_data::object::NewObject;
 use super::devices::managed_object::ManagedObject;
 use super::devices::{retained_values, storage};
 use super::discrete::cache::{DiscreteReport, UnwrittenValues};
+use super::discrete::messages::StateMessages;
 use super::error::ApiError;
 use super::events::event::Event;
 use super::measurements::measurement::Measurement;
@@ -158,11 +159,15 @@ async fn commit<'a>(
     transaction.request = request;
     transaction.order_guard = reaction.order_guard;
     let statements = discrete.stage(app, tenant).await?;
-    if !statements.is_empty() {
+    let states = match app.subscription_index.sent_values(tenant) {
+        Some(sent) => StateMessages::select(&sent, &all_reports, &discrete.changes),
+        None => StateMessages::default(),
+    };
+    if !statements.is_empty() || !states.is_empty() {
         transaction.request.change.effect = WriteEffect::Grows;
         transaction.request.change.statements.extend(statements);
     }
-    let updated = stage_objects(app, caller, objects, reaction_start, now_ms, &mut transaction).await?;
+    let updated = stage_objects(app, caller, objects, reaction_start, states, now_ms, &mut transaction).await?;
     transaction.submit_after_updates(&updated).await?;
 
     updated.values().for_each(|device| storage::update_index(app, tenant, device));
@@ -174,13 +179,14 @@ async fn commit<'a>(
     Ok(unwritten)
 }
 
-/// Adds the objects to the transaction, and returns the devices that they update. The objects from `reaction_start` on
-/// are those of a [`Reaction`].
+/// Adds objects and states to the transaction, and returns the devices that they update. The objects from
+/// `reaction_start` on are those of a [`Reaction`].
 async fn stage_objects(
     app: &Arc<App>,
     caller: &Caller,
     objects: Vec<(u64, ParsedObject)>,
     reaction_start: usize,
+    mut states: StateMessages<'_>,
     now_ms: i64,
     transaction: &mut AlarmTransaction<'_>,
 ) -> Result<BTreeMap<u64, ManagedObject>, ApiError> {
@@ -197,7 +203,10 @@ async fn stage_objects(
             // The deletion of a rule's target must not fail the reading.
             _ if is_reaction && !app.inventory.exists(tenant, source) => {}
             ParsedObject::Measurement(new) => {
+                let sequence = new.arrival.sequence;
+                states.move_before(tenant, source, sequence, &mut request.messages);
                 add_to_request::<Measurement>(app, caller, &mode, (id, now_ms), NewObject { source, ..new }, request);
+                states.move_before(tenant, source, sequence.saturating_add(1), &mut request.messages);
             }
             ParsedObject::Event(new) => {
                 add_to_request::<Event>(app, caller, &mode, (id, now_ms), NewObject { source, ..new }, request);
@@ -218,6 +227,7 @@ async fn stage_objects(
             }
         }
     }
+    states.finish(tenant, &mut transaction.request.messages);
     transaction.request.change.statements.extend(updated.values().map(storage::update_statement));
     Ok(updated)
 }
@@ -234,7 +244,8 @@ fn update_device(
     // Another update may have held the device's lock since `now_ms`.
     let updated_ms = if device.updated_ms > now_ms { app.clock.now_ms() } else { now_ms };
     let Some(after) = device.merge(patch.as_bytes(), updated_ms, &limits, max_bytes)? else { return Ok(()) };
-    *device = ManagedObject { body: app.availability.prepare_for_store(after.id, &after.body, &app.clock), ..after };
+    *device = after;
+    storage::prepare_update(app, &caller.principal.tenant, device);
     let body = storage::render(device, caller);
     transaction.charge_bytes(body.len())?;
     transaction.request.messages.push(storage::build_message(&caller.principal.tenant, device, Action::Update, body));

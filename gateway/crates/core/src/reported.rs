@@ -3,12 +3,11 @@
 //! The [`ValueObserver`] sees values before their commit, and its [`Reaction`] joins that commit. So a reading and its
 //! consequences are stored together or not at all, and a command waits for only one flush.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{ValueName, for_each_value};
+use tidegate_base::reading::{Reading, ReadingValue, StoredReadings};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 
@@ -23,7 +22,7 @@ use super::parsed_object::ParsedObject;
 pub enum ReportedValues<'a> {
     /// Numeric readings.
     Measurement(&'a NewObject),
-    /// On/off and text values.
+    /// On/off and text values, and those that are unavailable.
     Discrete(&'a DiscreteReport),
 }
 
@@ -41,34 +40,47 @@ impl ReportedValues<'_> {
         self.arrival().skips_history
     }
 
+    /// When they were measured, in ms since the epoch.
+    #[must_use]
+    pub fn time_ms(self) -> i64 {
+        match self {
+            Self::Measurement(measurement) => measurement.time_ms,
+            Self::Discrete(report) => report.time_ms,
+        }
+    }
+
+    /// Calls `visit` with every reading, in the sender's order.
+    pub fn for_each(self, visit: impl FnMut(Reading<'_>)) {
+        match self {
+            Self::Measurement(measurement) => StoredReadings::Measurement(&measurement.body).for_each(visit),
+            Self::Discrete(report) => StoredReadings::Discrete(&report.values).for_each(visit),
+        }
+    }
+
     /// Extracts the values whose displayed names `is_wanted` accepts. Returns `None` if there are none.
     pub fn extract(self, device: u64, mut is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
-        let mut values = Vec::new();
-        let (time_ms, arrival) = match self {
-            Self::Measurement(measurement) => {
-                let body = ["{", str::from_utf8(&measurement.body).ok()?, "}"].concat();
-                let parsed = for_each_value(&body, |value| {
-                    let name = displayed(value.name);
-                    if is_wanted(&name) {
-                        values.push((Arc::from(name), DeviceValue::Number(value.number)));
-                    }
-                    Ok(())
-                });
-                parsed.expect("invariant: the measurement has been validated");
-                (measurement.time_ms, measurement.arrival)
+        let mut report =
+            ValueReport { arrival: self.arrival(), ..ValueReport::new(device, self.time_ms(), Vec::new()) };
+        self.for_each(|reading| {
+            let name = reading.name.displayed();
+            if !is_wanted(&name) {
+                return;
             }
-            Self::Discrete(report) => {
-                let wanted = report.values.iter().filter(|(name, _)| is_wanted(name));
-                values.extend(wanted.map(|(name, value)| (Arc::from(name.as_str()), value.into())));
-                (report.time_ms, report.arrival)
+            let name = Arc::<str>::from(name);
+            if let ReadingValue::Number(number) = reading.value
+                && !number.unit.is_empty()
+            {
+                report.units.push((name.clone(), Arc::from(&*number.unit)));
             }
-        };
-        (!values.is_empty()).then_some(ValueReport { device, time_ms, arrival, values })
+            match DeviceValue::from_reading(reading.value) {
+                Some(value) => report.values.push((name, value)),
+                // A retained state can be months old.
+                None if self.skips_history() => {}
+                None => report.unavailable.push(name),
+            }
+        });
+        (!report.values.is_empty() || !report.unavailable.is_empty()).then_some(report)
     }
-}
-
-fn displayed(name: ValueName<'_>) -> Cow<'_, str> {
-    if name.fragment == name.series { name.series.into() } else { [name.fragment, ".", name.series].concat().into() }
 }
 
 /// Reported values, each with the id of its device.
@@ -85,6 +97,18 @@ pub struct ValueReport {
     pub arrival: Arrival,
     /// Each with its name.
     pub values: Vec<(Arc<str>, DeviceValue)>,
+    /// The names for which the source has said that it has no value.
+    pub unavailable: Vec<Arc<str>>,
+    /// The name and the unit of each number that has one.
+    pub units: Vec<(Arc<str>, Arc<str>)>,
+}
+
+impl ValueReport {
+    /// A report of good values that has not come in a message.
+    #[must_use]
+    pub fn new(device: u64, time_ms: i64, values: Vec<(Arc<str>, DeviceValue)>) -> Self {
+        Self { device, time_ms, arrival: Arrival::default(), values, unavailable: Vec::new(), units: Vec::new() }
+    }
 }
 
 /// What the observer adds to a commit, besides rows and messages. It does not count as activity of the devices.

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 44] = files![
+const FILES: [(&str, &str); 46] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -59,6 +59,8 @@ const FILES: [(&str, &str); 44] = files![
     "0043_sealed_history",
     "0044_pinned_charts",
     "0045_device_claims",
+    "0046_device_settings",
+    "0047_unavailable_values",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -94,7 +96,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 44] = [
+    const RELEASED: [(i64, &str); 45] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -139,5 +141,6 @@ mod tests {
         (43, "50dcae161e4e"),
         (44, "f8726f761e74"),
         (45, "6d9ccae2c7ed"),
+        (46, "f27ffef1316e"),
     ];
 }

@@ -6,7 +6,9 @@ mod manage;
 mod pins;
 mod register;
 mod send;
+mod settings;
 mod show;
+mod value_deletion;
 mod values;
 mod watch;
 
@@ -21,6 +23,8 @@ use self::manage::{RenameArgs, TargetArgs};
 use self::pins::{PinArgs, PinnedValueArgs, PinsArgs};
 use self::register::RegisterArgs;
 use self::send::SendArgs;
+use self::settings::{ConfigureArgs, SettingsArgs};
+use self::value_deletion::{DeleteReadingsArgs, RemoveValueArgs};
 use self::watch::WatchArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
 
@@ -55,9 +59,17 @@ enum DeviceCommand {
     Pin(PinArgs),
     /// Remove a value from the pinned ones
     Unpin(PinnedValueArgs),
+    /// Show the settings of one device or of all devices
+    Settings(SettingsArgs),
+    /// Change the settings of a device or of one of its values; the device need not exist yet
+    Configure(ConfigureArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
-    /// Delete a device with its data
+    /// Delete wrong readings of a value; the device's other values stay
+    DeleteReadings(DeleteReadingsArgs),
+    /// Remove a value with its history; it returns if it is reported again
+    RemoveValue(RemoveValueArgs),
+    /// Delete a device with its data; its settings stay
     Delete(TargetArgs),
     /// Send SmartREST rows over MQTT as a device and print the responses; fails on an error response
     Send(SendArgs),
@@ -80,7 +92,11 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::Pins(args) => pins::list(&client, &args).await,
         DeviceCommand::Pin(args) => pins::pin(&client, &args).await,
         DeviceCommand::Unpin(args) => pins::unpin(&client, &args).await,
+        DeviceCommand::Settings(args) => settings::show(&client, &args).await,
+        DeviceCommand::Configure(args) => settings::configure(&client, &args).await,
         DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
+        DeviceCommand::DeleteReadings(args) => value_deletion::delete_readings(&client, &args).await,
+        DeviceCommand::RemoveValue(args) => value_deletion::remove_value(&client, &args).await,
         DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,
     }

@@ -36,6 +36,9 @@ fn describe(device: &Device) -> Vec<String> {
         format!("online:     {online}"),
         format!("last seen:  {}", optional_cell(device.last_seen.as_ref())),
     ];
+    if let Some(area) = &device.area {
+        lines.push(format!("area:       {area}"));
+    }
     let hardware: Vec<_> = [&device.manufacturer, &device.model].into_iter().filter_map(Option::as_deref).collect();
     if !hardware.is_empty() {
         lines.push(format!("model:      {}", hardware.join(" ")));
@@ -45,10 +48,21 @@ fn describe(device: &Device) -> Vec<String> {
     let (diagnostic, main): (Vec<_>, Vec<_>) = values.into_iter().partition(|(name, _)| is_diagnostic(name));
     for (heading, values) in [("NAME", main), ("DIAGNOSTIC", diagnostic)] {
         if !values.is_empty() {
-            let rows = values.into_iter().map(|(name, value)| vec![name, value_with_unit(value), time_of(value)]);
+            let label = |name: &str| device.descriptions.get(name).and_then(|description| description.label.clone());
+            let label_heading = if values.iter().any(|(name, _)| label(name).is_some()) { "LABEL" } else { "" };
+            let rows = values.iter().map(|(name, value)| {
+                vec![name.clone(), value_with_unit(value), time_of(value), label(name).unwrap_or_default()]
+            });
             lines.push(String::new());
-            lines.extend(table(&[heading, "VALUE", "TIME"], 3, rows));
+            lines.extend(table(&[heading, "VALUE", "TIME", label_heading], 4, rows));
         }
+    }
+    if !device.out_of_range.is_empty() {
+        let rows = device.out_of_range.iter().map(|(name, left_out)| {
+            vec![name.clone(), left_out.count.to_string(), left_out.value.to_string(), left_out.time.clone()]
+        });
+        lines.push(String::new());
+        lines.extend(table(&["OUT OF RANGE", "LEFT OUT", "LAST", "TIME"], 4, rows));
     }
     if !device.settable.is_empty() {
         let rows = device.settable.iter().map(|(name, settable)| vec![name.clone(), accepted_values(settable)]);

@@ -73,9 +73,14 @@ pub(super) fn named_values<'a>(
     values
 }
 
+/// Adds the quality, unless that is good.
 pub(super) fn value_with_unit(latest: &LatestValue) -> String {
     let value = cell(&json!(latest.value));
-    if latest.unit.is_empty() { value } else { format!("{value} {}", latest.unit) }
+    let value = if latest.unit.is_empty() { value } else { format!("{value} {}", latest.unit) };
+    match &latest.quality {
+        Some(quality) => format!("{value} ({quality})"),
+        None => value,
+    }
 }
 
 /// Says on standard error why values are not shown.

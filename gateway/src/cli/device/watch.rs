@@ -114,5 +114,7 @@ fn describe(report: &ValueReport) -> Vec<String> {
     let row = |(name, value): (String, &LatestValue)| {
         format!("{}  {}/{name}  {}", value.time, report.id, value_with_unit(value))
     };
-    named_values(Some(&report.values), &report.ambiguous_values).into_iter().map(row).collect()
+    let mut lines: Vec<_> = named_values(Some(&report.values), &report.ambiguous_values).into_iter().map(row).collect();
+    lines.extend(report.unavailable.iter().map(|name| format!("{:24}  {}/{name}  unavailable", "", report.id)));
+    lines
 }

@@ -95,8 +95,11 @@ fn describe_safe_state(SafeState { declared, branch, actions }: &SafeState) -> S
 
 fn instance_table(instances: &[InstanceStatus], times: &LocalTimes) -> Vec<String> {
     let row = |instance: &InstanceStatus| {
-        let describe_missing =
-            |name: &String| if instance.too_old.contains(name) { format!("{name} (too old)") } else { name.clone() };
+        let describe_missing = |name: &String| match name {
+            _ if instance.unavailable.contains(name) => format!("{name} (unavailable)"),
+            _ if instance.too_old.contains(name) => format!("{name} (too old)"),
+            _ => name.clone(),
+        };
         let waiting = if instance.waits_for_reading { " (waiting for a new reading)" } else { "" };
         vec![
             optional_cell(instance.device.as_ref()),
@@ -107,7 +110,10 @@ fn instance_table(instances: &[InstanceStatus], times: &LocalTimes) -> Vec<Strin
             join(instance.missing.iter().map(describe_missing), ", "),
         ]
     };
-    table(&["DEVICE", "STATE", "SINCE", "VALUES", "NEXT TIMER", "MISSING"], 6, instances.iter().map(row))
+    let mut lines =
+        table(&["DEVICE", "STATE", "SINCE", "VALUES", "NEXT TIMER", "MISSING"], 6, instances.iter().map(row));
+    lines.extend(instances.iter().flat_map(|instance| &instance.notices).map(|notice| format!("note: {notice}")));
+    lines
 }
 
 pub(super) fn firing_table(firings: &[FiringRecord], times: &LocalTimes) -> Vec<String> {

@@ -30,11 +30,13 @@ use tidegate_core::devices::availability::AvailabilityMonitor;
 use tidegate_core::devices::connections::DeviceConnections;
 use tidegate_core::devices::deferred_data::DeferredData;
 use tidegate_core::devices::managed_object;
+use tidegate_core::devices::settings::SettingsIndex;
 use tidegate_core::history::lock::History;
 use tidegate_core::history::sealing::compaction::Compactions;
 use tidegate_core::history::sealing::job::SealingJob;
 use tidegate_core::measurements::current_values::CurrentValues;
 use tidegate_core::operations::storage::announcement_channel;
+use tidegate_core::range_counts::RangeCounts;
 use tidegate_core::retention_period::RetentionSetting;
 use tidegate_core::subscriptions::startup::activate_stored;
 use tidegate_core::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
@@ -266,6 +268,8 @@ pub(super) async fn start_components(
     let ngsi = tidegate_ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
     let core = App {
         broker: Broker::start(&shared).await?,
+        range_counts: RangeCounts::default(),
+        device_settings: SettingsIndex::load(&shared.store, inventory.clone()).await?,
         shared,
         inventory,
         availability,

@@ -45,6 +45,11 @@ impl ClockJumps {
         }
     }
 
+    /// The time to which the last forward jump set the clock, if that jump was at least `min_ms`.
+    pub(super) fn last_target_ms(&self, min_ms: i64) -> Option<i64> {
+        self.0.last().filter(|jump| jump.by_ms >= min_ms).map(|jump| jump.at_ms)
+    }
+
     /// The total of the forward jumps in the `within_ms` before `now_ms`.
     pub(super) fn forward_jump_ms(&self, now_ms: i64, within_ms: i64) -> i64 {
         let recent = self.0.iter().rev().take_while(|jump| jump.at_ms > now_ms.saturating_sub(within_ms));

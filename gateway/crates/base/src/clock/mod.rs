@@ -63,6 +63,8 @@ struct ClockFile {
     is_estimate: bool,
     jumps: ClockJumps,
     wrong_dates: WrongDates,
+    #[serde(default)]
+    revoked_times: Range<i64>,
 }
 
 impl ClockFile {
@@ -115,8 +117,10 @@ impl Clock {
         let mut state = clock.state();
         let reading = clock.0.source.read();
         let last_run = checkpoint.as_ref().map(|file| LastRun { time_ms: file.time_ms, is_estimate: file.is_estimate });
-        if let Some(ClockFile { jumps, wrong_dates, .. }) = checkpoint {
-            (state.jumps, state.wrong_dates) = (jumps, wrong_dates);
+        if let Some(ClockFile { jumps, wrong_dates, revoked_times, .. }) = checkpoint {
+            state.jumps = jumps;
+            state.wrong_dates = wrong_dates;
+            state.revoked_times = revoked_times;
         }
         let evidence = ClockEvidence { is_confirmed: is_confirmed(reading.shown_ms), uptime_ms: uptime_ms() };
         state.resume(last_run, reading, evidence);
@@ -220,6 +224,13 @@ impl Clock {
         state.wrong_dates.expired_ranges(end_ms, now_ms, age_ms)
     }
 
+    /// The future times that the clock has already shown, before it was set back. Usually the range is empty.
+    #[must_use]
+    pub fn misdated_times(&self) -> Range<i64> {
+        let (now_ms, state) = self.read();
+        state.revoked_times.start.max(now_ms + JUMP_THRESHOLD_MS)..state.revoked_times.end
+    }
+
     /// Advances a manual clock by `ms`. Has no effect on the system clock.
     pub fn advance(&self, ms: i64) {
         if let TimeSource::Manual { wall_ms, monotonic_ms } = &self.0.source {
@@ -277,6 +288,7 @@ impl Clock {
             is_estimate: state.is_estimate,
             jumps: state.jumps.clone(),
             wrong_dates: state.wrong_dates.clone(),
+            revoked_times: state.revoked_times.clone(),
         };
         drop(state);
         checkpoint.write(&data_dir.join(FILE_NAME))

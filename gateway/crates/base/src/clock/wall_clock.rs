@@ -7,6 +7,8 @@
 //! In both cases the gateway's time is an estimate. The gap between an estimate and the time of the next start is not
 //! downtime: it may be the correction of the clock.
 
+use std::ops::Range;
+
 use super::jumps::ClockJumps;
 use super::wrong_dates::WrongDates;
 
@@ -72,6 +74,8 @@ pub(super) struct WallClock {
     pub(super) is_estimate: bool,
     pub(super) jumps: ClockJumps,
     pub(super) wrong_dates: WrongDates,
+    /// The times that the clock showed before it was set back.
+    pub(super) revoked_times: Range<i64>,
     /// Whether all jumps, and `is_estimate`, have been saved in a checkpoint.
     pub(super) is_saved: bool,
 }
@@ -88,6 +92,7 @@ impl WallClock {
             is_estimate: false,
             jumps: ClockJumps::default(),
             wrong_dates: WrongDates::default(),
+            revoked_times: 0..0,
             is_saved: true,
         }
     }
@@ -147,7 +152,22 @@ impl WallClock {
         now_ms
     }
 
+    fn revoke_times(&mut self, back_ms: i64, now_ms: i64) {
+        // A jump is noticed a little later, and one between two runs is only known from the last checkpoint.
+        let mut start_ms = self.jumps.last_target_ms(back_ms - CHECKPOINT_INTERVAL_MS).unwrap_or(now_ms);
+        start_ms -= CHECKPOINT_INTERVAL_MS;
+        let mut end_ms = now_ms + back_ms + CHECKPOINT_INTERVAL_MS;
+        if self.revoked_times.end > now_ms {
+            start_ms = start_ms.min(self.revoked_times.start);
+            end_ms = end_ms.max(self.revoked_times.end);
+        }
+        self.revoked_times = start_ms..end_ms;
+    }
+
     fn record_jump(&mut self, by_ms: i64, now_ms: i64) {
+        if by_ms < 0 {
+            self.revoke_times(-by_ms, now_ms);
+        }
         self.jumps.add(by_ms, now_ms);
         self.wrong_dates.shift(by_ms);
         self.is_saved = false;

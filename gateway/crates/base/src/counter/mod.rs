@@ -167,7 +167,7 @@ impl Counter {
             return verdict;
         }
         let interval_ms = self.latest_ms.replace(time_ms).map_or(0, |latest_ms| time_ms.saturating_sub(latest_ms));
-        let mut verdict = self.judge(Some(number), interval_ms);
+        let mut verdict = self.classify(Some(number), interval_ms);
         self.settle(&verdict);
         self.intervals_ms = [interval_ms, self.intervals_ms[0]];
         if self.level == Some(number) && self.zeros == 0 {
@@ -189,7 +189,7 @@ impl Counter {
     /// The verdict on the newest reading, until another one arrives.
     #[must_use]
     pub fn provisional(&self) -> Verdict {
-        self.judge(None, 0)
+        self.classify(None, 0)
     }
 
     /// Whether the last changes were all falls.
@@ -215,7 +215,7 @@ impl Counter {
         }
     }
 
-    fn judge(&self, next: Option<f64>, next_interval_ms: i64) -> Verdict {
+    fn classify(&self, next: Option<f64>, next_interval_ms: i64) -> Verdict {
         let (Some(level), Some(reading)) = (self.level, self.pending) else { return Verdict::WRONG };
         let [interval_ms, earlier_ms] = self.intervals_ms;
         let usual_ms = if earlier_ms > 0 { earlier_ms } else { next_interval_ms };
@@ -305,7 +305,7 @@ impl Case<'_> {
         }
     }
 
-    /// The very first reading has no level to be judged by, so the two after it judge it.
+    /// The very first reading has no level to be judged by, so the two after it classify it.
     fn disproves_first_reading(&self) -> bool {
         let Self { level, reading, .. } = *self;
         let is_far_off = reading < level || is_far_below(level, reading);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt as _;
 use sqlx::SqlitePool;
-use tidegate_base::reading::for_each_reading;
+use tidegate_base::reading::ValueName;
 use tidegate_store::{Statement, Value};
 
 use super::descriptions::MAX_DESCRIBED_VALUES;
@@ -21,32 +21,13 @@ use crate::reported::ReportedValues;
 pub(crate) fn statements<'a>(reported: impl Iterator<Item = (u64, ReportedValues<'a>)>) -> Vec<Statement> {
     let mut latest = BTreeMap::new();
     for (device, values) in reported {
-        for value in to_current(device, values) {
-            let name = value.name().to_string();
-            latest.insert((device, name), statement(device, value));
-        }
+        values.for_each(|reading| {
+            if let Some(value) = CurrentValue::from_reading(reading, values.time_ms()) {
+                latest.insert((device, reading.name.to_string()), statement(device, value));
+            }
+        });
     }
     latest.into_values().collect()
-}
-
-fn to_current(device: u64, reported: ReportedValues<'_>) -> Vec<CurrentValue> {
-    let mut values = Vec::new();
-    match reported {
-        ReportedValues::Measurement(measurement) => {
-            let body = format!("{{{}}}", String::from_utf8_lossy(&measurement.body));
-            let parsed = for_each_reading(device, measurement.time_ms, &body, |reading| {
-                values.extend(CurrentValue::from_reading(&reading));
-                Ok(())
-            });
-            parsed.expect("invariant: the measurement has been validated");
-        }
-        ReportedValues::Discrete(report) => {
-            for (name, value) in report.values.iter().cloned() {
-                values.push(CurrentValue::from_discrete(name, value, report.time_ms));
-            }
-        }
-    }
-    values
 }
 
 fn statement(device: u64, value: CurrentValue) -> Statement {
@@ -78,8 +59,8 @@ pub(super) async fn load(store: &SqlitePool, devices: &[u64]) -> Result<BTreeMap
         check_value_bytes(bytes)?;
         // The input's next start replaces a damaged row.
         let Ok(data) = serde_json::from_str(&json) else { continue };
-        let value = CurrentValue { fragment: name.clone(), series: name, data, unit, time_ms, is_retained: true };
-        by_device.entry(device).or_default().push(value);
+        let value = CurrentValue::new(ValueName { fragment: &name, series: &name }, data, unit, time_ms);
+        by_device.entry(device).or_default().push(CurrentValue { is_retained: true, ..value });
     }
     Ok(by_device)
 }
@@ -99,7 +80,7 @@ mod tests {
     }
 
     fn retain(name: &str, is_on: bool, time_ms: i64) -> Statement {
-        statement(1, CurrentValue::from_discrete(name.to_owned(), DiscreteValue::OnOff(is_on), time_ms))
+        statement(1, CurrentValue::from_discrete(name, DiscreteValue::OnOff(is_on), time_ms))
     }
 
     #[tokio::test]
@@ -117,10 +98,10 @@ mod tests {
         commit(&mut store, statements).await;
         let values = &load(&store.readers, &[1]).await.unwrap()[&1];
         assert_eq!((values.len(), values[0].time_ms, values[1].time_ms), (MAX_DESCRIBED_VALUES - 1, 10, 20));
-        assert_eq!(descriptions::load(&store.readers, &[1]).await.unwrap()[&1].values.len(), values.len());
+        assert_eq!(descriptions::load_announced(&store.readers, &[1]).await.unwrap()[&1].values.len(), values.len());
 
         commit(&mut store, vec![plain("DELETE FROM managed_object"), describe("late"), retain("late", true, 30)]).await;
         assert!(load(&store.readers, &[1]).await.unwrap().is_empty());
-        assert!(descriptions::load(&store.readers, &[1]).await.unwrap().is_empty());
+        assert!(descriptions::load_announced(&store.readers, &[1]).await.unwrap().is_empty());
     }
 }

@@ -13,13 +13,15 @@ use super::address::address_of;
 use super::availability::AvailabilityStatus;
 use super::descriptions::{self, DeviceDescription};
 use super::listing::DeviceEntry;
+use super::quality::{TimeOrder, mark_stale, mark_unavailable};
 use super::{retained_values, value_names};
 use crate::App;
 use crate::device_data::table_mapping::id_list;
 use crate::discrete::ONLINE;
-use crate::discrete::device_state::DiscreteState;
+use crate::discrete::device_state::{DiscreteState, ValueState};
 use crate::error::ApiError;
 use crate::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
+use crate::range_counts::RangeCount;
 
 /// Keeps each read short.
 const DEVICES_PER_READ: usize = 2000;
@@ -43,6 +45,8 @@ pub struct DeviceStatus {
     pub last_seen_ms: Option<i64>,
     /// `None` if the caller may not read the device's measurements.
     pub values: Option<DeviceValues>,
+    /// The values that have lost readings to their range. Empty if the caller may not read the measurements.
+    pub out_of_range: BTreeMap<String, RangeCount>,
 }
 
 /// Returns the status of each device, from the data that the caller may read.
@@ -62,16 +66,25 @@ pub fn load<'a>(
         // In this order, a device that has just come online also has the values of that message.
         let all_online = reported_online(app, &ids).await?;
         let mut all_values = current_values(app, &readable).await?.into_iter();
-        let mut all_descriptions = descriptions::load(&app.store, &ids).await?;
+        let mut all_descriptions = descriptions::load(app, &principal.tenant, &ids).await?;
+        let order = TimeOrder::new(&app.clock);
         let mut devices = Vec::with_capacity(entries.len());
         for entry in entries {
             let id = entry.id;
-            let values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
+            let description = all_descriptions.remove(&id).unwrap_or_default();
+            let online = is_online(app, id, all_online.get(&id).copied());
+            let mut values = if may_read(&entry, Role::MeasurementRead) { all_values.next() } else { None };
+            let mut out_of_range = BTreeMap::new();
+            if let Some(found) = &mut values {
+                descriptions::apply_units(app, &principal.tenant, id, &mut found.values);
+                mark_stale(&mut found.values, &description, online == Some(false), &app.clock);
+                out_of_range = app.range_counts.of_device(id);
+            }
             // The monitor uses the gateway's clock, so it is more reliable than the times in the data.
             let mut last_seen_ms = app.availability.state(id, &app.clock).map(|state| state.last_message_ms);
             if last_seen_ms.is_none() {
                 let sent = values.iter().flat_map(|found| &found.values).filter(|value| is_sign_of_life(value));
-                last_seen_ms = sent.map(|value| value.time_ms).max();
+                last_seen_ms = sent.map(|value| value.time_ms).max_by_key(|time_ms| order.key(*time_ms));
                 if may_read(&entry, Role::EventRead) {
                     last_seen_ms = last_seen_ms.max(newest_event_time(app, id).await?);
                 }
@@ -80,10 +93,11 @@ pub fn load<'a>(
                 id,
                 address: address_of(app, &principal.tenant, id).await?,
                 name: entry.name,
-                description: all_descriptions.remove(&id).unwrap_or_default(),
-                online: is_online(app, id, all_online.get(&id).copied()),
+                description,
+                online,
                 last_seen_ms,
                 values,
+                out_of_range,
             });
         }
         Ok(devices)
@@ -96,10 +110,15 @@ pub async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u6
     let ids: Vec<u64> = query.fetch_all(&mut *app.long_reads.begin_step().await?).await?;
     let mut offline = BTreeSet::new();
     for ids in ids.chunks(DEVICES_PER_READ) {
-        let reported = reported_online(app, ids).await?;
-        offline.extend(ids.iter().copied().filter(|id| is_online(app, *id, reported.get(id).copied()) == Some(false)));
+        offline.extend(offline_among(app, ids).await?);
     }
     Ok(offline)
+}
+
+/// Returns those of the devices that are known to be offline.
+pub(super) async fn offline_among(app: &App, devices: &[u64]) -> sqlx::Result<BTreeSet<u64>> {
+    let reported = reported_online(app, devices).await?;
+    Ok(devices.iter().copied().filter(|id| is_online(app, *id, reported.get(id).copied()) == Some(false)).collect())
 }
 
 /// The value `online` of those devices that have it.
@@ -133,16 +152,20 @@ fn is_sign_of_life(value: &CurrentValue) -> bool {
 }
 
 /// Returns the values of all types of distinct devices, in the same order. The caller must check access to them.
+/// Unavailable values are marked, but stale ones are not.
 pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Result<Vec<DeviceValues>, ApiError>> {
     Box::pin(async move {
         let mut all_values = app.current_values.read(app, devices).await?;
         let mut all_discrete = app.current_values.discrete.read(app, devices).await?;
         let mut all_retained = retained_values::load(&app.store, devices).await?;
         let on_off = value_names::announced_on_off(&app.store, devices).await?;
+        let order = TimeOrder::new(&app.clock);
         for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
-            add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+            let DiscreteState { values: states, outages, .. } = all_discrete.remove(device).unwrap_or_default();
+            add_discrete(states, values, &order);
             restore_on_off(*device, &on_off, values);
             add_retained(all_retained.remove(device).unwrap_or_default(), values);
+            mark_unavailable(values, &outages, &order);
         }
         Ok(all_values)
     })
@@ -173,10 +196,13 @@ pub fn recent_values<'a>(
                 all_values.extend(searched.into_iter().zip(found.into_iter().map(|found| found.values)));
             }
         }
+        let order = TimeOrder::new(&app.clock);
         for device in devices {
             let values = all_values.entry(*device).or_default();
-            add_discrete(all_discrete.remove(device).unwrap_or_default(), values);
+            let DiscreteState { values: states, outages, .. } = all_discrete.remove(device).unwrap_or_default();
+            add_discrete(states, values, &order);
             add_retained(all_retained.remove(device).unwrap_or_default(), values);
+            mark_unavailable(values, &outages, &order);
         }
         Ok(all_values)
     })
@@ -189,12 +215,12 @@ fn add_retained(mut retained: Vec<CurrentValue>, values: &mut Vec<CurrentValue>)
 }
 
 /// Of a number and a discrete value with the same name, the newer one is current.
-fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
-    for state in discrete.values {
+fn add_discrete(states: Vec<ValueState>, values: &mut Vec<CurrentValue>, order: &TimeOrder) {
+    for state in states {
         let has_same_name = |other: &CurrentValue| other.name().is_displayed_as(&state.name);
-        if !values.iter().any(|other| has_same_name(other) && other.time_ms > state.time_ms) {
+        if !values.iter().any(|other| has_same_name(other) && order.key(other.time_ms) > order.key(state.time_ms)) {
             values.retain(|other| !has_same_name(other));
-            values.push(CurrentValue::from_discrete(state.name, state.value, state.time_ms));
+            values.push(CurrentValue::from_discrete(&state.name, state.value, state.time_ms));
         }
     }
 }

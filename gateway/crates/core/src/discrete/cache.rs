@@ -37,9 +37,16 @@ pub struct DiscreteReport {
 }
 
 impl DiscreteReport {
-    /// Whether it says only that the device is offline. Such a message comes from a broker or a bridge.
+    /// Whether it says only that the device is offline, and has no values. Such a message comes from a broker, a bridge
+    /// or a driver.
     pub fn is_offline_report(&self) -> bool {
-        matches!(&*self.values, [(name, DiscreteValue::OnOff(false))] if name == ONLINE)
+        let mut good = self.values.iter().filter(|(_, value)| *value != DiscreteValue::Unavailable);
+        matches!((good.next(), good.next()), (Some((name, DiscreteValue::OnOff(false))), None) if name == ONLINE)
+    }
+
+    /// Whether it says only that values are unavailable.
+    pub fn has_only_outages(&self) -> bool {
+        self.values.iter().all(|(_, value)| *value == DiscreteValue::Unavailable)
     }
 }
 
@@ -130,6 +137,20 @@ impl DiscreteCache {
         }
     }
 
+    /// Sets one value of a cached state to a stored value and time, or drops it. The caller holds the device's lock.
+    pub(crate) fn replace(&self, device: u64, name: &str, stored: Option<(DiscreteValue, i64)>) {
+        if let Some(cached) = self.0.lock().by_device.peek_mut(&device) {
+            cached.state.replace(name, stored);
+        }
+    }
+
+    /// Forgets an outage whose row has been deleted. The caller holds the device's lock.
+    pub(crate) fn end_outage(&self, device: u64, name: &str) {
+        if let Some(cached) = self.0.lock().by_device.peek_mut(&device) {
+            cached.state.outages.end(name);
+        }
+    }
+
     /// Starts a batch of reports, each with the id of its device.
     pub(crate) fn begin<'a>(
         &'a self,
@@ -140,6 +161,7 @@ impl DiscreteCache {
             cache: self,
             devices: BTreeSet::new(),
             pending: Vec::new(),
+            changes: Vec::new(),
             staged: DiscreteStates::new(),
             unwritten: UnwrittenValues::default(),
         };
@@ -154,6 +176,9 @@ impl DiscreteCache {
                     if !kind.is_written() {
                         cached.state.apply(update, &kind, now_ms);
                         batch.unwritten.record(name, &kind);
+                        if kind.is_change() {
+                            batch.changes.push(update);
+                        }
                         continue;
                     }
                 }
@@ -189,6 +214,8 @@ pub(crate) struct DiscreteBatch<'a> {
     /// The devices of `pending`. The caller locks them from before `stage` until after `finish`.
     pub(crate) devices: BTreeSet<u64>,
     pending: Vec<ValueUpdate<'a>>,
+    /// The updates that have changed a value. Complete after `stage`.
+    pub(crate) changes: Vec<ValueUpdate<'a>>,
     staged: DiscreteStates,
     unwritten: UnwrittenValues<'a>,
 }
@@ -214,6 +241,9 @@ impl<'a> DiscreteBatch<'a> {
             let kind = state.classify(update, now_ms);
             state.apply(update, &kind, now_ms);
             self.unwritten.record(update.name, &kind);
+            if kind.is_change() {
+                self.changes.push(update);
+            }
             if kind.is_written() {
                 rows::write(tenant, id, update, kind, &mut statements);
             }

@@ -10,6 +10,7 @@ use std::hash::BuildHasher as _;
 use tidegate_base::reading::{DiscreteValue, for_each_value};
 use tidegate_base::time::timestamps::DAY_MS;
 
+use super::outages::Outages;
 use crate::device_data::object::NewObject;
 
 /// How many on/off and text values one device can have. At the limit, a new one can only replace an abandoned one.
@@ -25,7 +26,7 @@ const VALUE_BYTES: usize = 200;
 
 /// One reported value.
 #[derive(Clone, Copy)]
-pub(super) struct ValueUpdate<'a> {
+pub(crate) struct ValueUpdate<'a> {
     pub(super) device: u64,
     pub(super) name: &'a str,
     pub(super) value: &'a DiscreteValue,
@@ -48,11 +49,20 @@ pub(super) enum UpdateKind {
     Change,
     /// A new value, for which the named one is deleted.
     Replacement(String),
+    /// The value has become unavailable.
+    Outage,
+    /// A good value, changed or not, that ends an outage.
+    Recovery,
 }
 
 impl UpdateKind {
+    /// Whether the value differs from the one before it.
+    pub(super) fn is_change(&self) -> bool {
+        !matches!(self, Self::Repeat | Self::Refused)
+    }
+
     pub(super) fn is_written(&self) -> bool {
-        matches!(self, Self::BackDated | Self::Change | Self::Replacement(_))
+        !matches!(self, Self::Repeat | Self::Volatile | Self::Refused)
     }
 }
 
@@ -129,7 +139,8 @@ fn hash(value: &DiscreteValue) -> u32 {
 #[derive(Clone, Default)]
 pub(crate) struct DiscreteState {
     pub(crate) values: Vec<ValueState>,
-    /// The [`NewObject::series_hash`] of the last measurement in which no number had the name of one of `values`.
+    pub(crate) outages: Outages,
+    /// The [`NewObject::series_hash`] of the last measurement that concerned none of `values` and `outages`.
     unrelated_series: Option<u64>,
 }
 
@@ -146,10 +157,27 @@ impl DiscreteState {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        DEVICE_BYTES + self.values.iter().map(ValueState::bytes).sum::<usize>()
+        DEVICE_BYTES + self.outages.bytes() + self.values.iter().map(ValueState::bytes).sum::<usize>()
     }
 
     pub(super) fn classify(&self, update: ValueUpdate<'_>, now_ms: i64) -> UpdateKind {
+        let ValueUpdate { name, time_ms, .. } = update;
+        if *update.value == DiscreteValue::Unavailable {
+            let is_outdated = self.get(name).is_some_and(|state| state.is_newer_than(update, now_ms));
+            let begins = !is_outdated && self.outages.begins_with(name, time_ms, now_ms);
+            return if begins { UpdateKind::Outage } else { UpdateKind::Repeat };
+        }
+        match self.classify_value(update, now_ms) {
+            UpdateKind::Repeat | UpdateKind::Volatile | UpdateKind::Change
+                if self.outages.ends_with(name, time_ms, now_ms) =>
+            {
+                UpdateKind::Recovery
+            }
+            kind => kind,
+        }
+    }
+
+    fn classify_value(&self, update: ValueUpdate<'_>, now_ms: i64) -> UpdateKind {
         if let Some(state) = self.get(update.name) {
             return state.classify(update, now_ms);
         }
@@ -167,6 +195,14 @@ impl DiscreteState {
     pub(super) fn apply(&mut self, update: ValueUpdate<'_>, kind: &UpdateKind, now_ms: i64) {
         match kind {
             UpdateKind::Refused => return,
+            UpdateKind::Outage => {
+                self.unrelated_series = None;
+                return self.outages.begin(update.name, update.time_ms);
+            }
+            _ if *update.value == DiscreteValue::Unavailable => {
+                return self.outages.extend(update.name, update.time_ms);
+            }
+            UpdateKind::Recovery => self.outages.end(update.name),
             UpdateKind::Replacement(name) => self.values.retain(|state| state.name != *name),
             _ => {}
         }
@@ -186,7 +222,13 @@ impl DiscreteState {
         }
     }
 
-    /// Notes the numbers in a measurement that have the name of a discrete value.
+    pub(super) fn replace(&mut self, name: &str, stored: Option<(DiscreteValue, i64)>) {
+        self.values.retain(|state| state.name != name);
+        self.values.extend(stored.map(|(value, time_ms)| ValueState::written(name.to_owned(), value, time_ms)));
+        self.unrelated_series = None;
+    }
+
+    /// Notes the numbers in a measurement that have the name of a discrete value or of an outage.
     pub(super) fn note_numbers(&mut self, measurement: &NewObject) {
         // Such numbers are rare, and most devices always send the same series.
         if self.unrelated_series == Some(measurement.series_hash) {
@@ -195,13 +237,16 @@ impl DiscreteState {
         self.unrelated_series = Some(measurement.series_hash);
         let Ok(fields) = str::from_utf8(&measurement.body) else { return };
         // Searching for the series name is faster than parsing.
-        let may_contain = |state: &ValueState| fields.contains(state.name.rsplit('.').next().unwrap_or_default());
-        if !self.values.iter().any(may_contain) {
+        let may_contain = |name: &str| fields.contains(name.rsplit('.').next().unwrap_or_default());
+        if !self.values.iter().map(|state| state.name.as_str()).chain(self.outages.names()).any(may_contain) {
             return;
         }
         let noted = for_each_value(&format!("{{{fields}}}"), |number| {
             if let Some(state) = self.values.iter_mut().find(|state| number.name.is_displayed_as(&state.name)) {
                 state.number_ms = measurement.time_ms;
+                self.unrelated_series = None;
+            }
+            if self.outages.note_number(|name| number.name.is_displayed_as(name), measurement.time_ms) {
                 self.unrelated_series = None;
             }
             Ok(())
@@ -213,6 +258,51 @@ impl DiscreteState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::discrete::outages::MAX_OUTAGES;
+
+    fn report(state: &mut DiscreteState, name: &str, value: &DiscreteValue, time_ms: i64) -> UpdateKind {
+        let update = ValueUpdate { device: 1, name, value, time_ms, has_objects: true };
+        let kind = state.classify(update, 100);
+        state.apply(update, &kind, 100);
+        kind
+    }
+
+    #[test]
+    fn only_the_beginning_of_each_outage_of_a_number_is_written() {
+        let mut state = DiscreteState::default();
+        for time_ms in [10, 20, 30] {
+            assert_eq!(report(&mut state, "t", &DiscreteValue::Unavailable, time_ms), UpdateKind::Outage);
+            assert_eq!(report(&mut state, "t", &DiscreteValue::Unavailable, time_ms + 1), UpdateKind::Repeat);
+            assert_eq!(state.outages.time_ms("t"), Some(time_ms + 1));
+            for time_ms in [time_ms + 2, time_ms + 3] {
+                let body = r#""t":{"t":{"value":1}}"#.into();
+                state.note_numbers(&NewObject { time_ms, body, series_hash: 7, ..NewObject::default() });
+            }
+        }
+    }
+
+    #[test]
+    fn an_outage_keeps_the_last_state_and_ends_with_its_repetition() {
+        let mut state = DiscreteState::default();
+        let open = DiscreteValue::OnOff(true);
+        assert_eq!(report(&mut state, "door", &open, 10), UpdateKind::Change);
+        assert_eq!(report(&mut state, "door", &DiscreteValue::Unavailable, 9), UpdateKind::Repeat);
+        assert_eq!(report(&mut state, "door", &DiscreteValue::Unavailable, 20), UpdateKind::Outage);
+        assert_eq!(state.get("door").map(|door| (&door.value, door.time_ms)), Some((&open, 10)));
+        assert_eq!(report(&mut state, "door", &open, 15), UpdateKind::Repeat);
+        assert_eq!(report(&mut state, "door", &open, 30), UpdateKind::Recovery);
+        assert_eq!(state.outages.time_ms("door"), None);
+    }
+
+    #[test]
+    fn outages_are_limited_and_take_no_space_from_values() {
+        let mut state = DiscreteState::default();
+        for index in 0..MAX_OUTAGES {
+            assert_eq!(report(&mut state, &index.to_string(), &DiscreteValue::Unavailable, 1), UpdateKind::Outage);
+        }
+        assert_eq!(report(&mut state, "more", &DiscreteValue::Unavailable, 1), UpdateKind::Repeat);
+        assert_eq!(report(&mut state, "door", &DiscreteValue::OnOff(true), 1), UpdateKind::Change);
+    }
 
     #[test]
     fn repeated_series_supersede_a_text_that_appeared_after_them() {

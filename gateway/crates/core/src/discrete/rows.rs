@@ -1,4 +1,4 @@
-//! Reads and writes the tables `discrete_value` and `value_change`.
+//! Reads and writes the tables `discrete_value`, `unavailable_value` and `value_change`.
 
 use std::ops::Range;
 
@@ -31,6 +31,17 @@ pub(super) async fn load_states(app: &SharedState, devices: &[u64]) -> Result<Di
         check_value_bytes(bytes)?;
         states.entry(device.cast_unsigned()).or_default().values.push(state);
     }
+    drop(rows);
+    let sql = "SELECT source, name, time, EXISTS (
+                 SELECT 1 FROM measurement_series
+                 WHERE source = outage.source AND iif(fragment = name, name, fragment || '.' || name) = outage.name)
+               FROM unavailable_value AS outage WHERE source IN (SELECT value FROM json_each(?))";
+    let mut rows = sqlx::query_as::<_, (u64, String, i64, bool)>(sql).bind(id_list(devices)).fetch(&app.store);
+    while let Some((device, name, time_ms, has_numbers)) = rows.try_next().await? {
+        bytes += size_of::<String>() + name.len();
+        check_value_bytes(bytes)?;
+        states.entry(device).or_default().outages.load(name, time_ms, has_numbers);
+    }
     Ok(states)
 }
 
@@ -40,7 +51,15 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
     let json = serde_json::to_string(update.value).expect("invariant: booleans and strings serialize");
     let mut values =
         vec![source.clone(), Value::Text(update.name.to_owned()), Value::Int(update.time_ms), Value::Text(json)];
-    if kind != UpdateKind::BackDated {
+    if kind == UpdateKind::Recovery {
+        let sql = "DELETE FROM unavailable_value WHERE source = ? AND name = ?";
+        out.push(Statement { sql, values: values[..2].to_vec() });
+    }
+    if kind == UpdateKind::Outage {
+        let sql = "INSERT INTO unavailable_value(source, name, time) VALUES (?, ?, ?)
+                   ON CONFLICT DO UPDATE SET time = excluded.time";
+        out.push(Statement { sql, values: values[..3].to_vec() });
+    } else if kind != UpdateKind::BackDated {
         let sql = "INSERT INTO discrete_value(source, name, time, json) VALUES (?, ?, ?, ?)
                    ON CONFLICT DO UPDATE SET time = excluded.time, json = excluded.json";
         out.push(Statement { sql, values: values.clone() });
@@ -54,7 +73,7 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
     out.push(Statement { sql, values });
 }
 
-/// Returns the times and values on one page of a value's history, newest first.
+/// Returns the times and values on one page of a value's history, newest first, without its outages.
 pub async fn list_changes(
     app: &SharedState,
     device: u64,
@@ -63,7 +82,7 @@ pub async fn list_changes(
     page: PageRequest,
 ) -> sqlx::Result<ListResult<(i64, DiscreteValue)>> {
     let sql = "SELECT time, json FROM value_change WHERE source = ? AND name = ? AND time >= ? AND time < ?
-               ORDER BY time DESC, id DESC LIMIT ? OFFSET ?";
+               AND json != 'null' ORDER BY time DESC, id DESC LIMIT ? OFFSET ?";
     let mut connection = app.long_reads.begin().await?;
     let mut rows: Vec<(i64, String)> = sqlx::query_as(sql)
         .bind(device.cast_signed())
@@ -78,7 +97,8 @@ pub async fn list_changes(
     rows.truncate(page.size as usize);
     let mut total = None;
     if page.wants_total() {
-        let sql = "SELECT count(*) FROM value_change WHERE source = ? AND name = ? AND time >= ? AND time < ?";
+        let sql = "SELECT count(*) FROM value_change WHERE source = ? AND name = ? AND time >= ? AND time < ?
+                   AND json != 'null'";
         let query = sqlx::query_scalar(sql).bind(device.cast_signed()).bind(name).bind(times.start).bind(times.end);
         let count: i64 = query.fetch_one(&mut *connection).await?;
         total = Some(count.cast_unsigned());

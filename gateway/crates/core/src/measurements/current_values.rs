@@ -7,6 +7,8 @@
 //! Measurements are deleted in many places, so a search is not notified of that. Instead, each request checks that the
 //! measurements behind the values still exist, and restarts the search if one does not.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use lru::LruCache;
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_store::{MeasurementWatch, ValueFeed};
@@ -28,6 +30,7 @@ pub struct CurrentValues {
     watch: MeasurementWatch,
     /// Locked for a whole request, because the watch hands out each note only once.
     cache: Mutex<SearchCache>,
+    removals: AtomicU64,
 }
 
 struct SearchCache {
@@ -43,12 +46,27 @@ impl CurrentValues {
             discrete: DiscreteCache::new(),
             watch,
             cache: Mutex::new(SearchCache { searches: LruCache::unbounded(), bytes: 0 }),
+            removals: AtomicU64::new(0),
         }
     }
 
     /// The values of all types, as they are committed.
     pub fn feed(&self) -> &ValueFeed {
         &self.watch.feed
+    }
+
+    /// How many values users have removed since the start. A cache of descriptions is void when this changes.
+    pub fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_removal(&self) {
+        self.removals.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Call this after a commit that has changed measurements of the device.
+    pub(crate) fn restart_search(&self, device: u64) {
+        self.watch.stop(device);
     }
 
     /// Returns the numbers of distinct devices, in the same order. The caller must check access to them.
@@ -77,6 +95,7 @@ impl CurrentValues {
         let mut page_bytes = 0;
         for (&device, (mut search, noted)) in devices.iter().zip(searches) {
             let unfinished = &devices[results.len()..];
+            search.misdated_times = app.clock.misdated_times();
             let updated = reader.update(&app.long_reads, device, search, noted).await;
             (reader, search) = updated.inspect_err(|_| self.stop_watching(unfinished))?;
             page_bytes += search.bytes();

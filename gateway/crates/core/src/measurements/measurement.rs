@@ -9,6 +9,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use bytes::Bytes;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonField, JsonFields};
+use tidegate_base::reading::StoredReadings;
 use tidegate_base::time::timestamps;
 use tidegate_engine::writer::Change;
 use tidegate_server::access::Role;
@@ -44,6 +45,14 @@ pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
     };
     let new = object::parse(fields, &["source", "type", "time"], check)?;
     Ok(NewObject { series_hash: if has_series { hasher.finish().max(1) } else { 0 }, ..new })
+}
+
+/// The [`NewObject::series_hash`] of a stored body that has series.
+pub(crate) fn series_hash(fields: &[u8]) -> u64 {
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+    StoredReadings::Measurement(fields)
+        .for_each(|reading| (reading.name.fragment, reading.name.series).hash(&mut hasher));
+    hasher.finish().max(1)
 }
 
 /// Validates a fragment, and calls `on_series` with the name of each series.

@@ -1,7 +1,8 @@
 //! Measurements: their fields and storage. [`tidegate_base::reading`] extracts their values.
 
 pub mod current_values;
-mod deletion;
+pub(crate) mod cutting;
+pub(crate) mod deletion;
 pub mod known_series;
 pub mod measurement;
 pub(crate) mod storage;

@@ -89,7 +89,12 @@ impl ValueReader {
 
         // A noted row that is gone was sealed, or was deleted and may have hidden an older one with the same series.
         let applied = self.apply_rows(snapshot, search, noted)?;
-        if applied < noted.len() || !lookup::missing(snapshot, device, search.origins().collect())?.is_empty() {
+        // A misdated row hides those that were noted after it, too.
+        let has_misdated = search.origins().any(|origin| search.is_misdated(origin) && noted.contains(&origin.id));
+        if applied < noted.len()
+            || has_misdated
+            || !lookup::missing(snapshot, device, search.origins().collect())?.is_empty()
+        {
             search.restart();
         }
         Ok(())

@@ -3,11 +3,17 @@
 //! The search reads the device's measurements newest first, and keeps its cursor. Every measurement at or after the
 //! cursor has been applied, or is superseded by one that has. So a value found there is the newest of its series, while
 //! a value from a back-dated measurement before the cursor is only a candidate.
+//!
+//! A reading that the gateway dated while its clock was ahead would stay the newest until that time. So it gives way to
+//! any reading that has arrived after it, which the search sees from the ids.
+
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
 use tidegate_base::json::InvalidInput;
-use tidegate_base::reading::{DiscreteValue, NamedValue, Reading, ValueName, for_each_value};
+use tidegate_base::reading::{DiscreteValue, NamedValue, Quality, Reading, ReadingValue, ValueName, for_each_value};
+use tidegate_plugin::DeviceValue;
 use tidegate_store::chunk::Position;
 
 /// Longer units are cut off, to limit the memory of a value.
@@ -26,7 +32,17 @@ pub enum ValueData {
     Discrete(DiscreteValue),
 }
 
-/// The newest reading of one of a device's values.
+impl ValueData {
+    /// The form that rules and commands use.
+    pub fn to_device_value(&self) -> Option<DeviceValue> {
+        match self {
+            Self::Number(number) => number.as_f64().map(DeviceValue::Number),
+            Self::Discrete(value) => DeviceValue::from_reading(value.into()),
+        }
+    }
+}
+
+/// The newest good reading of one of a device's values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CurrentValue {
     /// The measurement's top-level field. An on/off or text value has its name here and in `series`.
@@ -41,33 +57,31 @@ pub struct CurrentValue {
     pub time_ms: i64,
     /// Whether it comes from a retained state, and so may be much older than its time.
     pub is_retained: bool,
+    /// Whether it still holds.
+    pub quality: Quality,
 }
 
 impl CurrentValue {
-    /// Returns `None` if the number is not finite. A long unit is truncated.
-    pub fn from_reading(Reading { time_ms, value, .. }: &Reading<'_>) -> Option<Self> {
-        let (data, unit) = data_and_unit(value)?;
-        let ValueName { fragment, series } = value.name;
-        Some(Self {
-            fragment: fragment.to_owned(),
-            series: series.to_owned(),
-            data,
-            unit,
-            time_ms: *time_ms,
-            is_retained: false,
-        })
+    /// Returns `None` if the source has no value. A long unit is truncated.
+    pub fn from_reading(Reading { name, value }: Reading<'_>, time_ms: i64) -> Option<Self> {
+        let (data, unit) = match value {
+            ReadingValue::Number(number) => data_and_unit(number)?,
+            ReadingValue::OnOff(is_on) => (ValueData::Discrete(DiscreteValue::OnOff(is_on)), String::new()),
+            ReadingValue::Text(text) => (ValueData::Discrete(DiscreteValue::Text(text.to_owned())), String::new()),
+            ReadingValue::Unavailable => return None,
+        };
+        Some(Self::new(name, data, unit, time_ms))
+    }
+
+    /// A good value that the device has reported.
+    pub(crate) fn new(name: ValueName<'_>, data: ValueData, unit: String, time_ms: i64) -> Self {
+        let (fragment, series) = (name.fragment.to_owned(), name.series.to_owned());
+        Self { fragment, series, data, unit, time_ms, is_retained: false, quality: Quality::Good }
     }
 
     /// Uses `name` as both fragment and series.
-    pub fn from_discrete(name: String, value: DiscreteValue, time_ms: i64) -> Self {
-        Self {
-            fragment: name.clone(),
-            series: name,
-            data: ValueData::Discrete(value),
-            unit: String::new(),
-            time_ms,
-            is_retained: false,
-        }
+    pub fn from_discrete(name: &str, value: DiscreteValue, time_ms: i64) -> Self {
+        Self::new(ValueName { fragment: name, series: name }, ValueData::Discrete(value), String::new(), time_ms)
     }
 
     /// The fragment and series, whose `Display` is what users see.
@@ -102,11 +116,13 @@ pub(super) struct ValueSearch {
     series: Vec<SeriesState>,
     /// [`Position::MIN`] once all measurements are read.
     pub(super) cursor: Position,
+    /// See [`tidegate_base::clock::Clock::misdated_times`].
+    pub(super) misdated_times: Range<i64>,
 }
 
 impl Default for ValueSearch {
     fn default() -> Self {
-        Self { series: Vec::new(), cursor: Position::MAX }
+        Self { series: Vec::new(), cursor: Position::MAX, misdated_times: 0..0 }
     }
 }
 
@@ -153,7 +169,19 @@ impl ValueSearch {
     fn outdated_series(&self, name: ValueName<'_>, position: Position) -> Option<usize> {
         let name = (name.fragment, name.series);
         let index = self.series.binary_search_by(|series| (&*series.fragment, &*series.name).cmp(&name)).ok()?;
-        self.series[index].newest.as_ref().is_none_or(|newest| newest.position < position).then_some(index)
+        self.series[index]
+            .newest
+            .as_ref()
+            .is_none_or(|newest| self.precedes(newest.position, position))
+            .then_some(index)
+    }
+
+    fn precedes(&self, left: Position, right: Position) -> bool {
+        if self.is_misdated(left) || self.is_misdated(right) { left.id < right.id } else { left < right }
+    }
+
+    pub(super) fn is_misdated(&self, position: Position) -> bool {
+        self.misdated_times.contains(&position.time_ms)
     }
 
     /// The measurements that the values come from.
@@ -169,14 +197,8 @@ impl ValueSearch {
     pub(super) fn values(&self) -> DeviceValues {
         let values = self.series.iter().filter_map(|series| {
             let newest = self.confirmed(series)?;
-            Some(CurrentValue {
-                fragment: series.fragment.clone(),
-                series: series.name.clone(),
-                data: newest.data.clone(),
-                unit: newest.unit.clone(),
-                time_ms: newest.position.time_ms,
-                is_retained: false,
-            })
+            let name = ValueName { fragment: &series.fragment, series: &series.name };
+            Some(CurrentValue::new(name, newest.data.clone(), newest.unit.clone(), newest.position.time_ms))
         });
         DeviceValues { values: values.collect(), is_complete: self.is_complete() }
     }
@@ -191,7 +213,12 @@ impl ValueSearch {
     }
 
     fn confirmed<'a>(&self, series: &'a SeriesState) -> Option<&'a Candidate> {
-        series.newest.as_ref().filter(|newest| newest.position >= self.cursor)
+        let newest = series.newest.as_ref()?;
+        let has_passed_later_arrivals =
+            self.cursor.time_ms < self.misdated_times.start && self.cursor.id < newest.position.id;
+        let is_confirmed =
+            newest.position >= self.cursor && (!self.is_misdated(newest.position) || has_passed_later_arrivals);
+        is_confirmed.then_some(newest)
     }
 }
 
@@ -208,6 +235,22 @@ fn data_and_unit(value: &NamedValue<'_>) -> Option<(ValueData, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_misdated_reading_gives_way_only_to_a_later_arrival() {
+        for (id, expected) in [(6, 23), (4, 18)] {
+            let mut search = ValueSearch { misdated_times: 1000..2000, ..ValueSearch::default() };
+            search.set_series(vec![("a".to_owned(), "b".to_owned())]);
+            search.cursor = Position { time_ms: 1500, id: 5 };
+            assert_eq!(search.apply(search.cursor, r#"{"a":{"b":{"value":18}}}"#), Ok(()));
+            assert!(!search.is_complete());
+
+            search.cursor = Position { time_ms: 20, id };
+            assert_eq!(search.apply(search.cursor, r#"{"a":{"b":{"value":23}}}"#), Ok(()));
+            assert!(search.is_complete());
+            assert_eq!(search.values().values[0].data, ValueData::Number(expected.into()));
+        }
+    }
 
     #[test]
     fn back_dated_value_is_withheld_until_the_search_reaches_it() {

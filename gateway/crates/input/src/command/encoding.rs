@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::reading::Quality;
 use tidegate_core::devices::status::recent_values;
 use tidegate_core::discrete::ONLINE;
-use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
+use tidegate_core::measurements::value_search::CurrentValue;
 use tidegate_plugin::{DeviceValue, TimerRequest};
 use tokio::time::timeout;
 
@@ -104,10 +105,7 @@ fn target(command: &Command) -> (u64, &str) {
 fn device_state(values: &[CurrentValue], name: &str, now_ms: i64) -> DeviceState {
     let last_report = |name: &str| {
         let current = values.iter().find(|value| value.name().is_displayed_as(name))?;
-        let value = match &current.data {
-            ValueData::Number(number) => DeviceValue::Number(number.as_f64()?),
-            ValueData::Discrete(value) => value.into(),
-        };
+        let value = current.data.to_device_value().filter(|_| current.quality == Quality::Good)?;
         // A time in the future comes from a wrong clock, and says nothing about the report's age.
         let is_replay = current.is_retained || current.time_ms > now_ms;
         Some(LastReport { value, time_ms: current.time_ms.min(now_ms), is_replay })

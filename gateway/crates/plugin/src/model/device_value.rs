@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use tidegate_base::reading::DiscreteValue;
+use tidegate_base::reading::ReadingValue;
 
 use crate::sandbox::bindings::script::tidegate::plugin::device_types::{DeviceValueParam, DeviceValueResult};
 
@@ -26,6 +26,16 @@ pub enum DeviceValue {
 }
 
 impl DeviceValue {
+    /// Returns `None` if the source has no value.
+    pub fn from_reading(value: ReadingValue<'_>) -> Option<Self> {
+        match value {
+            ReadingValue::Number(value) => Some(Self::Number(value.number)),
+            ReadingValue::OnOff(is_on) => Some(Self::OnOff(is_on)),
+            ReadingValue::Text(text) => Some(Self::Text(text.into())),
+            ReadingValue::Unavailable => None,
+        }
+    }
+
     pub(crate) fn to_guest(&self) -> DeviceValueParam<'_> {
         match self {
             Self::OnOff(is_on) => DeviceValueParam::OnOff(*is_on),
@@ -97,21 +107,6 @@ impl Hash for DeviceValue {
             Self::Number(number) => (number + 0.0).to_bits().hash(state),
             Self::Text(text) => text.hash(state),
         }
-    }
-}
-
-impl From<&DiscreteValue> for DeviceValue {
-    fn from(value: &DiscreteValue) -> Self {
-        match value {
-            DiscreteValue::OnOff(is_on) => Self::OnOff(*is_on),
-            DiscreteValue::Text(text) => Self::Text(text.as_str().into()),
-        }
-    }
-}
-
-impl From<DiscreteValue> for DeviceValue {
-    fn from(value: DiscreteValue) -> Self {
-        Self::from(&value)
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct Firing {
 pub(crate) enum Cause {
     Activated,
     Cleared,
-    /// `onUnknown` has changed the state.
+    /// A value has become unknown.
     Unknown,
     Arrival,
     Schedule,

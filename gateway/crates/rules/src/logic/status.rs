@@ -13,7 +13,7 @@ use super::index::InstanceKey;
 use super::instance::Instance;
 use super::reconciler::DesiredStatus;
 use super::values::{MINUTE_MS, Row};
-use crate::spec::{Name, Rule, Trigger};
+use crate::spec::{Name, OnUnavailable, Rule, Trigger};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
@@ -95,6 +95,12 @@ pub struct InstanceStatus {
     /// Those that are unknown because of `maxAge`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub too_old: Vec<String>,
+    /// The values whose source has said that it has none, as `DEVICE/VALUE`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unavailable: Vec<String>,
+    /// What `increase` and `integrate` have converted or left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<String>,
     /// Whether only a new reading can trigger it, because the values are stored, retained or late.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_reading: bool,
@@ -180,12 +186,41 @@ impl RuleEngine {
         let problems = running.instances.values().filter_map(|instance| {
             let incident = instance.incident.as_ref().filter(|(time_ms, _)| is_recent(*time_ms));
             let text = instance.fault.as_ref().or(incident.map(|(_, text)| text)).cloned();
+            let text = text.or_else(|| outage_problem(&running.rule, instance));
+            let text = text.or_else(|| counter_problem(instance));
             let text =
                 text.or_else(|| self.environment.reconciler.problem_of(&key_of(&running.rule, instance), now_ms))?;
             Some(if instance.name.is_empty() { text } else { format!("{}: {text}", instance.name) })
         });
         problems.min()
     }
+}
+
+fn unavailable_values<'a>(rule: &'a Rule, instance: &'a Instance) -> impl Iterator<Item = String> + 'a {
+    let sources = rule.sources.iter().zip(instance.values.unavailable());
+    let unavailable = sources.filter(|(_, is_unavailable)| *is_unavailable);
+    unavailable.map(|(source, _)| source.address.for_instance(&instance.name).to_string())
+}
+
+fn outage_problem(rule: &Rule, instance: &Instance) -> Option<String> {
+    let value =
+        unavailable_values(rule, instance).next().filter(|_| rule.on_unavailable == OnUnavailable::UseLastGood)?;
+    Some(format!("{value} is unavailable, so the rule has only its last good reading; check the sensor"))
+}
+
+fn counter_problem(instance: &Instance) -> Option<String> {
+    let mut totals = instance.state.totals.iter();
+    let (doubt, total) = totals.find_map(|total| Some((total.problem()?, total)))?;
+    Some(format!("{}: {doubt}", total.address.for_instance(&instance.name)))
+}
+
+fn total_notices(instance: &Instance, now_ms: i64) -> Vec<String> {
+    let mut notices = Vec::new();
+    for total in &instance.state.totals {
+        let address = total.address.for_instance(&instance.name);
+        notices.extend(total.notices(now_ms).map(|text| format!("{address}: {text}")));
+    }
+    notices
 }
 
 fn key_of(rule: &Rule, instance: &Instance) -> InstanceKey {
@@ -226,6 +261,8 @@ fn describe(
         values: BTreeMap::new(),
         missing: Vec::new(),
         too_old: Vec::new(),
+        unavailable: unavailable_values(rule, instance).collect(),
+        notices: total_notices(instance, now_ms),
         waits_for_reading: matches!(rule.trigger, Trigger::Condition) && !instance.is_live && !row.contains(&None),
         next_timer: next_timer.map(TimerStatus::new),
     };

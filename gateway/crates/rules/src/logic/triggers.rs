@@ -12,7 +12,7 @@ use super::reconciler::DesiredValue;
 use super::state::DelayedAction;
 use super::step::InstanceStep;
 use super::values::Arrivals;
-use crate::spec::{Action, ActionKind, Branch, Trigger};
+use crate::spec::{Action, ActionKind, Branch, OnUnavailable, Trigger};
 
 /// Why an instance is evaluated.
 #[derive(Clone, Copy)]
@@ -21,6 +21,8 @@ pub(super) enum Stimulus {
     Reading(Arrivals),
     /// A value has changed without a live reading. That can interrupt `for` and `times`, but starts nothing.
     Update,
+    /// A value is unavailable, and so unknown. The safe direction needs no live report.
+    Outage,
 }
 
 /// Which actions of a branch run.
@@ -52,9 +54,22 @@ impl InstanceStep<'_> {
         let calendar = &self.environment.calendar;
         let totals = &mut instance.state.totals;
         let arrivals = instance.values.update(self.rule, &instance.name, totals, report, calendar, self.now_ms);
+        let outage = instance.values.mark_unavailable(self.rule, &instance.name, report, self.now_ms);
+        let stimulus = self.take_arrivals(arrivals, report, is_live);
+        // A rule with a state may have been created or edited since the outage began, and acts only once anyway.
+        let is_outage = outage.is_some_and(|is_new| is_new || self.rule.trigger.has_state());
+        if is_outage && self.rule.on_unavailable != OnUnavailable::UseLastGood {
+            Some(Stimulus::Outage)
+        } else {
+            stimulus
+        }
+    }
+
+    fn take_arrivals(&mut self, arrivals: Arrivals, report: &Report, is_live: bool) -> Option<Stimulus> {
         if arrivals.is_empty() || report.origin == Freshness::Stored {
             return None;
         }
+        let instance = &mut *self.instance;
         instance.is_live = is_live;
         if report.origin == Freshness::Live {
             instance.last_arrival_ms = self.now_ms;
@@ -82,9 +97,10 @@ impl InstanceStep<'_> {
 
     /// Handles the stimulus and everything that is due. Returns a situation if the rule's plugin has to decide.
     pub(super) fn advance(&mut self, stimulus: Stimulus) -> Option<RuleSituation> {
+        self.instance.state.totals.iter_mut().for_each(|total| total.beat(self.now_ms));
         let arrivals = match stimulus {
             Stimulus::Reading(arrivals) => arrivals,
-            Stimulus::Timer => Arrivals::default(),
+            Stimulus::Timer | Stimulus::Outage => Arrivals::default(),
             Stimulus::Update => {
                 if self.wanted_state() != Some(true) {
                     self.instance.state.reset_pending();
@@ -109,6 +125,8 @@ impl InstanceStep<'_> {
         self.instance.last_step_ms = Some(self.now_ms);
         if self.rule.trigger.has_state() {
             self.repeat();
+        } else if let (Stimulus::Outage, OnUnavailable::Take(branch)) = (stimulus, self.rule.on_unavailable) {
+            self.fire_safe_commands(branch);
         } else if let Some(due_ms) = self.take_occurrence() {
             self.due_ms = due_ms;
             self.fire(Cause::Schedule, Reach::All);
@@ -255,7 +273,11 @@ impl InstanceStep<'_> {
 
     fn handle_unknown(&mut self) {
         let is_active = self.instance.state.is_active;
-        if let Some(safe) = self.rule.on_unknown.filter(|_| !self.awaits_first_values()) {
+        let safe = match self.rule.on_unavailable {
+            OnUnavailable::Take(branch) if self.instance.values.has_unavailable_value() => Some(branch == Branch::Then),
+            _ => self.rule.on_unknown.filter(|_| !self.awaits_first_values()),
+        };
+        if let Some(safe) = safe {
             if safe != is_active || self.instance.state.since_ms.is_none() {
                 self.transition(safe, Cause::Unknown, Reach::All);
             }
@@ -383,6 +405,15 @@ impl InstanceStep<'_> {
             self.record_incident("missed_time", text);
         }
         Some(due_ms)
+    }
+
+    /// Takes a rule that has no state to its safe branch.
+    fn fire_safe_commands(&mut self, branch: Branch) {
+        let mut actions = self.plan_branch(branch, |_| true);
+        actions.retain(|action| self.is_safe_alone(action));
+        if !actions.is_empty() {
+            self.start_within_rate_limit(Cause::Unknown, branch, actions);
+        }
     }
 
     /// Fires a rule that has no state.

@@ -1,22 +1,17 @@
-//! The latest values of an instance, with their ages, rates and daily totals.
+//! The latest values of an instance, with their ages and rates.
 
 use std::collections::VecDeque;
 
 use tidegate_plugin::DeviceValue;
 
 use super::input::{Freshness, Report};
-use super::state::DailyTotal;
+use super::totals::{DailyTotal, TotalReading};
 use crate::calendar::Calendar;
-use crate::spec::{Derivation, Rule, ValueSource};
+use crate::spec::{Derivation, OnUnavailable, Rule, ValueSource};
 
 pub(super) const MINUTE_MS: i64 = 60_000;
-const HOUR_MS: f64 = 3_600_000.0;
 /// Readings for a rate are thinned out to about this many.
 const MAX_RATE_POINTS: i64 = 64;
-/// Without `maxAge`, `integrate` skips longer gaps between readings.
-const DEFAULT_MAX_GAP_MS: i64 = 20 * MINUTE_MS;
-/// A counter that falls below this share of its last reading was reset. A smaller fall is noise.
-const COUNTER_RESET_RATIO: f64 = 0.9;
 
 /// The arguments of a rule's expressions. `None` is unknown.
 pub(super) type Row = Vec<Option<DeviceValue>>;
@@ -60,6 +55,8 @@ struct Slot {
     interval_ms: i64,
     /// The time of a retained reading is only that of its arrival, so it makes no other reading out of order.
     is_retained: bool,
+    /// When the source last said that it has no value, unless a reading has followed.
+    unavailable_ms: Option<i64>,
     rate_points: VecDeque<(i64, f64)>,
 }
 
@@ -94,11 +91,16 @@ impl LatestValues {
                 (Derivation::Latest, _) => {}
                 (_, None) => continue,
                 (Derivation::Rate { window_ms }, Some(number)) => slot.add_rate_point(time_ms, number, window_ms),
-                (_, Some(number)) => match totals.iter_mut().find(|total| total.belongs_to(source)) {
-                    Some(_) if report.origin == Freshness::Stored => {}
-                    Some(total) => total.add(source, time_ms, number, calendar),
-                    None => totals.push(DailyTotal::new(source, time_ms, number, calendar)),
-                },
+                (_, Some(number)) => {
+                    let reading = TotalReading { time_ms, number, unit: report.unit_of(&source.address.value) };
+                    let is_stored = report.origin == Freshness::Stored;
+                    let start_ms = if is_stored { now_ms } else { time_ms };
+                    match totals.iter_mut().find(|total| total.belongs_to(source)) {
+                        Some(total) if is_stored => total.resume(reading),
+                        Some(total) => total.add(source, reading, calendar),
+                        None => totals.push(DailyTotal::new(source, reading, start_ms, calendar)),
+                    }
+                }
             }
             // Readings that cannot switch a heater off must not keep its rule from the safe state either.
             if rule.on_unknown.is_none() || report.is_live(rule, now_ms) {
@@ -107,15 +109,79 @@ impl LatestValues {
             } else if slot.latest.is_none() {
                 slot.time_ms = time_ms.min(now_ms.saturating_sub(report.max_delay_ms).max(0));
             }
+            if report.origin != Freshness::Stored {
+                slot.unavailable_ms.take_if(|unavailable_ms| *unavailable_ms <= time_ms);
+            } else if report.lacks(&source.address, instance) {
+                slot.unavailable_ms = Some(time_ms);
+            }
             slot.latest = Some(value.clone());
             slot.is_retained = report.origin == Freshness::Retained;
             arrivals.0 |= 1 << index;
         }
+        self.pass_gaps(rule, instance, totals, report, calendar, time_ms);
         arrivals
     }
 
+    /// Stops and resumes the integrals. What is older than a value's reading says nothing about it.
+    fn pass_gaps(
+        &self,
+        rule: &Rule,
+        instance: &str,
+        totals: &mut [DailyTotal],
+        report: &Report,
+        calendar: &Calendar,
+        time_ms: i64,
+    ) {
+        for (slot, source) in self.0.iter().zip(&rule.sources) {
+            let Some(availability) = source.availability.as_ref().filter(|_| time_ms >= slot.time_ms) else { continue };
+            let Some(total) = totals.iter_mut().find(|total| total.belongs_to(source)) else { continue };
+            let reported = report.value_of(&source.address, instance);
+            if report.lacks(&source.address, instance) || matches!(reported, Some(DeviceValue::Text(_))) {
+                total.set_unavailable(time_ms, calendar);
+            }
+            if let Some(is_online) = report.value_of(availability, instance).and_then(DeviceValue::as_on_off) {
+                total.set_offline(!is_online, time_ms, calendar);
+            }
+        }
+    }
+
+    /// Marks the values that the report calls unavailable. Returns whether one of them is new, or `None` without any.
+    pub(super) fn mark_unavailable(
+        &mut self,
+        rule: &Rule,
+        instance: &str,
+        report: &Report,
+        now_ms: i64,
+    ) -> Option<bool> {
+        let time_ms = report.time_ms.min(now_ms);
+        let mut has_new = None;
+        for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
+            let is_outdated = report.origin == Freshness::Stored || (time_ms < slot.time_ms && !slot.is_retained);
+            if report.lacks(&source.address, instance) && !is_outdated {
+                let is_new = slot.unavailable_ms.replace(time_ms).is_none();
+                has_new = has_new.max(Some(is_new));
+            }
+        }
+        has_new
+    }
+
+    /// For each value, whether it is unavailable.
+    pub(super) fn unavailable(&self) -> impl Iterator<Item = bool> {
+        self.0.iter().map(|slot| slot.unavailable_ms.is_some())
+    }
+
+    pub(super) fn has_unavailable_value(&self) -> bool {
+        self.unavailable().any(|is_unavailable| is_unavailable)
+    }
+
     pub(super) fn row(&self, rule: &Rule, totals: &[DailyTotal], calendar: &Calendar, now_ms: i64) -> Row {
-        let mut row: Row = self.0.iter().zip(&rule.sources).map(|(slot, of)| slot.value(of, totals, now_ms)).collect();
+        let mut row: Row =
+            self.0.iter().zip(&rule.sources).map(|(slot, of)| slot.value(of, totals, calendar, now_ms)).collect();
+        if rule.on_unavailable != OnUnavailable::UseLastGood {
+            for (value, is_unavailable) in row.iter_mut().zip(self.unavailable()) {
+                value.take_if(|_| is_unavailable);
+            }
+        }
         if rule.reads_clock {
             let instant = jiff::Timestamp::from_millisecond(now_ms).ok();
             let local = instant.map(|instant| calendar.zone().to_datetime(instant));
@@ -147,6 +213,7 @@ impl LatestValues {
     pub(super) fn shift(&mut self, jump_ms: i64) {
         for slot in &mut self.0 {
             slot.time_ms += jump_ms;
+            slot.unavailable_ms = slot.unavailable_ms.map(|time_ms| time_ms + jump_ms);
             slot.rate_points.iter_mut().for_each(|(time_ms, _)| *time_ms += jump_ms);
         }
     }
@@ -157,7 +224,10 @@ impl Slot {
         match origin {
             Freshness::Stored => self.latest.is_none(),
             // A broker repeats a retained message at each connection, which must not keep a dead sensor fresh.
-            Freshness::Retained => source.derivation == Derivation::Latest && self.latest.as_ref() != Some(value),
+            Freshness::Retained => {
+                let is_new = self.latest.as_ref() != Some(value) || self.unavailable_ms.is_some();
+                source.derivation == Derivation::Latest && is_new
+            }
             Freshness::Live | Freshness::Late => self.latest.is_none() || self.is_retained || time_ms >= self.time_ms,
         }
     }
@@ -182,7 +252,13 @@ impl Slot {
         self.latest.is_some().then_some(self.time_ms + max_age_ms + 1)
     }
 
-    fn value(&self, source: &ValueSource, totals: &[DailyTotal], now_ms: i64) -> Option<DeviceValue> {
+    fn value(
+        &self,
+        source: &ValueSource,
+        totals: &[DailyTotal],
+        calendar: &Calendar,
+        now_ms: i64,
+    ) -> Option<DeviceValue> {
         let latest = self.latest.as_ref()?;
         if self.expiry_ms(source).is_some_and(|expiry_ms| expiry_ms <= now_ms) {
             return None;
@@ -195,57 +271,9 @@ impl Slot {
                 (last - first) * window_ms as f64 / (last_ms - first_ms) as f64
             }
             Derivation::DailyIncrease | Derivation::DailyIntegral => {
-                let total = totals.iter().find(|total| total.belongs_to(source))?;
-                if now_ms < total.day_end_ms { total.sum } else { 0.0 }
+                totals.iter().find(|total| total.belongs_to(source))?.value(calendar, now_ms)
             }
         };
         number.is_finite().then(|| DeviceValue::Number(tidy(number)))
-    }
-}
-
-impl DailyTotal {
-    fn new(source: &ValueSource, time_ms: i64, last: f64, calendar: &Calendar) -> Self {
-        let last_ms = (source.derivation == Derivation::DailyIntegral).then_some(time_ms);
-        Self { address: source.address.clone(), last_ms, last, sum: 0.0, day_end_ms: calendar.next_midnight(time_ms) }
-    }
-
-    pub(super) fn belongs_to(&self, source: &ValueSource) -> bool {
-        let derivation = if self.last_ms.is_some() { Derivation::DailyIntegral } else { Derivation::DailyIncrease };
-        source.derivation == derivation && source.address == self.address
-    }
-
-    fn add(&mut self, source: &ValueSource, time_ms: i64, number: f64, calendar: &Calendar) {
-        // Meters report 0 while they start or sleep. A real reset shows in the next reading.
-        let is_skipped = self.last_ms.is_none() && number == 0.0;
-        if is_skipped && time_ms >= calendar.next_midnight(self.day_end_ms) {
-            // After an outage, a skipped 0 must not become the counter's baseline.
-            return;
-        }
-        let mut day_start_ms = i64::MIN;
-        if time_ms >= self.day_end_ms {
-            day_start_ms = self.day_end_ms;
-            self.day_end_ms = calendar.next_midnight(day_start_ms);
-            self.sum = 0.0;
-        }
-        if time_ms >= self.day_end_ms {
-            // After a whole day without readings, today's share of the change is unknown.
-            *self = Self::new(source, time_ms, number, calendar);
-            return;
-        }
-        let amount = match self.last_ms {
-            Some(last_ms) if time_ms - last_ms > source.max_age_ms.unwrap_or(DEFAULT_MAX_GAP_MS) => 0.0,
-            // Devices report changes, so a reading holds until the next one.
-            Some(last_ms) => self.last * ((time_ms - last_ms.max(day_start_ms)).max(0) as f64 / HOUR_MS),
-            None if is_skipped => return,
-            None if number >= self.last => number - self.last,
-            None if number < self.last * COUNTER_RESET_RATIO => number.max(0.0),
-            None => return,
-        };
-        // JSON cannot store infinity.
-        if (self.sum + amount).is_finite() {
-            self.sum += amount;
-        }
-        self.last = number;
-        self.last_ms = self.last_ms.and(Some(time_ms));
     }
 }

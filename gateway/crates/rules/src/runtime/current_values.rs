@@ -2,14 +2,16 @@
 //! write for each reading.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
+use tidegate_base::reading::Quality;
 use tidegate_core::App;
 use tidegate_core::devices::{status, value_names};
 use tidegate_core::error::ApiError;
-use tidegate_core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
-use tidegate_core::reported::{Arrival, ValueReport};
-use tidegate_plugin::DeviceValue;
+use tidegate_core::measurements::value_search::{CurrentValue, DeviceValues};
+use tidegate_core::reported::ValueReport;
 
 use super::watched::WatchedValues;
 
@@ -24,20 +26,23 @@ pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) ->
         for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(found) {
             let watch = watched.of_device(&app.inventory, device);
             values.retain(|value| watch.contains(&value.name().to_string()));
-            reports.extend(values.iter().filter_map(|value| to_report(device, value)));
+            reports.extend(values.iter().filter_map(|value| to_report(device, value, &app.clock)));
         }
     }
     reports.sort_by_key(|report| report.time_ms);
     Ok(reports)
 }
 
-fn to_report(device: u64, current: &CurrentValue) -> Option<ValueReport> {
-    let value = match &current.data {
-        ValueData::Number(number) => DeviceValue::Number(number.as_f64()?),
-        ValueData::Discrete(value) => value.into(),
-    };
-    let values = vec![(current.name().to_string().into(), value)];
-    Some(ValueReport { device, time_ms: current.time_ms, arrival: Arrival::default(), values })
+fn to_report(device: u64, current: &CurrentValue, clock: &Clock) -> Option<ValueReport> {
+    let name = Arc::<str>::from(current.name().displayed());
+    // A reading that was dated by a clock that was ahead may be of any age.
+    let time_ms = if clock.misdated_times().contains(&current.time_ms) { 0 } else { current.time_ms };
+    let mut report = ValueReport::new(device, time_ms, vec![(name.clone(), current.data.to_device_value()?)]);
+    report.units.push((name.clone(), Arc::from(&*current.unit)));
+    if current.quality == Quality::Unavailable {
+        report.unavailable.push(name);
+    }
+    Some(report)
 }
 
 async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) -> sqlx::Result<Vec<u64>> {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
-use tidegate_core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
+use tidegate_core::reported::{Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::DeviceValue;
 
@@ -27,7 +27,7 @@ impl Rules {
 
     fn note_availability(&self, device: u64, values: ReportedValues<'_>) {
         if let Some(report) = values.extract(device, |name| name == ONLINE)
-            && let Some(is_online) = report.values[0].1.as_on_off()
+            && let Some(is_online) = report.values.first().and_then(|(_, value)| value.as_on_off())
         {
             self.context.commands.note_unstored_availability(device, is_online, report.arrival.received_ms);
         }
@@ -114,7 +114,7 @@ impl ValueObserver for Rules {
         if let Some(rules) = self.of_tenant(tenant) {
             let time_ms = self.context.app.clock.now_ms();
             let values = vec![(name.into(), value.clone())];
-            rules.notify(Notification::ManualSet(ValueReport { device, time_ms, values, arrival: Arrival::default() }));
+            rules.notify(Notification::ManualSet(ValueReport::new(device, time_ms, values)));
         }
     }
 
@@ -140,6 +140,8 @@ fn merge_by_message(reports: &mut Vec<ValueReport>) {
                 earlier.values.retain(|(other, value)| other != name || !matches!(value, DeviceValue::Number(_)));
             }
             earlier.values.append(&mut later.values);
+            earlier.unavailable.append(&mut later.unavailable);
+            earlier.units.append(&mut later.units);
         }
         is_same_message
     });
@@ -153,7 +155,7 @@ mod tests {
     fn on_off_value_and_its_number_are_one_arrival() {
         let report = |name: &str, value| {
             let values = vec![(name.into(), value)];
-            ValueReport { device: 1, time_ms: 1, arrival: Arrival::default(), values }
+            ValueReport::new(1, 1, values)
         };
         let mut reports = vec![
             report("relay", DeviceValue::Number(1.0)),

@@ -29,6 +29,17 @@ pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     Ok(())
 }
 
+/// What a rule does while the source of one of its values has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnUnavailable {
+    /// It goes on with the last good reading, and shows a problem.
+    UseLastGood,
+    /// The value is unknown, and the rule keeps its state.
+    Wait,
+    /// The value is unknown, and the rule takes this branch.
+    Take(Branch),
+}
+
 /// See [`RuleSpec`] for the meaning of the fields.
 #[derive(Debug)]
 pub struct Rule {
@@ -58,6 +69,7 @@ pub struct Rule {
     pub(crate) min_off_ms: Option<i64>,
     /// Whether the rule is active while its condition is unknown. `None` keeps the state.
     pub(crate) on_unknown: Option<bool>,
+    pub(crate) on_unavailable: OnUnavailable,
     /// As declared, else that of `onUnknown`, else the one that switches something off.
     pub(crate) safe_branch: Option<Branch>,
     pub(crate) cooldown_ms: Option<i64>,
@@ -98,6 +110,7 @@ impl Rule {
             min_on_ms: parse_duration("minOn", &spec.min_on)?,
             min_off_ms: parse_duration("minOff", &spec.min_off)?,
             on_unknown: spec.on_unknown.filter(|mode| *mode != OnUnknown::Keep).map(|mode| mode == OnUnknown::Then),
+            on_unavailable: OnUnavailable::UseLastGood,
             safe_branch: None,
             cooldown_ms: parse_duration("cooldown", &spec.cooldown)?,
             repeat_ms: parse_duration("repeat", &spec.repeat)?,
@@ -152,9 +165,21 @@ impl Rule {
         self.sources.iter().map(|source| (&*source.alias, &source.address))
     }
 
+    /// The aliases that give the readings of a value as they are, and not a rate or a sum.
+    pub fn plain_reads(&self) -> impl Iterator<Item = (&str, &ValueRef)> {
+        let plain = self.sources.iter().filter(|source| source.derivation == Derivation::Latest);
+        plain.map(|source| (&*source.alias, &source.address))
+    }
+
+    /// The value `online` of each device whose readings the rule integrates.
+    pub(crate) fn availabilities(&self) -> impl Iterator<Item = &ValueRef> {
+        self.sources.iter().filter_map(|source| source.availability.as_ref())
+    }
+
     /// The values that the rule reads or sets.
     pub(crate) fn watches(&self) -> Vec<&ValueRef> {
         let mut values: Vec<_> = self.reads().map(|(_, address)| address).chain(self.set_targets()).collect();
+        values.extend(self.availabilities());
         values.sort_unstable();
         values.dedup();
         values

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::NamedDiscreteValues;
+use tidegate_base::reading::{NamedDiscreteValues, StoredReadings};
 
 use crate::ObjectRow;
 
@@ -101,6 +101,15 @@ impl FeedQueue {
 }
 
 impl FeedEntry {
+    /// The values of all types.
+    #[must_use]
+    pub fn readings(&self) -> StoredReadings<'_> {
+        match &self.values {
+            FeedValues::Measurement(fields) => StoredReadings::Measurement(fields),
+            FeedValues::Discrete(values) => StoredReadings::Discrete(values),
+        }
+    }
+
     fn bytes(&self) -> usize {
         match &self.values {
             FeedValues::Measurement(body) => ENTRY_BYTES + body.len(),

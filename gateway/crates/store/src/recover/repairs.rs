@@ -21,6 +21,7 @@ const RULE_MIGRATION: i64 = 37;
 const BRIDGE_MIGRATION: i64 = 39;
 const DISCOVERY_MIGRATION: i64 = 40;
 const DESCRIPTION_MIGRATION: i64 = 41;
+const OUTAGE_MIGRATION: i64 = 47;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -226,6 +227,7 @@ const REPAIRS: &[Repair] = &[
     ),
     repair(DESCRIPTION_MIGRATION, "", "DELETE FROM retained_value WHERE device NOT IN (SELECT id FROM managed_object)"),
     repair(DESCRIPTION_MIGRATION, "", "DELETE FROM pinned_value WHERE device NOT IN (SELECT id FROM managed_object)"),
+    repair(OUTAGE_MIGRATION, "", "DELETE FROM unavailable_value WHERE source NOT IN (SELECT id FROM managed_object)"),
     // Streams.
     repair(18, "", "DELETE FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)"),
     repair(

@@ -44,12 +44,13 @@ const ANY: &str = "true";
 const JSON_BODY: &str = "json_valid(body)";
 const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
 const DISCRETE_JSON: &str = "CASE WHEN json_valid(json) THEN json_type(json) IN ('true', 'false', 'text') END";
+const CHANGE_JSON: &str = "CASE WHEN json_valid(json) THEN json_type(json) IN ('true', 'false', 'text', 'null') END";
 /// A garbled number must not overflow the input's position.
 const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 67] = [
+pub(super) const TABLES: [TableSpec; 69] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -83,7 +84,9 @@ pub(super) const TABLES: [TableSpec; 67] = [
     // `chunks.rs` validates and copies them.
     table("measurement_chunk", "chunks of sealed history", ANY),
     table("discrete_value", "on/off and text values", DISCRETE_JSON),
-    table("value_change", "changes of on/off and text values", DISCRETE_JSON),
+    table("value_change", "changes of on/off and text values", CHANGE_JSON),
+    // Indistinguishable from several indexes.
+    TableSpec { recognizes: |_| false, ..table("unavailable_value", "marks of unavailable values", ANY) },
     TableSpec {
         recognizes: |values| starts_with(&values[2], "{"),
         ..table("value_description", "descriptions of values", JSON_BODY)
@@ -92,8 +95,15 @@ pub(super) const TABLES: [TableSpec; 67] = [
     // Indistinguishable from several indexes.
     TableSpec { recognizes: |_| false, ..table("pinned_value", "pinned values", ANY) },
     TableSpec {
-        recognizes: |values| starts_with(&values[2], "{\"values\":"),
+        recognizes: |values| starts_with(&values[2], "{\"values\":["),
         ..table("pinned_chart", "pinned charts", "json_valid(spec)")
+    },
+    TableSpec {
+        recognizes: |values| {
+            ["{\"name\":", "{\"area\":", "{\"values\":{"].iter().any(|start| starts_with(&values[2], start))
+        },
+        advice: "Set lost settings of devices again, for example by applying your site file.",
+        ..table("device_settings", "settings of devices", JSON_BODY)
     },
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),

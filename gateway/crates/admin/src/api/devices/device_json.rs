@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::reading::Quality;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::status::DeviceStatus;
 use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
+use tidegate_core::range_counts::RangeCount;
 use tidegate_input::CommandRoute;
 use tidegate_plugin::{DeviceValue, SettableKind};
 use tidegate_server::http::open_enum::OpenEnum;
@@ -24,6 +26,9 @@ pub struct Device {
     pub object_id: String,
     /// What users call the device. It is not unique.
     pub name: Option<String>,
+    /// Where the device is, from its settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub area: Option<String>,
     /// True while a Cumulocity MQTT client that has acted as the device is connected. Otherwise its reported or
     /// monitored availability, or null if it has neither.
     pub online: Option<bool>,
@@ -41,6 +46,10 @@ pub struct Device {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("const" = true))]
     pub incomplete: bool,
+    /// The readings that a value's `min` or `max` has left out since the gateway started, by name. Absent if there are
+    /// none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub out_of_range: BTreeMap<String, OutOfRange>,
     /// The values that can be set, by name. Absent if there are none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settable: BTreeMap<String, SettableValue>,
@@ -57,7 +66,7 @@ pub struct Device {
     /// The company that makes the product.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manufacturer: Option<String>,
-    /// How to show the values, by name. Absent if the device has announced none.
+    /// How to show the values, by name. What the device has announced, with the user's settings laid over it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub descriptions: BTreeMap<String, ValueDescription>,
 }
@@ -75,9 +84,24 @@ pub struct ValueReport {
     /// Values that would have the same name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ambiguous_values: Vec<AmbiguousValue>,
+    /// The names for which the source has said that it has no value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unavailable: Vec<String>,
 }
 
-/// The newest reading of a value.
+/// The readings of a value that were left out.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct OutOfRange {
+    /// How many there were.
+    pub count: u64,
+    /// The last one.
+    pub value: f64,
+    /// When that was measured.
+    pub time: String,
+}
+
+/// The newest good reading of a value.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeviceValue")]
 pub struct LatestValue {
@@ -93,6 +117,10 @@ pub struct LatestValue {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("const" = true))]
     pub retained: bool,
+    /// Absent while the reading holds. It is `stale` beyond its `maxAge` or while the device is offline, and
+    /// `unavailable` if the source has since had no value, or one out of range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quality: Option<OpenEnum<Quality>>,
 }
 
 /// A value that shares its name with another, because of a dot in its fragment or series.
@@ -155,11 +183,13 @@ impl Device {
             id: status.address,
             object_id: status.id.to_string(),
             name: status.name,
+            area: status.description.area,
             online: status.online,
             last_seen: status.last_seen_ms.map(format_ms),
             values,
             ambiguous_values: ambiguous_values.unwrap_or_default(),
             incomplete: status.values.is_some_and(|found| !found.is_complete),
+            out_of_range: status.out_of_range.into_iter().map(|(name, count)| (name, count.into())).collect(),
             settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect(),
             desired: BTreeMap::new(),
             desired_incomplete: false,
@@ -171,9 +201,15 @@ impl Device {
 }
 
 impl ValueReport {
-    pub(crate) fn new(address: String, device: u64, reported: &[CurrentValue]) -> Self {
+    pub(crate) fn new(address: String, device: u64, reported: &[CurrentValue], unavailable: Vec<String>) -> Self {
         let (values, ambiguous_values) = group_by_name(reported);
-        Self { id: address, object_id: device.to_string(), values, ambiguous_values }
+        Self { id: address, object_id: device.to_string(), values, ambiguous_values, unavailable }
+    }
+}
+
+impl From<RangeCount> for OutOfRange {
+    fn from(count: RangeCount) -> Self {
+        Self { count: count.rejected, value: count.last_number, time: format_ms(count.last_time_ms) }
     }
 }
 
@@ -184,6 +220,7 @@ impl LatestValue {
             unit: value.unit.clone(),
             time: format_ms(value.time_ms),
             retained: value.is_retained,
+            quality: (value.quality != Quality::Good).then(|| value.quality.into()),
         }
     }
 }

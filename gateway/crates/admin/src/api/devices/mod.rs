@@ -5,6 +5,9 @@ mod desired_values;
 pub(crate) mod device_json;
 pub(crate) mod handlers;
 pub(crate) mod pins;
+pub(crate) mod settings;
+pub(crate) mod settings_checks;
+pub(crate) mod value_deletion;
 
 use serde_json::json;
 use tidegate_server::http::openapi::Parameter;
@@ -14,9 +17,13 @@ pub use self::desired_values::DesiredValue;
 pub use self::device_json::{AmbiguousValue, Device, LatestValue, SettableValue, SettableValueKind, ValueReport};
 pub use self::handlers::DeviceName;
 pub use self::pins::{ChartFields, ChartList, Pin, PinnedChart, Pins};
+pub use self::settings::StoredDeviceSettings;
+pub use self::value_deletion::{DeletionReport, ExampleReading};
 
 /// The path of the list of devices.
 pub const DEVICES_PATH: &str = "/tidegate/v1/devices";
+/// The path of the list of the devices' settings.
+pub const DEVICE_SETTINGS_PATH: &str = "/tidegate/v1/device-settings";
 /// The path of the pinned values.
 pub const PINS_PATH: &str = "/tidegate/v1/pins";
 /// The path of the list of pinned charts.

@@ -15,7 +15,7 @@ use tidegate_server::http::json_response::to_json;
 use super::NOTICE_PREFIX;
 use super::notices::Notices;
 use super::parameters::HistoryRequest;
-use super::response::{HistoryHeader, HistoryValue, ValueKind};
+use super::response::{HistoryHeader, HistoryValue, ValueKind, local_text};
 use super::values::ResolvedValue;
 
 struct TableColumn {
@@ -118,12 +118,6 @@ impl TableWriter {
             }
         }
     }
-}
-
-pub(super) fn local_text(time_ms: i64, zone: &TimeZone) -> String {
-    let mut text = Vec::new();
-    write_local(time_ms, zone, &mut text);
-    String::from_utf8_lossy(&text).into_owned()
 }
 
 fn write_state(state: &DiscreteValue, kind: ValueKind, is_csv: bool, out: &mut Vec<u8>) {

@@ -7,8 +7,7 @@ use tidegate_base::counter::CounterDoubt;
 use tidegate_base::units::Conversion;
 use tidegate_core::history_query::page::Notice;
 
-use super::format::local_text;
-use super::response::HistoryNotice;
+use super::response::{HistoryNotice, local_text};
 use super::values::ResolvedValue;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,15 +1,15 @@
 //! The values of devices in the live stream.
 
-use tidegate_base::json::InvalidInput;
-use tidegate_base::reading::for_each_reading;
+use tidegate_base::message::Tenant;
+use tidegate_base::reading::ReadingValue;
 use tidegate_core::devices::address::{address_of, no_such_device};
-use tidegate_core::devices::listing;
+use tidegate_core::devices::{descriptions, listing};
 use tidegate_core::error::ApiError;
 use tidegate_core::measurements::value_search::CurrentValue;
 use tidegate_core::{App, ownership};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_store::{FeedEntry, FeedValues, ValueWatcher};
+use tidegate_store::{FeedEntry, ValueWatcher};
 
 use crate::api::devices::ValueReport;
 
@@ -42,9 +42,7 @@ impl WatchedDevices {
         let mut reports = Vec::with_capacity(entries.len());
         for entry in entries {
             let address = address_of(app, tenant, entry.source).await?;
-            for values in split_into_reports(&entry)? {
-                reports.push(ValueReport::new(address.clone(), entry.source, &values));
-            }
+            reports.extend(split_into_reports(app, tenant, &address, &entry));
         }
         Ok((reports, skipped))
     }
@@ -56,27 +54,26 @@ async fn authorize(app: &App, caller: &Caller, device: Option<u64>) -> Result<()
     Ok(())
 }
 
-fn split_into_reports(entry: &FeedEntry) -> Result<Vec<Vec<CurrentValue>>, InvalidInput> {
+fn split_into_reports(app: &App, tenant: &Tenant, address: &str, entry: &FeedEntry) -> Vec<ValueReport> {
+    let report = |mut values: Vec<CurrentValue>, unavailable| {
+        descriptions::apply_units(app, tenant, entry.source, &mut values);
+        ValueReport::new(address.to_owned(), entry.source, &values, unavailable)
+    };
     let mut reports = Vec::new();
-    let mut current: Vec<CurrentValue> = Vec::new();
-    match &entry.values {
-        FeedValues::Measurement(fields) => {
-            let body = format!("{{{}}}", String::from_utf8_lossy(fields));
-            for_each_reading(entry.source, entry.time_ms, &body, |reading| {
-                current.extend(CurrentValue::from_reading(&reading));
-                Ok(())
-            })?;
+    let mut values: Vec<CurrentValue> = Vec::new();
+    let mut unavailable = Vec::new();
+    entry.readings().for_each(|reading| {
+        // One message can have several actions of the same button.
+        if !matches!(reading.value, ReadingValue::Number(_))
+            && values.iter().any(|earlier| earlier.name() == reading.name)
+        {
+            reports.push(report(std::mem::take(&mut values), std::mem::take(&mut unavailable)));
         }
-        FeedValues::Discrete(values) => {
-            for (name, value) in values.iter().cloned() {
-                // One message can have several actions of the same button.
-                if current.iter().any(|earlier| earlier.name().is_displayed_as(&name)) {
-                    reports.push(std::mem::take(&mut current));
-                }
-                current.push(CurrentValue::from_discrete(name, value, entry.time_ms));
-            }
+        match CurrentValue::from_reading(reading, entry.time_ms) {
+            Some(value) => values.push(value),
+            None => unavailable.push(reading.name.to_string()),
         }
-    }
-    reports.push(current);
-    Ok(reports)
+    });
+    reports.push(report(values, unavailable));
+    reports
 }

@@ -221,7 +221,7 @@ impl Gateway {
             return world.store.commit(readings) && !is_rejecting;
         }
         let rules = self.begin_step(world);
-        let mut reports = vec![ValueReport { device: source.id(), time_ms, arrival, values }];
+        let mut reports = vec![ValueReport { arrival, ..ValueReport::new(source.id(), time_ms, values) }];
         self.outage.skip_handled(&mut reports, world.clock.wall_ms());
         if rules.unsaved.is_some() {
             self.outage.record_handled(&reports);

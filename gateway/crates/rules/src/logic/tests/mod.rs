@@ -9,4 +9,6 @@ mod properties;
 mod restarts;
 mod site;
 mod switching_off;
+mod totals;
+mod unavailable_values;
 mod upkeep;
