@@ -75,6 +75,12 @@ test("a line has the gateway's gaps, and those of a regular device that falls si
   assert.deepEqual(gaps(stepsOf("1- 1"), readings), [2]);
 });
 
+test("a step with a single reading shows it, and not the reading that was held before", () => {
+  const steps = [[2400, 2400, 2400, 1], [2515, 4200, 4200, 1], [4086, 2401, 2401, 1], [2402, 2401, 2403, 2]]
+    .map((cells, start) => ({ start, end: start + 1, cells }));
+  assert.deepEqual(linePoints(steps).map(([, value]) => value), [2400, 4200, 2401, 2402]);
+});
+
 test("a state is interrupted by a gap, which does not count as off", () => {
   const steps = [0, 10, 40].map((start) => ({ start, end: start + 10, cells: [] }));
   const points = withGaps([[0, 0], [10, 1], [70, null]], steps);

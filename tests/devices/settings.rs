@@ -66,7 +66,7 @@ async fn settings_precede_their_device_win_over_it_and_outlast_it() {
     client.retain("homeassistant/sensor/gas/total/config", announcement("gas")).await;
     let device = wait_for_device(&gateway, "gas", json!({"model": "by gas"})).await;
     assert_eq!((&device["name"], &device["area"]), (&json!("Gas meter"), &json!("Cellar")));
-    client.publish("gas/total", 1, "4.5").await;
+    client.publish("gas/total", 1, "4500").await;
     let device = wait_for_device(&gateway, "gas", json!({"values": {"total": {"value": 4.5, "unit": "m³"}}})).await;
     let total = json!({"label": "Total", "unit": "m³", "class": "counter", "maxAgeSeconds": 7200, "diagnostic": false});
     let temperature = json!({"label": "Pipe", "min": -40.0, "max": 80.0, "diagnostic": false, "unannounced": true});

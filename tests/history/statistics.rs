@@ -180,9 +180,11 @@ async fn units_are_converted_and_doubts_are_named() {
     assert!(is_ok && out == csv, "{out}{errors}");
     assert!(errors.starts_with("note: meter/gas at 2026-03-01T00:00:00.000Z: the jump from 2401"), "{errors}");
 
-    let site = json!({"devices": {"meter": {"values": {"tank": {"unit": "L"}}}}});
+    let site = json!({"devices": {"meter": {"values": {"tank": {"unit": "L"}, "energy": {"unit": "kWh"}}}}});
     gateway.put("/tidegate/v1/site", &site).await.expect(200);
     assert_eq!(table(&gateway, "value=meter/tank").await["values"][0]["unit"], "L");
+    let energy = table(&gateway, "value=meter/energy&step=1mo&aggregate=increase").await;
+    assert_eq!((column(&energy), &energy["values"][0]["unit"]), (json!([4]), &json!("kWh")));
 }
 
 #[tokio::test]

@@ -71,6 +71,9 @@ async fn ranges_leave_out_single_readings_and_silence_makes_only_expiring_values
     assert_eq!(current(&site, "t").await, (json!(-40), json!("unavailable")));
     assert_eq!(current(&site, "h").await, (json!(41), Value::Null));
 
+    site.report("room", json!({"t": "error"})).await;
+    assert_eq!(current(&site, "t").await, (json!(-40), json!("unavailable")));
+
     for _ in 0..9 {
         site.report("room", json!({"t": 999})).await;
     }

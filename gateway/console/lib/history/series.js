@@ -25,11 +25,13 @@ export function rowsOf({ rows, values }, index) {
 const quantile = (numbers, share) => [...numbers].sort((a, b) => a - b)[Math.floor(share * (numbers.length - 1))];
 
 /**
- * The band includes the average, which a reading from an earlier step can pull outside the step's own readings.
+ * A reading from an earlier step can pull the average outside the step's own readings. So the band includes it, and a
+ * step with a single reading shows that reading, which would otherwise appear one reading late.
  * @param {Row} row
  * @returns {Point}
  */
-export function toPoint({ start, end, cells: [value, min, max] }) {
+export function toPoint({ start, end, cells: [average, min, max, count] }) {
+  const value = count === 1 ? min : average;
   const band = typeof min === "number" && { min: Math.min(min, value), max: Math.max(max, value) };
   return [(start + end) / 2, value, { start, end, ...band }];
 }

@@ -6,7 +6,7 @@ import { deviceLink, deviceName } from "../../lib/devices.js";
 import { h, svg } from "../../lib/dom.js";
 import { formDialog } from "../../lib/form.js";
 import { queryHistory } from "../../lib/history/load.js";
-import { linePoints, rowsOf } from "../../lib/history/series.js";
+import { LINE_AGGREGATES, linePoints, rowsOf } from "../../lib/history/series.js";
 import { chartAddress, joinKey } from "../../lib/history/spec.js";
 import { patch } from "../../lib/patch.js";
 import { hasRole } from "../../lib/session.js";
@@ -20,7 +20,7 @@ export const PINS = "/tidegate/v1/pins";
 /** The gateway reads every measurement of a trend, so there are few, and they are rarely refreshed. */
 const MAX_TRENDS = 12;
 const TREND_REFRESH_MS = 120_000;
-const TREND_QUERY = { from: "3h", step: "1m", aggregate: "mean" };
+const TREND_QUERY = { from: "3h", step: "1m", aggregate: LINE_AGGREGATES };
 
 /** @param {Pin} pin */
 const keyOf = ({ objectId, value }) => `${objectId}/${value}`;
@@ -95,7 +95,9 @@ async function loadTrend(device, name, signal) {
     const [low, high] = [Math.min(...numbers), Math.max(...numbers)];
     return (number) => (from + (to - from) * (high > low ? (number - low) / (high - low) : 0.5)).toFixed(1);
   };
-  const x = scale(points.map(([time]) => time), 0, SIZE);
+  const { quality } = describedValue(device, name);
+  // The line of a value that no longer holds must end before the right edge.
+  const x = scale([...points.map(([time]) => time), ...(quality ? [Date.now()] : [])], 0, SIZE);
   const y = scale(points.flatMap(([, value]) => value ?? []), 0.8 * SIZE, 0);
   return points.length > 2 ? linePaths({ name, points }, { x, y }) : undefined;
 }

@@ -36,6 +36,7 @@ struct Unit {
 
 impl Unit {
     fn parse(text: &str) -> Option<Self> {
+        let text = normalize(text);
         let (quantity, size, offset) = match text {
             "°C" | "C" | "℃" | "Cel" => ("temperature", 1.0, 0.0),
             "°F" | "F" | "℉" => ("temperature", 1.0 / 1.8, -32.0),
@@ -63,6 +64,24 @@ impl Unit {
             let (_, quantity, size) = METRIC_UNITS.iter().find(|(known, ..)| *known == symbol)?;
             Some(Self { quantity, size: size * factor, offset: 0.0 })
         })
+    }
+}
+
+/// The usual spelling of a unit.
+#[must_use]
+pub fn normalize(unit: &str) -> &str {
+    match unit {
+        "ºC" | "degC" => "°C",
+        "ºF" | "degF" => "°F",
+        "%H" | "%RH" | "%rH" => "%",
+        "μg/m³" | "ug/m3" => "µg/m³",
+        "lux" => "lx",
+        "wh" | "WH" => "Wh",
+        "kwh" | "KWh" | "KWH" => "kWh",
+        "KW" | "kw" => "kW",
+        "VAr" => "var",
+        "kVAr" => "kvar",
+        _ => unit,
     }
 }
 

@@ -17,6 +17,12 @@ pub fn parse_id(text: &str) -> Option<u64> {
     Some(id.cast_unsigned())
 }
 
+/// The number in a device's address such as `id:42`.
+#[must_use]
+pub fn parse_id_address(address: &str) -> Option<u64> {
+    address.strip_prefix("id:").and_then(parse_id)
+}
+
 /// Parses an id from a raw JSON value. Clients send it as a string or as a number.
 ///
 /// # Errors

@@ -4,10 +4,11 @@
 
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::{DiscreteValue, NamedValue};
+use tidegate_base::units::Conversion;
 
 use crate::App;
 use crate::device_data::object::{NewObject, with_braces};
-use crate::devices::settings::DeviceSettings;
+use crate::devices::settings::{DeviceSettings, ValueSettings};
 use crate::discrete::cache::DiscreteReport;
 use crate::measurements::cutting::{Remainder, cut_values};
 use crate::measurements::measurement::series_hash;
@@ -22,11 +23,16 @@ pub fn enforce(
     objects: &mut Vec<(u64, ParsedObject)>,
     reports: &mut Vec<(u64, DiscreteReport)>,
 ) -> Vec<CheckedReading> {
+    for (device, report) in reports.iter_mut() {
+        if let Some(settings) = app.device_settings.of_device(tenant, *device) {
+            replace_texts(report, &settings);
+        }
+    }
     let mut checked = Vec::new();
     objects.retain_mut(|(device, object)| {
         let ParsedObject::Measurement(measurement) = object else { return true };
         let Some(settings) = app.device_settings.of_device(tenant, *device) else { return true };
-        if settings.values.values().all(|value| value.min.is_none() && value.max.is_none()) {
+        if !settings.values.values().any(has_range) {
             return true;
         }
         let NewObject { time_ms, arrival, .. } = *measurement;
@@ -54,7 +60,24 @@ pub fn enforce(
 /// Returns `None` for a value without a range.
 fn check(device: u64, time_ms: i64, value: &NamedValue<'_>, settings: &DeviceSettings) -> Option<CheckedReading> {
     let name = value.name.displayed();
-    let range =
-        settings.values.get(&*name).map(|value| (value.min, value.max)).filter(|range| *range != (None, None))?;
-    Some(CheckedReading { device, name: name.into_owned(), number: value.number, time_ms, range })
+    let settings = settings.values.get(&*name).filter(|settings| has_range(settings))?;
+    let number = Conversion::between(&value.unit, settings.unit.as_deref().unwrap_or_default()).apply(value.number);
+    Some(CheckedReading { device, name: name.into_owned(), number, time_ms, range: (settings.min, settings.max) })
+}
+
+fn has_range(settings: &ValueSettings) -> bool {
+    settings.min.is_some() || settings.max.is_some()
+}
+
+/// A value with a range is a number, so a text such as `error` means that there is none.
+fn replace_texts(report: &mut DiscreteReport, settings: &DeviceSettings) {
+    let is_misplaced = |(name, value): &(String, DiscreteValue)| {
+        matches!(value, DiscreteValue::Text(_)) && settings.values.get(name).is_some_and(has_range)
+    };
+    if report.values.iter().any(is_misplaced) {
+        let replace = |named: &(String, DiscreteValue)| {
+            if is_misplaced(named) { (named.0.clone(), DiscreteValue::Unavailable) } else { named.clone() }
+        };
+        report.values = report.values.iter().map(replace).collect();
+    }
 }

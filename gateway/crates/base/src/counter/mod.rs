@@ -1,6 +1,6 @@
 //! Turns the readings of a counter into what it has counted. History, charts and rules all use this one function.
 //!
-//! Each reading is judged when the next one arrives, against the *level*: the last reading that was believed.
+//! Each reading is classified when the next one arrives, against the *level*: the last reading that was accepted.
 //!
 //! | reading | verdict |
 //! |---|---|
@@ -18,7 +18,7 @@
 //! # What history relies on
 //!
 //! - A verdict depends only on the last few changes, so a query can start [`CONTEXT_CHANGES`] before its period.
-//! - While a counter [rises steadily](Counter::rises_steadily_to), every reading is believed. So the first and the last
+//! - While a counter [rises steadily](Counter::rises_steadily_to), every reading is accepted. So the first and the last
 //!   reading of such a run can stand for all of it, if [`REMEMBERED_STEPS`] rises follow that are added one by one.
 
 #[cfg(test)]
@@ -28,7 +28,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The number of rises by which a counter judges what is usual.
+/// The number of rises by which a counter learns what is usual.
 pub const REMEMBERED_STEPS: usize = 2;
 /// After this many different readings other than 0, earlier ones no longer matter, even if one of them is wrong.
 pub const CONTEXT_CHANGES: usize = 5;
@@ -45,10 +45,10 @@ const MAX_SMALL_STEPS: f64 = 10.0;
 const MAX_CHANGE_WITHOUT_STEPS: f64 = 100.0;
 /// Devices repeat messages within seconds, so a shorter interval says nothing about the usual one.
 const MIN_INTERVAL_MS: i64 = 600_000;
-/// A counter that has fallen this many times in a row is probably none.
+/// A counter that has fallen this many times in a row is probably not a counter.
 const MAX_FALLS: u8 = 3;
-/// This many zeros in a row are no slip, and more of them change nothing.
-const MANY_ZEROS: u8 = 2;
+/// This many zeros in a row confirm a reset, and more of them change nothing.
+const ZEROS_CONFIRMING_RESET: u8 = 2;
 const REGISTER_SIZES: [f64; 2] = [65_536.0, 4_294_967_296.0];
 
 /// Something that the readings do not settle. It is displayed as a notice for users.
@@ -56,14 +56,14 @@ const REGISTER_SIZES: [f64; 2] = [65_536.0, 4_294_967_296.0];
 pub enum CounterDoubt {
     /// No reading follows this unusual one, or only a 0.
     Unconfirmed {
-        /// The last reading that was believed.
+        /// The last reading that was accepted.
         level: f64,
         /// The unusual one.
         reading: f64,
     },
     /// The counter goes on from this reading, but cannot have got there by counting.
     NewLevel {
-        /// The last reading that was believed.
+        /// The last reading that was accepted.
         level: f64,
         /// The new level.
         reading: f64,
@@ -88,7 +88,7 @@ impl fmt::Display for CounterDoubt {
 
 /// What one reading adds to the total: `to - from`. The two are kept apart, so that a sum has no rounding error.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Verdict {
+pub struct CounterVerdict {
     /// Where the counter stood.
     pub from: f64,
     /// Where it has got to.
@@ -96,18 +96,18 @@ pub struct Verdict {
     /// What users should know.
     pub doubt: Option<CounterDoubt>,
     /// Whether the reading becomes the level.
-    is_believed: bool,
+    is_accepted: bool,
 }
 
-impl Verdict {
-    const WRONG: Self = Self { from: 0.0, to: 0.0, doubt: None, is_believed: false };
+impl CounterVerdict {
+    const WRONG: Self = Self { from: 0.0, to: 0.0, doubt: None, is_accepted: false };
 
     fn counted(from: f64, to: f64) -> Self {
-        Self { from, to, doubt: None, is_believed: true }
+        Self { from, to, doubt: None, is_accepted: true }
     }
 
     fn new_level(level: f64, reading: f64) -> Self {
-        Self { doubt: Some(CounterDoubt::NewLevel { level, reading }), is_believed: true, ..Self::WRONG }
+        Self { doubt: Some(CounterDoubt::NewLevel { level, reading }), is_accepted: true, ..Self::WRONG }
     }
 
     /// What the reading adds.
@@ -152,17 +152,21 @@ impl Counter {
     }
 
     /// Takes the next reading, and returns the final verdict on the one before it.
-    pub fn add(&mut self, time_ms: i64, number: f64) -> Verdict {
+    pub fn add(&mut self, time_ms: i64, number: f64) -> CounterVerdict {
         let Some(level) = self.level else {
             self.level = Some(number);
             self.latest_ms = Some(time_ms);
-            return Verdict::WRONG;
+            return CounterVerdict::WRONG;
         };
         let previous = self.pending.unwrap_or(level);
+        // A message that is delivered twice must not confirm itself.
+        if number == previous && self.latest_ms == Some(time_ms) {
+            return CounterVerdict::WRONG;
+        }
         if number == 0.0 {
             let verdict = self.provisional();
             self.settle(&verdict);
-            self.zeros = MANY_ZEROS.min(self.zeros + 1);
+            self.zeros = ZEROS_CONFIRMING_RESET.min(self.zeros + 1);
             self.falls = 0;
             return verdict;
         }
@@ -188,7 +192,7 @@ impl Counter {
 
     /// The verdict on the newest reading, until another one arrives.
     #[must_use]
-    pub fn provisional(&self) -> Verdict {
+    pub fn provisional(&self) -> CounterVerdict {
         self.classify(None, 0)
     }
 
@@ -205,8 +209,8 @@ impl Counter {
         self.is_confirmed && self.zeros == 0 && (level..=number).contains(&self.pending.unwrap_or(level))
     }
 
-    fn settle(&mut self, verdict: &Verdict) {
-        let Some(reading) = self.pending.take().filter(|_| verdict.is_believed) else { return };
+    fn settle(&mut self, verdict: &CounterVerdict) {
+        let Some(reading) = self.pending.take().filter(|_| verdict.is_accepted) else { return };
         self.level = Some(reading);
         self.is_confirmed = true;
         self.zeros = 0;
@@ -215,23 +219,23 @@ impl Counter {
         }
     }
 
-    fn classify(&self, next: Option<f64>, next_interval_ms: i64) -> Verdict {
-        let (Some(level), Some(reading)) = (self.level, self.pending) else { return Verdict::WRONG };
+    fn classify(&self, next: Option<f64>, next_interval_ms: i64) -> CounterVerdict {
+        let (Some(level), Some(reading)) = (self.level, self.pending) else { return CounterVerdict::WRONG };
         let [interval_ms, earlier_ms] = self.intervals_ms;
         let usual_ms = if earlier_ms > 0 { earlier_ms } else { next_interval_ms };
         let stretch = (interval_ms as f64 / usual_ms.max(MIN_INTERVAL_MS) as f64).max(1.0);
         let next_step = next.map_or(0.0, |next| next - reading);
-        let case = Case { counter: self, level, reading, next_step, stretch };
+        let case = PendingReading { counter: self, level, reading, next_step, stretch };
         match next {
-            Some(next) if case.is_undone_by(next) => Verdict::WRONG,
+            Some(next) if case.is_undone_by(next) => CounterVerdict::WRONG,
             Some(_) => case.count(),
             None => case.count_without_successor(),
         }
     }
 }
 
-/// A reading that is being judged.
-struct Case<'a> {
+/// A reading that is being classified.
+struct PendingReading<'a> {
     counter: &'a Counter,
     level: f64,
     reading: f64,
@@ -241,7 +245,7 @@ struct Case<'a> {
     stretch: f64,
 }
 
-impl Case<'_> {
+impl PendingReading<'_> {
     fn is_undone_by(&self, next: f64) -> bool {
         let Self { level, reading, .. } = *self;
         if reading > level {
@@ -254,7 +258,7 @@ impl Case<'_> {
         next >= level || (is_far_below(reading, level) && (next < reading || !is_far_below(next, level)))
     }
 
-    fn count_without_successor(&self) -> Verdict {
+    fn count_without_successor(&self) -> CounterVerdict {
         let Self { level, reading, .. } = *self;
         if self.restarts_small_counter() {
             return self.count();
@@ -262,26 +266,29 @@ impl Case<'_> {
         // A 0 and then a low reading confirm each other.
         let is_unusual = if is_far_below(reading, level) { self.counter.zeros == 0 } else { self.is_jump() };
         if is_unusual {
-            return Verdict { doubt: Some(CounterDoubt::Unconfirmed { level, reading }), ..Verdict::WRONG };
+            return CounterVerdict {
+                doubt: Some(CounterDoubt::Unconfirmed { level, reading }),
+                ..CounterVerdict::WRONG
+            };
         }
         let verdict = self.count();
-        if verdict.amount() < 0.0 { Verdict::WRONG } else { verdict }
+        if verdict.amount() < 0.0 { CounterVerdict::WRONG } else { verdict }
     }
 
-    fn count(&self) -> Verdict {
+    fn count(&self) -> CounterVerdict {
         let Self { level, reading, .. } = *self;
         if is_far_below(reading, level) {
             self.count_large_fall()
         } else if self.restarts_small_counter() {
-            Verdict::counted(0.0, reading)
+            CounterVerdict::counted(0.0, reading)
         } else if self.disproves_first_reading() {
-            Verdict::new_level(level, reading)
+            CounterVerdict::new_level(level, reading)
         } else {
-            Verdict::counted(level, reading)
+            CounterVerdict::counted(level, reading)
         }
     }
 
-    fn count_large_fall(&self) -> Verdict {
+    fn count_large_fall(&self) -> CounterVerdict {
         let Self { level, reading, .. } = *self;
         let step = self.usual_step().max(self.next_step);
         let max_steps = if self.counter.is_confirmed { MAX_STEPS_AFTER_RESET } else { MAX_ORDINARY_STEPS };
@@ -292,20 +299,20 @@ impl Case<'_> {
             let from_bottom = reading - bottom;
             let is_near_top = to_top > 0.0 && to_top <= (2.0 * step.max(from_bottom)).max(size / 1000.0);
             if is_near_top && level.fract() == 0.0 && (0.0..=max_count).contains(&from_bottom) {
-                return Verdict::counted(level, reading + size);
+                return CounterVerdict::counted(level, reading + size);
             }
         }
         if reading < 0.0 {
             // A counter that restarts at 0 is never negative, so this meter runs backwards.
-            Verdict::counted(level, reading)
+            CounterVerdict::counted(level, reading)
         } else if reading <= max_count {
-            Verdict::counted(0.0, reading)
+            CounterVerdict::counted(0.0, reading)
         } else {
-            Verdict::new_level(level, reading)
+            CounterVerdict::new_level(level, reading)
         }
     }
 
-    /// The very first reading has no level to be judged by, so the two after it classify it.
+    /// The very first reading has no level to be compared with, so the two after it decide.
     fn disproves_first_reading(&self) -> bool {
         let Self { level, reading, .. } = *self;
         let is_far_off = reading < level || is_far_below(level, reading);
@@ -321,7 +328,7 @@ impl Case<'_> {
         }
         let is_nearer_to_one_step = self.reading - self.level / 2.0 <= self.smallest_step();
         let was_one_step_from_zero = steps[0] >= self.level;
-        *zeros == MANY_ZEROS || is_nearer_to_one_step || was_one_step_from_zero
+        *zeros == ZEROS_CONFIRMING_RESET || is_nearer_to_one_step || was_one_step_from_zero
     }
 
     fn is_small(&self, number: f64) -> bool {

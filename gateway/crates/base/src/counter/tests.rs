@@ -12,7 +12,7 @@ fn count_at(readings: impl IntoIterator<Item = (i64, f64)>) -> (f64, Vec<Counter
         verdicts.push(counter.add(minute * MINUTE_MS, number));
     }
     verdicts.push(counter.provisional());
-    let total: f64 = verdicts.iter().map(Verdict::amount).sum();
+    let total: f64 = verdicts.iter().map(CounterVerdict::amount).sum();
     ((total * 1e6).round() / 1e6, verdicts.iter().filter_map(|verdict| verdict.doubt).collect())
 }
 
@@ -43,6 +43,12 @@ fn single_wrong_readings_are_left_out() {
         ("100 101 40 1 2", 3.0),
         ("100 101 1 4000000 2 3", 4.0),
     ]);
+}
+
+#[test]
+fn a_wrong_reading_that_is_delivered_twice_is_left_out() {
+    let readings = [(0, 500.0), (1, 501.0), (2, 502.0), (3, 9000.0), (3, 9000.0), (4, 503.0), (5, 504.0)];
+    assert_eq!(count_at(readings), (4.0, Vec::new()));
 }
 
 #[test]

@@ -10,14 +10,14 @@ use tidegate_plugin::SourceDirectory as _;
 use super::external_id_index::SERIAL_TYPE;
 use crate::App;
 use crate::error::ApiError;
-use crate::fields::parse_id;
+use crate::fields::parse_id_address;
 
 /// How many of the objects with an ambiguous address an error names.
 const MAX_CANDIDATES: i64 = 10;
 
 /// Returns the objects that an address can mean.
 pub async fn candidates(app: &App, tenant: &Tenant, address: &str) -> sqlx::Result<Vec<u64>> {
-    if let Some(id) = address.strip_prefix("id:").and_then(parse_id) {
+    if let Some(id) = parse_id_address(address) {
         return Ok(Vec::from_iter(app.inventory.exists(tenant, id).then_some(id)));
     }
     if let Some(id) = app.inventory.find_external_id(tenant, SERIAL_TYPE, address) {

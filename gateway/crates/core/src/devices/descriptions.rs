@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use futures_util::TryStreamExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Number;
 use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
 use tidegate_base::reading::ValueClass;
+use tidegate_base::units::Conversion;
 use tidegate_store::{Statement, Value};
 
 use super::settings::ValueSettings;
@@ -125,13 +127,18 @@ pub async fn load(app: &App, tenant: &Tenant, devices: &[u64]) -> Result<BTreeMa
     Ok(described)
 }
 
-/// Gives numbers the units that the user has set, which win over those of the readings.
+/// Gives numbers the units that the user has set. A number in another unit of the same quantity is converted.
 pub fn apply_units(app: &App, tenant: &Tenant, device: u64, values: &mut [CurrentValue]) {
     let Some(settings) = app.device_settings.of_device(tenant, device) else { return };
-    for value in values.iter_mut().filter(|value| matches!(value.data, ValueData::Number(_))) {
-        if let Some(unit) = settings.values.get(&value.name().to_string()).and_then(|found| found.unit.as_ref()) {
-            value.unit.clone_from(unit);
+    for value in values {
+        let unit = settings.values.get(&*value.name().displayed()).and_then(|found| found.unit.as_ref());
+        let (Some(unit), ValueData::Number(number)) = (unit, &mut value.data) else { continue };
+        if let conversion @ Conversion::Linear { .. } = Conversion::between(&value.unit, unit)
+            && let Some(converted) = number.as_f64().and_then(|number| Number::from_f64(conversion.apply(number)))
+        {
+            *number = converted;
         }
+        value.unit.clone_from(unit);
     }
 }
 

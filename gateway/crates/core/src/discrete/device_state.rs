@@ -164,12 +164,12 @@ impl DiscreteState {
         let ValueUpdate { name, time_ms, .. } = update;
         if *update.value == DiscreteValue::Unavailable {
             let is_outdated = self.get(name).is_some_and(|state| state.is_newer_than(update, now_ms));
-            let begins = !is_outdated && self.outages.begins_with(name, time_ms, now_ms);
+            let begins = !is_outdated && self.outages.is_started_by(name, time_ms, now_ms);
             return if begins { UpdateKind::Outage } else { UpdateKind::Repeat };
         }
         match self.classify_value(update, now_ms) {
             UpdateKind::Repeat | UpdateKind::Volatile | UpdateKind::Change
-                if self.outages.ends_with(name, time_ms, now_ms) =>
+                if self.outages.is_ended_by(name, time_ms, now_ms) =>
             {
                 UpdateKind::Recovery
             }

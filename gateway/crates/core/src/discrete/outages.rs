@@ -40,7 +40,7 @@ impl Outages {
     }
 
     /// Whether a report without a value must be written.
-    pub(super) fn begins_with(&self, name: &str, time_ms: i64, now_ms: i64) -> bool {
+    pub(super) fn is_started_by(&self, name: &str, time_ms: i64, now_ms: i64) -> bool {
         match self.get(name) {
             Some(outage) => {
                 let follows_number = outage.number_ms.is_some_and(|number_ms| number_ms <= time_ms);
@@ -51,7 +51,7 @@ impl Outages {
     }
 
     /// Whether a good reading of this time ends an outage. A time in the future comes from a wrong clock.
-    pub(super) fn ends_with(&self, name: &str, time_ms: i64, now_ms: i64) -> bool {
+    pub(super) fn is_ended_by(&self, name: &str, time_ms: i64, now_ms: i64) -> bool {
         self.get(name).is_some_and(|outage| time_ms >= outage.time_ms || outage.time_ms > now_ms)
     }
 

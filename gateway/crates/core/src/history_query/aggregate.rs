@@ -1,6 +1,6 @@
 //! Summarizes one value over one step.
 
-use tidegate_base::counter::Verdict;
+use tidegate_base::counter::CounterVerdict;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_store::chunk::{CompensatedSum, SeriesStatistics};
 
@@ -85,7 +85,7 @@ impl Default for Increase {
 }
 
 impl Increase {
-    pub(super) fn add(&mut self, verdict: &Verdict) {
+    pub(super) fn add(&mut self, verdict: &CounterVerdict) {
         if verdict.from != verdict.to {
             self.sum.add(-verdict.from);
             self.sum.add(verdict.to);

@@ -32,14 +32,14 @@ pub enum GapEvent {
 }
 
 /// The times at which a gap may begin or end. Readings on both sides of one must not be summarized together.
-pub(super) struct Breaks {
+pub(super) struct GapEvents {
     /// Ascending.
     times: Vec<i64>,
     /// Later ones have not been loaded.
     known_until_ms: i64,
 }
 
-impl Breaks {
+impl GapEvents {
     pub(super) fn load(
         snapshot: &Snapshot,
         device: u64,

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidegate_base::counter::{CONTEXT_CHANGES, Counter, REMEMBERED_STEPS, Verdict};
+use tidegate_base::counter::{CONTEXT_CHANGES, Counter, CounterVerdict, REMEMBERED_STEPS};
 use tidegate_base::time::timestamps::END_MS;
 use tidegate_base::units::Conversion;
 use tidegate_store::chunk::{Point, Position, SeriesStatistics};
@@ -320,7 +320,7 @@ impl IncreaseCursor {
     }
 
     /// A verdict is about the newest reading, and so belongs to the open step.
-    fn apply(&mut self, verdict: &Verdict, page: &mut HistoryPage) {
+    fn apply(&mut self, verdict: &CounterVerdict, page: &mut HistoryPage) {
         let Some(step) = &mut self.step else { return };
         step.increase.add(verdict);
         if let Some(doubt) = verdict.doubt {

@@ -12,7 +12,7 @@ use tidegate_base::units::Conversion;
 use tidegate_store::chunk::{Chunk, ChunkError, Point, Position, SeriesReadings, SeriesStatistics, SeriesSummary};
 use tidegate_store::{Snapshot, StoreError};
 
-use super::average::{Breaks, Holding};
+use super::average::{GapEvents, Holding};
 use super::latest::LatestSearch;
 use super::page::{EntryData, HistoryPage, Notice};
 use super::series_set::{SeriesName, SeriesSet};
@@ -158,7 +158,7 @@ impl NumberCursor {
             self.previous = None;
         }
         let chunks = ChunkCursor::new(snapshot, &self.remaining)?;
-        let breaks = Breaks::load(snapshot, self.device, &self.averaged, self.remaining.first.time_ms)?;
+        let breaks = GapEvents::load(snapshot, self.device, &self.averaged, self.remaining.first.time_ms)?;
         let steps = if let Grouping::Steps(steps) = &self.grouping { Some(steps.clone()) } else { None };
         let sink = ReadingSink { page, steps, breaks, open_steps: FastHashMap::default() };
         PageScan { cursor: self, snapshot, deadline, sink, chunks, chunk: None, decoded: None }.run()
@@ -329,7 +329,7 @@ impl DecodedSeries {
 struct ReadingSink<'a> {
     page: &'a mut HistoryPage,
     steps: Option<Steps>,
-    breaks: Breaks,
+    breaks: GapEvents,
     /// For each value, the index of its newest entry, and the time before which readings can join that entry.
     open_steps: FastHashMap<usize, (usize, i64)>,
 }

@@ -9,7 +9,7 @@ use tidegate_plugin::SourceDirectory as _;
 
 use crate::devices::external_id_index::SERIAL_TYPE;
 use crate::devices::hierarchy::InventoryIndex;
-use crate::fields::parse_id;
+use crate::fields::{parse_id, parse_id_address};
 
 /// The address of a device that may not exist.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ impl DeviceSelector {
 
     /// Resolves the address as an external id of `id_type` or, without a type, as `id:42` or a serial number.
     pub fn find(&self, inventory: &InventoryIndex, tenant: &Tenant) -> Option<u64> {
-        let number = self.address.strip_prefix("id:").and_then(parse_id).filter(|_| self.id_type.is_none());
+        let number = parse_id_address(&self.address).filter(|_| self.id_type.is_none());
         let id_type = self.id_type.as_deref().unwrap_or(SERIAL_TYPE);
         number.or_else(|| inventory.find_external_id(tenant, id_type, &self.address))
     }

@@ -3,7 +3,7 @@
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 
 use super::rows::{RowReader, is_one_of};
-use super::times::{Clock, WrittenTime};
+use super::times::{TimeOfDay, WrittenTime};
 
 const MAX_HEADER_LINE: usize = 40;
 const TIME_WORDS: &[&str] = &[
@@ -39,7 +39,7 @@ pub(super) fn is_time_name(name: &str) -> bool {
 }
 
 pub(super) fn has_time(row: &RowReader<'_>) -> bool {
-    row.cells.iter().any(|cell| WrittenTime::parse(cell, None).is_some() || Clock::parse(cell).is_some())
+    row.cells.iter().any(|cell| WrittenTime::parse(cell, None).is_some() || TimeOfDay::parse(cell).is_some())
 }
 
 /// Whether a row starts another table.

@@ -11,7 +11,7 @@ use super::header::{is_annotation, is_header, is_time_name};
 use super::labels::{self, ENTITY_COLUMNS, MEASUREMENT, MEASUREMENT_COLUMNS};
 use super::options::CsvOptions;
 use super::rows::{RowReader, is_one_of, quote};
-use super::times::{Clock, WrittenTime, not_a_time};
+use super::times::{TimeOfDay, WrittenTime, not_a_time};
 use super::units;
 
 const UNIT_COLUMNS: &[&str] = &["unit", "unit_of_measurement", "einheit"];
@@ -69,7 +69,7 @@ impl TimeColumns {
         let time = WrittenTime::parse(text, options.date_order).ok_or_else(|| not_a_time(text))?;
         let Some(index) = self.clock else { return Ok(time) };
         let text = row.cell(index);
-        let joined = Clock::parse(text).and_then(|clock| time.with_clock(clock));
+        let joined = TimeOfDay::parse(text).and_then(|clock| time.with_clock(clock));
         joined.ok_or_else(|| format!("{} is not the time of day for the row's date; write it as 14:30", quote(text)))
     }
 
@@ -99,14 +99,14 @@ impl TimeColumns {
                     Some(WrittenTime::Absolute(_)) => *index == 0,
                     None => false,
                 };
-                let unreadable = named.iter().copied().find(|index| Clock::parse(first.cell(*index)).is_none());
+                let unreadable = named.iter().copied().find(|index| TimeOfDay::parse(first.cell(*index)).is_none());
                 unreadable.or_else(|| (0..header.len()).find(is_date)).or(named.first().copied()).unwrap_or(0)
             }
         };
         let neighbours = [date + 1, date.wrapping_sub(1)].into_iter();
         let unwanted = neighbours.filter(|index| header.get(*index).is_some_and(|name| !hints.is_wanted(name)));
-        let clock = named.iter().copied().chain(unwanted).find(|index| Clock::parse(first.cell(*index)).is_some());
-        Ok(Self { date, clock: clock.filter(|_| time_in(date).is_some_and(|time| time.is_mere_date())) })
+        let clock = named.iter().copied().chain(unwanted).find(|index| TimeOfDay::parse(first.cell(*index)).is_some());
+        Ok(Self { date, clock: clock.filter(|_| time_in(date).is_some_and(|time| time.is_date_only())) })
     }
 }
 
@@ -221,11 +221,16 @@ struct TextSurvey {
     text_count: usize,
     first_text: String,
     varies: bool,
+    last_text: String,
+    /// The rows whose text differs from that of the row before.
+    change_count: usize,
+    /// Whether the first text has come back after another.
+    recurs: bool,
     /// The rows that have the time of an earlier row, and another text.
     shared_time_count: usize,
     /// Whether every row has a text.
     is_complete: bool,
-    /// Whether many rows differ from another only in this text and their values.
+    /// Whether many rows differ from another only in this text and their values, or the texts take turns.
     separates_rows: bool,
 }
 
@@ -269,7 +274,9 @@ impl TextSurvey {
         surveys.retain(|survey| survey.text_count > 0);
         for survey in &mut surveys {
             survey.is_complete = survey.text_count == row_count;
-            survey.separates_rows = survey.is_complete && survey.shared_time_count * 4 >= compared_count;
+            let takes_turns = survey.recurs && survey.change_count * 2 > row_count;
+            survey.separates_rows =
+                survey.is_complete && (takes_turns || survey.shared_time_count * 4 >= compared_count);
         }
         surveys
     }
@@ -285,7 +292,10 @@ impl TextSurvey {
         if self.text_count == 0 {
             self.first_text.push_str(text);
         }
+        self.change_count += usize::from(self.text_count > 0 && text != self.last_text);
+        text.clone_into(&mut self.last_text);
         self.text_count += 1;
+        self.recurs |= self.varies && text == self.first_text;
         self.varies |= text != self.first_text;
         let earlier_text = earlier.and_then(|cells| cells.get(self.index));
         self.shared_time_count += usize::from(earlier_text.is_some_and(|earlier| earlier != text));

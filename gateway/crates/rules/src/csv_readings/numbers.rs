@@ -30,7 +30,7 @@ impl<'a> WrittenNumber<'a> {
         let (digits, rest) = unsigned.split_at(digits_len(unsigned));
         let (exponent, suffix) = rest.split_at(exponent_len(rest));
         let unit = suffix.trim_start();
-        let is_known_unit = || units::is_known(unit) && !units::is_mere_letter(suffix);
+        let is_known_unit = || units::is_known(unit) && !units::is_ambiguous_letter(suffix);
         if digits.is_empty() || !(unit.is_empty() || is_known_unit() || is_unit(unit)) {
             return None;
         }

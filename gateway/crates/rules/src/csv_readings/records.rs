@@ -56,6 +56,8 @@ pub(super) struct Records<'a> {
     /// For each cell of the current row that is not empty: its position in `columns`, and its series.
     filled: Vec<(usize, usize)>,
     pub(super) possible_label: Option<String>,
+    /// Whether all rows so far have had every column. `None` before the first.
+    has_full_rows: Option<bool>,
 }
 
 impl<'a> Records<'a> {
@@ -76,6 +78,7 @@ impl<'a> Records<'a> {
             series: Vec::new(),
             filled: Vec::new(),
             possible_label: None,
+            has_full_rows: None,
         }
     }
 
@@ -175,6 +178,7 @@ impl<'a> Records<'a> {
 
     fn assign_cells(&mut self) -> Result<(), String> {
         self.check_width()?;
+        self.check_end()?;
         self.find_sensor()?;
         self.filled.clear();
         let present = self.columns.partition_point(|column| column.index < self.row.cells.len());
@@ -189,6 +193,18 @@ impl<'a> Records<'a> {
             };
             self.filled.push((position, series));
         }
+        Ok(())
+    }
+
+    /// A file that was cut off can end in a part of a number.
+    fn check_end(&mut self) -> Result<(), String> {
+        let is_full = self.row.cells.len() >= self.layout().header.len();
+        if !is_full && self.row.is_unterminated && self.has_full_rows == Some(true) {
+            return Err(
+                "is incomplete, so the file may be cut off; delete this line, or end it with a line break".into()
+            );
+        }
+        self.has_full_rows = Some(is_full && self.has_full_rows != Some(false));
         Ok(())
     }
 

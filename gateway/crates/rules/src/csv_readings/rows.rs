@@ -19,11 +19,13 @@ pub(super) struct RowReader<'a> {
     pub(super) line: usize,
     /// The cells of the current row, without quotes and surrounding spaces.
     pub(super) cells: Vec<Cow<'a, str>>,
+    /// Whether the text ends in the current row, without a line break.
+    pub(super) is_unterminated: bool,
 }
 
 impl<'a> RowReader<'a> {
     pub(super) fn new(text: &'a str, separator: u8) -> Self {
-        Self { rest: text, separator, line: 0, cells: Vec::new() }
+        Self { rest: text, separator, line: 0, cells: Vec::new(), is_unterminated: false }
     }
 
     /// Moves to the next row that is not empty. Returns false at the end of the text.
@@ -49,6 +51,7 @@ impl<'a> RowReader<'a> {
             let cell = self.read_cell()?;
             self.cells.push(cell);
             let Some(rest) = self.rest.strip_prefix(char::from(self.separator)) else {
+                self.is_unterminated = self.rest.is_empty();
                 self.rest = self.rest.strip_prefix('\r').unwrap_or(self.rest);
                 self.rest = self.rest.strip_prefix('\n').unwrap_or(self.rest);
                 return Ok(());

@@ -67,6 +67,19 @@ climate.bath,heat,2026-12-05T12:05:00.000Z,21.125,idle";
 }
 
 #[test]
+fn texts_that_take_turns_tell_sensors_apart() {
+    let text = "time,Messstelle,t\n2026-12-01,hall,20\n2026-12-02,cellar,8\n2026-12-03,hall,21";
+    assert_eq!(values(text), ["hall t: 20", "cellar t: 8", "hall t: 21"]);
+}
+
+#[test]
+fn a_file_that_is_cut_off_within_a_row_is_refused() {
+    let text = "time,a,b\n2026-12-01,4200,2\n2026-12-02,42";
+    assert_refused(text, "line 3: is incomplete");
+    assert_eq!(values(&format!("{text}\n")), ["a: 4200", "b: 2", "a: 42"]);
+}
+
+#[test]
 fn influxdb_1_has_a_series_for_each_set_of_tags() {
     let expected = ["air hall t: 18.5", "air bath t: 21"];
     for text in [

@@ -43,13 +43,13 @@ pub(super) enum WrittenTime {
     Civil {
         /// For each of `ORDERS`, the date if it is valid. At least one is.
         dates: [Option<Date>; 3],
-        clock: Clock,
+        clock: TimeOfDay,
     },
 }
 
 /// A time of day.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Clock {
+pub(super) struct TimeOfDay {
     time: Time,
     /// `24:00` is the start of the next day.
     is_next_day: bool,
@@ -68,7 +68,7 @@ impl WrittenTime {
         }
         let spelled = || {
             let (date, clock) = split_clock(text);
-            let clock = if clock.is_empty() { Clock::default() } else { Clock::parse(clock)? };
+            let clock = if clock.is_empty() { TimeOfDay::default() } else { TimeOfDay::parse(clock)? };
             Some(Self::Civil { dates: parse_dates(date, order)?, clock })
         };
         spelled().or_else(|| Self::parse_other_iso(text))
@@ -81,7 +81,7 @@ impl WrittenTime {
             Ok(time_ms) => Some(Self::Absolute(time_ms)),
             Err(timestamps::TimeError::Syntax) if zone.is_empty() => {
                 let local: DateTime = text.parse().ok()?;
-                let clock = Clock { time: local.time(), ..Clock::default() };
+                let clock = TimeOfDay { time: local.time(), ..TimeOfDay::default() };
                 Some(Self::Civil { dates: [Some(local.date()); 3], clock })
             }
             Err(_) => None,
@@ -89,14 +89,14 @@ impl WrittenTime {
     }
 
     /// Whether the time of day is missing, or midnight as spreadsheets add it to a date.
-    pub(super) fn is_mere_date(&self) -> bool {
+    pub(super) fn is_date_only(&self) -> bool {
         matches!(self, Self::Civil { clock, .. } if clock.time == Time::midnight() && !clock.is_next_day)
     }
 
     /// Adds the time of day from a column of its own.
-    pub(super) fn with_clock(self, clock: Clock) -> Option<Self> {
+    pub(super) fn with_clock(self, clock: TimeOfDay) -> Option<Self> {
         match self {
-            Self::Civil { dates, .. } if self.is_mere_date() => Some(Self::Civil { dates, clock }),
+            Self::Civil { dates, .. } if self.is_date_only() => Some(Self::Civil { dates, clock }),
             _ => None,
         }
     }
@@ -148,7 +148,7 @@ fn take_field(text: &mut &str, separator: char) -> Option<i8> {
     Some(field)
 }
 
-impl Clock {
+impl TimeOfDay {
     /// Reads `18:30`, `6:30:15.5 PM` or `18:30+01:00`.
     pub(super) fn parse(mut text: &str) -> Option<Self> {
         let mut hour: i8 = Some(take_digits(&mut text)).filter(|digits| digits.len() <= 2)?.parse().ok()?;
@@ -294,7 +294,7 @@ impl DateEvidence {
     }
 
     /// Returns the only date and time that fits the file. `text` is for the error.
-    pub(super) fn settle(&self, dates: &[Option<Date>; 3], clock: &Clock, text: &str) -> Result<DateTime, String> {
+    pub(super) fn settle(&self, dates: &[Option<Date>; 3], clock: &TimeOfDay, text: &str) -> Result<DateTime, String> {
         let has_continuous = (0..3).any(|order| self.is_possible[order] && self.is_continuous[order]);
         let fits = |order: &usize| self.is_possible[*order] && (self.is_continuous[*order] || !has_continuous);
         let mut readings = (0..3).filter(fits).filter_map(|order| Some((ORDERS[order].1, dates[order]?)));

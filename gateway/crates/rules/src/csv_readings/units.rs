@@ -2,30 +2,13 @@
 //!
 //! Only known units count, because `2 open` is a text and `Temperature (inside)` a name.
 
-use tidegate_base::units::{Conversion, is_convertible};
+use tidegate_base::units::{Conversion, is_convertible, normalize};
 
 /// Those that nothing is converted to.
 const OTHER_UNITS: &[&str] =
     &["°", "%", "ppm", "ppb", "dB", "dBm", "lx", "Ω", "µg/m³", "mg/m³", "W/m²", "mm/h", "mph", "rpm", "psi", "inHg"];
 /// Grafana writes `K` for a thousand.
 const DOUBTFUL_UNITS: [&str; 2] = ["K", "in"];
-
-/// Returns the usual spelling of a unit.
-fn normalize(unit: &str) -> &str {
-    match unit {
-        "ºC" | "degC" => "°C",
-        "ºF" | "degF" => "°F",
-        "%H" | "%RH" | "%rH" => "%",
-        "μg/m³" | "ug/m3" => "µg/m³",
-        "lux" => "lx",
-        "wh" | "WH" => "Wh",
-        "kwh" | "KWh" | "KWH" => "kWh",
-        "KW" | "kw" => "kW",
-        "VAr" => "var",
-        "kVAr" => "kvar",
-        _ => unit,
-    }
-}
 
 pub(super) fn is_known(unit: &str) -> bool {
     let unit = normalize(unit);
@@ -38,7 +21,7 @@ pub fn find_conversion(from: &str, to: &str) -> Option<Conversion> {
 }
 
 /// Whether a unit is more likely part of a name or a text, as in `Phase A` or `5m`.
-pub(super) fn is_mere_letter(unit: &str) -> bool {
+pub(super) fn is_ambiguous_letter(unit: &str) -> bool {
     matches!(unit.as_bytes(), [letter] if letter.is_ascii_alphabetic() && !b"VW".contains(letter))
 }
 
@@ -52,7 +35,7 @@ pub(super) fn split_header(header: &str) -> (&str, &str) {
         _ => header,
     };
     match name.rsplit_once(' ') {
-        Some((name, unit)) if is_known(unit) && !is_mere_letter(unit) && unit != "min" => {
+        Some((name, unit)) if is_known(unit) && !is_ambiguous_letter(unit) && unit != "min" => {
             (name.trim_end(), normalize(unit))
         }
         _ => (header, ""),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_core::devices::hierarchy::InventoryIndex;
-use tidegate_core::fields::parse_id;
+use tidegate_core::fields::parse_id_address;
 
 use crate::spec::{Name, Rule, ValueRef, Write};
 
@@ -52,7 +52,7 @@ impl WatchedValues {
         if value.is_wildcard() {
             return self.of_every_device.get_or_insert_default();
         }
-        match value.device.strip_prefix("id:").and_then(parse_id) {
+        match parse_id_address(&value.device) {
             Some(id) => self.by_id.entry(id).or_default(),
             None => self.by_external_id.entry(value.device.clone()).or_default(),
         }

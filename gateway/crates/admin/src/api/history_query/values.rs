@@ -6,6 +6,7 @@ use std::time::Instant;
 use hyper::StatusCode;
 use tidegate_base::reading::ValueName;
 use tidegate_base::text::{join_with_or, suggestion};
+use tidegate_base::units::Conversion;
 use tidegate_core::App;
 use tidegate_core::devices::address::value_address;
 use tidegate_core::devices::{descriptions, listing, value_names};
@@ -240,7 +241,9 @@ async fn add_units(app: &App, values: &mut [ResolvedValue], end_ms: i64) -> Resu
                 unit.clone_from(&reading.unit);
             }
             if let StoredValue::Number { needs, .. } = stored {
-                needs.unit = Some(reading.unit);
+                // A setting that the readings cannot be converted to is only a label.
+                let is_converted = matches!(Conversion::between(&reading.unit, unit), Conversion::Linear { .. });
+                needs.unit = Some(if is_converted { unit.clone() } else { reading.unit });
             }
         }
     }

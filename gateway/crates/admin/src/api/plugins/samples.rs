@@ -258,7 +258,7 @@ mod tests {
             ("[]", "must be a JSON object"),
             (
                 r#"{"body":{},"api":"audits"}"#,
-                "api: must be one of measurements, managedobjects, events, alarms, operations",
+                "api: must be one of measurements, managedobjects, events, alarms, operations, states",
             ),
             (r#"{"body":{},"action":"create"}"#, "action: must be one of CREATE, UPDATE, DELETE"),
             (r#"{"body":{},"source":{}}"#, "source: must be an id"),

@@ -104,9 +104,9 @@ impl AlarmPlanner {
     pub(super) fn next_change(&self) -> Option<AlarmChange> {
         let unreported: Vec<_> = self.problems.current().filter(|problem| !self.open.reports(problem)).collect();
         if self.tokens > 0 && !unreported.is_empty() {
-            Some(self.report(unreported))
+            Some(self.plan_raise(unreported))
         } else if self.tokens > RESERVED_TOKENS {
-            self.withdraw()
+            self.plan_clear()
         } else {
             None
         }
@@ -135,7 +135,7 @@ impl AlarmPlanner {
         }
     }
 
-    fn report(&self, unreported: Vec<&SiteProblem>) -> AlarmChange {
+    fn plan_raise(&self, unreported: Vec<&SiteProblem>) -> AlarmChange {
         let mut by_kind = BTreeMap::<ProblemKind, BTreeSet<&Subject>>::new();
         for problem in &unreported {
             by_kind.entry(problem.cause.kind()).or_default().insert(&problem.subject);
@@ -154,7 +154,7 @@ impl AlarmPlanner {
     }
 
     /// Finds an alarm that reports something that is over.
-    fn withdraw(&self) -> Option<AlarmChange> {
+    fn plan_clear(&self) -> Option<AlarmChange> {
         for (subject, causes) in &self.open.causes {
             let mut remaining = causes.clone();
             remaining.retain(|cause| {

@@ -6,7 +6,7 @@ use tidegate_base::message::Tenant;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
 
-use super::index::{SettingsUsage, object_id};
+use super::index::SettingsUsage;
 use super::spec::DeviceSettings;
 use crate::App;
 use crate::devices::address::{ambiguous_address, candidates, no_such_device};
@@ -14,6 +14,7 @@ use crate::devices::external_id::ExternalId;
 use crate::devices::external_id_index::SERIAL_TYPE;
 use crate::devices::update::apply_name_setting;
 use crate::error::ApiError;
+use crate::fields::parse_id_address;
 
 /// Where the settings of one device are stored.
 pub struct SettingsTarget {
@@ -37,13 +38,13 @@ impl SettingsTarget {
         check_address(address)?;
         let ids = candidates(app, tenant, address).await?;
         let device = match ids[..] {
-            [] if object_id(address).is_some() => return Err(no_such_device()),
+            [] if parse_id_address(address).is_some() => return Err(no_such_device()),
             [] => None,
             [id] => Some(id),
             _ => return Err(ambiguous_address(&ids)),
         };
         // `id:042` is `id:42`.
-        let address = object_id(address).map_or_else(|| address.to_owned(), |id| format!("id:{id}"));
+        let address = parse_id_address(address).map_or_else(|| address.to_owned(), |id| format!("id:{id}"));
         let mut replaced = device.map(|id| app.device_settings.addresses_of(tenant, id)).unwrap_or_default();
         replaced.retain(|other| *other != address);
         Ok(Self { address, device, replaced })

@@ -13,7 +13,7 @@ use super::spec::DeviceSettings;
 use crate::devices::external_id::ExternalId;
 use crate::devices::external_id_index::SERIAL_TYPE;
 use crate::devices::hierarchy::InventoryIndex;
-use crate::fields::parse_id;
+use crate::fields::parse_id_address;
 
 /// For each tenant.
 const MAX_DEVICES: usize = 10_000;
@@ -66,11 +66,6 @@ impl SettingsUsage {
         };
         Err(format!("would exceed the limit of {limit}; delete settings that are no longer needed"))
     }
-}
-
-/// The number in an address such as `id:42`.
-pub(super) fn object_id(address: &str) -> Option<u64> {
-    address.strip_prefix("id:").and_then(parse_id)
 }
 
 impl SettingsIndex {
@@ -137,7 +132,7 @@ impl SettingsIndex {
     pub fn get(&self, tenant: &Tenant, address: &str) -> Option<Arc<DeviceSettings>> {
         let tenants = self.tenants.read();
         let stored = tenants.get(tenant)?;
-        match object_id(address) {
+        match parse_id_address(address) {
             Some(id) => stored.by_object_id.get(&id).cloned(),
             None => stored.by_external_id.get(address).cloned(),
         }
@@ -168,7 +163,7 @@ impl SettingsIndex {
         let mut tenants = self.tenants.write();
         let stored = tenants.entry(tenant.clone()).or_default();
         stored.usage.add(address, &settings);
-        let replaced = match object_id(address) {
+        let replaced = match parse_id_address(address) {
             Some(id) => stored.by_object_id.insert(id, Arc::new(settings)),
             None => stored.by_external_id.insert(address.to_owned(), Arc::new(settings)),
         };
@@ -181,7 +176,7 @@ impl SettingsIndex {
     pub(super) fn remove(&self, tenant: &Tenant, address: &str) {
         let mut tenants = self.tenants.write();
         let Some(stored) = tenants.get_mut(tenant) else { return };
-        let removed = match object_id(address) {
+        let removed = match parse_id_address(address) {
             Some(id) => stored.by_object_id.remove(&id),
             None => stored.by_external_id.remove(address),
         };

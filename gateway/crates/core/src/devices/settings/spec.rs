@@ -38,7 +38,7 @@ pub struct ValueSettings {
     /// What kind of quantity the value is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<ValueClass>,
-    /// The unit to show, such as `m³`. Numbers are not converted.
+    /// The unit to show, such as `m³`. Readings in another unit of the same quantity are converted to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub unit: Option<String>,
