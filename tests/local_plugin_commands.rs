@@ -112,7 +112,7 @@ fn check_validates_like_an_upload() {
         ("world", json!("filter")),
         ("language", json!("wasm")),
         ("size", json!(component("type-filter").len())),
-        ("interest", json!({"meta": ["type"], "body": "none", "pointers": [], "keepsState": false})),
+        ("interest", json!({"meta": ["api", "type"], "body": "none", "pointers": [], "keepsState": false})),
     ] {
         assert_eq!(found[name], value, "{name}");
     }

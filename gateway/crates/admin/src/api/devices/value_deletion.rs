@@ -123,8 +123,8 @@ async fn delete_readings(
     let tenant = &caller.require(Role::MeasurementAdmin)?.tenant;
     let query = query(&uri);
     check_parameters(&query, &[&FILTERS[..], &OPTIONS].concat())?;
-    let scope = parse_scope(&query, app.rules.calendar(tenant).zone(), app.clock.now_ms())?;
     let device = listing::resolve(&app, &caller, Role::MeasurementAdmin, &address).await?;
+    let scope = parse_scope(&query, app.rules.calendar(tenant).zone(), app.clock.now_ms())?;
     let value = StoredName::find(&app, device, &name, parameter(&query, "fragment")).await?;
     let is_preview = parse_flag(&query, "dryRun")?;
     start(app.clone(), &caller, ValueDeletion { tenant: tenant.clone(), value, scope, is_preview }).await
