@@ -96,7 +96,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 45] = [
+    const RELEASED: [(i64, &str); 46] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -142,5 +142,6 @@ mod tests {
         (44, "f8726f761e74"),
         (45, "6d9ccae2c7ed"),
         (46, "f27ffef1316e"),
+        (47, "f6a070c60641"),
     ];
 }

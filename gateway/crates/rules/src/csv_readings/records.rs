@@ -199,7 +199,8 @@ impl<'a> Records<'a> {
     /// A file that was cut off can end in a part of a number.
     fn check_end(&mut self) -> Result<(), String> {
         let is_full = self.row.cells.len() >= self.layout().header.len();
-        if !is_full && self.row.is_unterminated && self.has_full_rows == Some(true) {
+        let has_value = self.row.cells.len() > 1;
+        if !is_full && has_value && self.row.is_unterminated && self.has_full_rows == Some(true) {
             return Err(
                 "is incomplete, so the file may be cut off; delete this line, or end it with a line break".into()
             );
