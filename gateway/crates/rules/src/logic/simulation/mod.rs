@@ -10,6 +10,17 @@
 //! | `SIMULATION_SEED` | The first seed. The default is 0. |
 //! | `SIMULATION_RUNS` | The number of seeds. Use 1 to repeat a failure. |
 //! | `SIMULATION_SECONDS` | Runs for this long instead, and prints its progress if the test has `--nocapture`. |
+//!
+//! About one night in 17,000 still breaks an invariant. These are the known kinds:
+//!
+//! | Seeds | Cause |
+//! |---|---|
+//! | 556304, 565963 | The store fails around a backlog, and its last reading is lost to the rule until the next one. |
+//! | 450412, 606269 | The clock is set back just before a report, which is then taken for an old one. |
+//! | 504203 | An inverter lifts its limit while the gateway is down, across two restarts with a wrong clock. |
+//! | 598115 | A rule that is created again starts the minute until its problem is shown anew. |
+//! | 493379, 555557, 615108 | The backoff delays a safe command beyond a minute, which the oracle does not expect. |
+//! | 490664, 498052, 521509, 600290 | The oracle misreads requests that cross a person's change or a new rule. |
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 
