@@ -292,10 +292,10 @@ test("the workbench", async (t) => {
   await step("next to discovered devices, only the selected topic is proposed", async () => {
     await gateway.api("PUT", "/tidegate/v1/inputs/home", { discovery: "homeassistant" });
     const door = { state_topic: "zigbee2mqtt/door", name: "Contact", device: { identifiers: ["door"], name: "door" } };
-    await publish("homeassistant/binary_sensor/door/contact/config", JSON.stringify(door));
+    await device.publishAsync("homeassistant/binary_sensor/door/contact/config", JSON.stringify(door), { qos: 1 });
     await eventually("the door is discovered",
       async () => (await gateway.api("GET", "/tidegate/v1/inputs/home")).status.discovery.active > 0);
-    await publish("zigbee2mqtt/radiator", '{"local_temperature":19.5}');
+    await device.publishAsync("zigbee2mqtt/radiator", '{"local_temperature":19.5}', { qos: 1 });
     await visit(page, "#/workbench?topic=zigbee2mqtt/radiator");
     await see("This reads only the selected topic");
     await see("19.5", results);
