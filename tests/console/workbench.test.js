@@ -289,24 +289,6 @@ test("the workbench", async (t) => {
     assert.equal((await input()).decoder.version, 1);
   });
 
-  await step("next to discovered devices, only the selected topic is proposed", async () => {
-    await gateway.api("PUT", "/tidegate/v1/inputs/home", { discovery: "homeassistant" });
-    const door = { state_topic: "zigbee2mqtt/door", name: "Contact", device: { identifiers: ["door"], name: "door" } };
-    await device.publishAsync("homeassistant/binary_sensor/door/contact/config", JSON.stringify(door), { qos: 1 });
-    await eventually("the door is discovered",
-      async () => (await gateway.api("GET", "/tidegate/v1/inputs/home")).status.discovery.active > 0);
-    await device.publishAsync("zigbee2mqtt/radiator", '{"local_temperature":19.5}', { qos: 1 });
-    await visit(page, "#/workbench?topic=zigbee2mqtt/radiator");
-    await see("This reads only the selected topic");
-    await see("19.5", results);
-    assert.equal(await page.getByLabel("Topic filter").inputValue(), "zigbee2mqtt/radiator");
-    await page.getByLabel("Topic filter").fill("zigbee2mqtt/#");
-    await click("Deploy");
-    await see("The input home already reads such topics.", dialog);
-    await confirm("Cancel");
-    await gateway.api("DELETE", "/tidegate/v1/inputs/home");
-  });
-
   await step("proposed settings keep switches and add units", async () => {
     const relay = { id: 0, output: true, apower: 8, aenergy: { total: 5, minute_ts: 1_700_000_000 } };
     for (const [topic, payload, name, values] of [
@@ -347,7 +329,8 @@ test("the workbench", async (t) => {
     await label("Exclude").fill("uptime, version");
     await click("Write a JavaScript decoder");
     await see("Decoded: 1", results);
-    await edit(/reading: \{\n.*\n.*/, "temperature: { value: 21.5 }, humidity: 40,");
+    await edit(/return \{[^;]*;/, `return [{ cumulocityType: "measurement", externalSource: [{ externalId: device }],
+      payload: { type: "telemetry", temperature: { value: 21.5 }, humidity: 40 } }];`);
     await see("Series missing: 1", results);
     await see("group: {name: {value", results);
   });
@@ -384,4 +367,22 @@ test("the workbench", async (t) => {
 
   await visit(page, "#/workbench");
   await checkPage(page, "workbench-start-busy");
+
+  await step("next to discovered devices, only the selected topic is proposed", async () => {
+    await gateway.api("PUT", "/tidegate/v1/inputs/home", { discovery: "homeassistant" });
+    const door = { state_topic: "zigbee2mqtt/door", name: "Contact", device: { identifiers: ["door"], name: "door" } };
+    await device.publishAsync("homeassistant/binary_sensor/door/contact/config", JSON.stringify(door), { qos: 1 });
+    await eventually("the door is discovered",
+      async () => (await gateway.api("GET", "/tidegate/v1/inputs/home")).status.discovery.active > 0);
+    await device.publishAsync("zigbee2mqtt/radiator", '{"local_temperature":19.5}', { qos: 1 });
+    await visit(page, "#/workbench?topic=zigbee2mqtt/radiator");
+    await see("This reads only the selected topic");
+    await see("19.5", results);
+    assert.equal(await page.getByLabel("Topic filter").inputValue(), "zigbee2mqtt/radiator");
+    await page.getByLabel("Topic filter").fill("zigbee2mqtt/#");
+    await click("Deploy");
+    await see("The input home already reads such topics.", dialog);
+    await confirm("Cancel");
+    await gateway.api("DELETE", "/tidegate/v1/inputs/home");
+  });
 });
