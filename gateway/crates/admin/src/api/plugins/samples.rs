@@ -157,7 +157,7 @@ pub struct SampleMeta {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     /// The API that the object belongs to.
-    #[schemars(extend("enum" = ["measurements", "managedobjects", "events", "alarms", "operations"]))]
+    #[schemars(extend("enum" = ["measurements", "managedobjects", "events", "alarms", "operations", "states"]))]
     pub api: String,
     /// What happened to the object.
     #[schemars(extend("enum" = ["CREATE", "UPDATE", "DELETE"]))]
