@@ -40,7 +40,7 @@ impl ReportedValues<'_> {
         self.arrival().skips_history
     }
 
-    /// When they were measured, in ms since the epoch.
+    /// When the values were measured, in ms since the epoch.
     #[must_use]
     pub fn time_ms(self) -> i64 {
         match self {

@@ -542,6 +542,11 @@ pub(crate) fn json_body(body: &impl Serialize) -> Bytes {
     serde_json::to_vec(body).expect("invariant: request bodies have only string keys").into()
 }
 
+/// Whether the error is a response of the gateway with this status.
+pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+    error.downcast_ref().and_then(Error::status) == Some(status)
+}
+
 /// Reads a response into its type. The client returns plain JSON, so that `--json` can print unknown fields.
 pub(crate) fn decode<T: DeserializeOwned>(response: &Value) -> anyhow::Result<T> {
     T::deserialize(response).context("cannot read the gateway's response: check TIDEGATE_URL")

@@ -10,7 +10,7 @@ use tidegate_admin::api::devices::{DEVICE_SETTINGS_PATH, StoredDeviceSettings};
 use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
-use crate::cli::client::{Error, GatewayClient, decode};
+use crate::cli::client::{GatewayClient, decode, has_status};
 use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
 
 const DEVICE_FIELDS: [&str; 2] = ["name", "area"];
@@ -155,10 +155,6 @@ impl ConfigureArgs {
 /// Whether there is nothing but empty objects.
 fn is_empty(value: &Value) -> bool {
     value.as_object().is_some_and(|fields| fields.values().all(is_empty))
-}
-
-fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
-    error.downcast_ref::<Error>().and_then(Error::status) == Some(status)
 }
 
 /// The area of each device that has one, by its object id. Empty if the user may not read settings, or if the gateway

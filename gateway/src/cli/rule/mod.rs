@@ -14,7 +14,7 @@ use tidegate_server::http::request::encode_path_segment;
 use self::display::{LocalTimes, print_warnings, rule_lines, rule_table};
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
-use super::client::{self, ClientArgs, GatewayClient, decode, json_body};
+use super::client::{ClientArgs, GatewayClient, decode, has_status, json_body};
 use super::terminal::{print, print_pages};
 
 /// `tidegate rule`
@@ -77,7 +77,7 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
         }
         RuleCommand::Set { rule: RuleName { name }, options } => {
             let (verb, mut fields) = match stored_fields(&client, &name).await {
-                Err(error) if is_not_found(&error) => ("created", json!({})),
+                Err(error) if has_status(&error, StatusCode::NOT_FOUND) => ("created", json!({})),
                 stored => ("updated", stored?),
             };
             options.apply(&mut fields)?;
@@ -95,10 +95,6 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
 
 fn rule_path(name: &str) -> String {
     format!("{RULES_PATH}/{}", encode_path_segment(name))
-}
-
-fn is_not_found(error: &anyhow::Error) -> bool {
-    error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND)
 }
 
 async fn local_times(client: &GatewayClient) -> anyhow::Result<LocalTimes> {

@@ -57,7 +57,7 @@ pub(super) fn mark_stale(
 }
 
 fn is_older_than(value: &CurrentValue, max_age_ms: i64, clock: &Clock) -> bool {
-    // Only the changes of these are stored, so they may have been reported until the gateway was restarted.
+    // On/off and text values are stored only when they change, so one may have been reported until the restart.
     if matches!(value.data, ValueData::Discrete(_)) && clock.monotonic_ms() <= max_age_ms {
         return false;
     }

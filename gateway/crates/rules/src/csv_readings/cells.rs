@@ -130,7 +130,7 @@ pub(super) struct CellReader<'a> {
     /// Whether the user's unit replaces the only one that the cells have.
     is_relabelled: bool,
     example_rank: usize,
-    /// The line and the content of the first text.
+    /// The line number and the content of the first text.
     first_text: Option<(usize, String)>,
     /// Whether a text starts or ends with a digit.
     has_numeric_text: bool,

@@ -190,7 +190,7 @@ impl Report {
         self.simultaneous[index].get(&address.value)
     }
 
-    /// Whether it says that the value at `address` is unavailable.
+    /// Whether the report says that the value at `address` is unavailable.
     pub(super) fn lacks(&self, address: &ValueRef, instance: &str) -> bool {
         self.unavailable.contains(&address.value) && self.is_about(address, instance)
     }

@@ -21,7 +21,7 @@ pub(super) enum Stimulus {
     Reading(Arrivals),
     /// A value has changed without a live reading. That can interrupt `for` and `times`, but starts nothing.
     Update,
-    /// A value is unavailable, and so unknown. The safe direction needs no live report.
+    /// A value is unavailable, and so unknown. The rule takes its safe branch even if the report is late.
     Outage,
 }
 
