@@ -33,6 +33,7 @@ const ROUNDS: usize = 7;
 const REQUESTS_PER_ROUND: usize = 12;
 const PAGE_SIZE: usize = 100;
 const MAX_SLOWDOWN: f64 = 2.0;
+const MAX_SHARE_OF_INFLUXDB: f64 = 0.1;
 
 const EXPORTED_VALUES: usize = 100;
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
@@ -78,6 +79,7 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let export = compare_exports(&large, &small)?;
     Ok(vec![
         compare_daily_statistics(&large, &influx)?,
+        compare_daily_averages(&large, &influx)?,
         compare_times("newest page of a device", [large.newest_pages()?, small.newest_pages()?], MAX_SLOWDOWN)?,
         compare_times("lookup by id", [large.lookups()?, small.lookups()?], MAX_SLOWDOWN)?,
         export,
@@ -119,7 +121,51 @@ fn compare_daily_statistics(sealed: &SealedGateway<'_>, influx: &InfluxDb) -> Re
         }
     }
     let baseline = RequestList { name: INFLUXDB.label()?, address: influx.address, requests: vec![query] };
-    compare_times("a year of one value, by day", [sealed.request_list(&[path]), baseline], 1.0)
+    compare_times("a year of one value, by day", [sealed.request_list(&[path]), baseline], MAX_SHARE_OF_INFLUXDB)
+}
+
+/// InfluxDB has no average over time, so its mean is the baseline, and the results are checked against the readings.
+fn compare_daily_averages(sealed: &SealedGateway<'_>, influx: &InfluxDb) -> Result<TableRow> {
+    let from = sealed.fleet.first_day_ms;
+    let to = sealed.fleet.start_of_day_ms(sealed.days);
+    let value = sealed.value_name(0);
+    let path = format!("/tidegate/v1/history?value={value}&from={from}&to={to}&step=1d&aggregate=average");
+    let response = sealed.get(&path)?;
+    for (day, expected) in daily_averages(sealed.fleet, sealed.days)?.into_iter().enumerate() {
+        let row = &response["rows"][day];
+        let is_equal = row[&value].as_f64().is_some_and(|average| (average - expected).abs() < 1e-6);
+        ensure!(is_equal, "day {day} is {row} in Tidegate, but its readings have the average {expected}");
+    }
+    let query = influxdb::query_request(&format!(
+        "SELECT mean(v0) FROM data WHERE device = '0' AND time >= {from}ms AND time < {to}ms GROUP BY time(1d)"
+    ));
+    let influx_rows = influxdb::rows(&exchange(&mut HttpClient::connect(influx.address)?, &query)?)?;
+    ensure!(influx_rows.as_array().map(Vec::len) == Some(sealed.days), "InfluxDB has no mean for each day");
+    let baseline = RequestList { name: INFLUXDB.label()?, address: influx.address, requests: vec![query] };
+    compare_times("a year of `average`, by day", [sealed.request_list(&[path]), baseline], MAX_SHARE_OF_INFLUXDB)
+}
+
+/// For the first value of the first device. Each reading holds until the next, also across midnight.
+fn daily_averages(fleet: &Fleet, days: usize) -> Result<Vec<f64>> {
+    let mut averages = Vec::new();
+    let mut held = None;
+    for day in 0..days {
+        let mut readings: Vec<(i64, f64)> = Vec::new();
+        readings.extend(held.map(|number| (fleet.start_of_day_ms(day), number)));
+        for message in fleet.messages(day).iter().filter(|message| message.device == 0) {
+            readings.push((message.time_ms, fleet.value(message, 0).parse()?));
+        }
+        let mut area = 0.0;
+        let day_end_ms = fleet.start_of_day_ms(day + 1);
+        let mut until_ms = day_end_ms;
+        for &(time_ms, number) in readings.iter().rev() {
+            area += number * (until_ms - time_ms) as f64;
+            until_ms = time_ms;
+        }
+        averages.push(area / (day_end_ms - until_ms) as f64);
+        held = readings.last().map(|(_, number)| *number);
+    }
+    Ok(averages)
 }
 
 /// Compares the first server with the second, in alternating rounds.
