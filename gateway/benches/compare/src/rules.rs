@@ -29,7 +29,7 @@ const IDLE_RULES: usize = 10_000;
 const MAX_IDLE_CPU_RATIO: f64 = 1.2;
 
 const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(7, 1_500)), (Disk::Slow, Rounds::new(3, 600))];
-/// No plug has two undelivered commands, because the second would replace the first.
+/// A plug waits for its command before it sends another reading, so each undelivered reading needs its own plug.
 pub(crate) const SATURATING: ReadingLoad = ReadingLoad { plugs: MAX_UNDELIVERED, ..ReadingLoad::SATURATING };
 /// The default limits are there to stop a load like this one.
 const RATE_LIMITS: [(&str, &str); 2] =

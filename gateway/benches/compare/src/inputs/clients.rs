@@ -71,6 +71,16 @@ struct ReadingSource {
     plugs: Vec<usize>,
     /// One permit for each further reading that may be undelivered.
     permits: Semaphore,
+    /// If readings cause commands, one permit for each position in `plugs`. A plug's second undelivered command would
+    /// replace its first, and `permits` cannot prevent that: readings on different connections overtake each other.
+    command_permits: Option<Vec<Semaphore>>,
+}
+
+impl ReadingSource {
+    fn command_permit(&self, number: u64) -> Option<&Semaphore> {
+        let permits = self.command_permits.as_ref()?;
+        Some(&permits[number as usize % permits.len()])
+    }
 }
 
 impl ReadingSystem {
@@ -81,7 +91,9 @@ impl ReadingSystem {
         load: ReadingLoad,
     ) -> Result<Self> {
         let permits = Semaphore::new(if subscriber.is_some() { MAX_UNDELIVERED } else { Semaphore::MAX_PERMITS });
-        let source = Arc::new(ReadingSource { load, plugs: shuffled_plugs(load.plugs), permits });
+        let causes_commands = matches!(subscriber, Some(Subscriber::Commands { .. }));
+        let command_permits = causes_commands.then(|| (0..load.plugs).map(|_| Semaphore::new(1)).collect());
+        let source = Arc::new(ReadingSource { load, plugs: shuffled_plugs(load.plugs), permits, command_permits });
         let runtime = testbed.runtime.handle().clone();
         let mut publishers = Vec::new();
         for number in 0..load.in_flight.min(MAX_PUBLISHERS) {
@@ -113,7 +125,11 @@ impl ReadingSystem {
                 let body = memchr::memmem::find(payload, b"\n\n").map_or(payload, |end| &payload[end + 2..]);
                 check_measurement(body, firmware)?;
             }
-            inbox.lock().record_number(sequence_number(payload), &sent, Instant::now());
+            let number = sequence_number(payload);
+            inbox.lock().record_number(number, &sent, Instant::now());
+            if let Some(permit) = number.and_then(|number| source.command_permit(number)) {
+                permit.add_permits(1);
+            }
             source.permits.add_permits(1);
             Ok(())
         };
@@ -156,6 +172,9 @@ async fn publish_one_by_one(
         let permit = source.permits.acquire().await?;
         let Some(number) = schedule.next(1).await else { return Ok(count) };
         permit.forget();
+        if let Some(permit) = source.command_permit(number) {
+            permit.acquire().await?.forget();
+        }
         let topic = firmware.topic(source.plugs[number as usize % source.plugs.len()]);
         let options = PublishOptions::new(qos).retain(retain);
         let published = publisher.publish_tracked(topic, firmware.payload(&time, number), options).await?;
