@@ -5,14 +5,14 @@
 //! once for all of its users, and stays in memory as long as any of them holds it. Because uploads are in the database,
 //! backups, store limits and tenant removal cover them.
 
+mod source;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use schemars::JsonSchema;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
@@ -21,6 +21,7 @@ use tidegate_base::message::Tenant;
 use tidegate_plugin::{Plugin, PluginError, PluginFault, PluginId, PluginSource, Plugins, WeakPlugin, World};
 use tidegate_store::{Statement, StoreError, Value};
 
+pub use self::source::{PluginLanguage, plugin_source, script_world};
 use super::writer::{WriteError, Writer};
 
 const MAX_NAME_CHARS: usize = 64;
@@ -39,45 +40,6 @@ pub struct RegistryLimits {
     pub max_versions: u64,
     /// Limit on their total size.
     pub max_bytes: u64,
-}
-
-/// The format of an uploaded plugin.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-pub enum PluginLanguage {
-    /// A WebAssembly component.
-    Wasm,
-    /// A script that exports one function.
-    JavaScript,
-}
-
-impl PluginLanguage {
-    const ALL: [Self; 2] = [Self::Wasm, Self::JavaScript];
-
-    /// The name used in the database and the API.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Wasm => "wasm",
-            Self::JavaScript => "javascript",
-        }
-    }
-
-    /// The media type of a plugin in this format.
-    #[must_use]
-    pub fn media_type(self) -> &'static str {
-        match self {
-            Self::Wasm => "application/wasm",
-            Self::JavaScript => "text/javascript",
-        }
-    }
-
-    /// Looks up a format by its media type, which must have no parameters.
-    #[must_use]
-    pub fn from_media_type(media_type: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|language| language.media_type().eq_ignore_ascii_case(media_type))
-    }
 }
 
 /// A request to upload a plugin.
@@ -604,59 +566,6 @@ fn unusable_error(reason: impl std::fmt::Display) -> RegistryError {
     InvalidInput::new("", format!("The plugin cannot be used: {reason}")).into()
 }
 
-/// Interprets an uploaded body as a component or a script.
-pub fn plugin_source(
-    language: PluginLanguage,
-    world: Option<World>,
-    body: &[u8],
-) -> Result<PluginSource<'_>, InvalidInput> {
-    if language == PluginLanguage::Wasm {
-        return Ok(PluginSource::Component(body));
-    }
-    let world = script_world(world, body)?;
-    let text = std::str::from_utf8(body).map_err(|error| {
-        InvalidInput::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to()))
-    })?;
-    Ok(PluginSource::Script { world, text })
-}
-
-/// Returns the requested world of a script, or else the one that its text implies.
-pub fn script_world(requested: Option<World>, script: &[u8]) -> Result<World, InvalidInput> {
-    match requested.or_else(|| infer_world(script)) {
-        Some(World::Metadata) => Err(InvalidInput::new(
-            "world",
-            "must be 'filter', 'transform', 'decoder', 'driver', 'processor' or 'rule': scripts cannot be metadata \
-             plugins",
-        )),
-        Some(world) => Ok(world),
-        None => {
-            let text = "must say whether the script is a 'filter', a 'transform', a 'decoder', a 'driver', a \
-                        'processor' or a 'rule', unless the name of its function does, as in \
-                        'export default function filter(message, settings)'";
-            Err(InvalidInput::new("world", text))
-        }
-    }
-}
-
-/// Infers a script's world from the names that it uses.
-fn infer_world(script: &[u8]) -> Option<World> {
-    let text = std::str::from_utf8(script).ok()?;
-    if let Some((_, exported)) = text.split_once("export default") {
-        let (name, _) = exported.trim_start().strip_prefix("function")?.split_once('(')?;
-        return World::from_name(name.trim()).filter(|world| matches!(world, World::Filter | World::Transform));
-    }
-    let words: HashSet<&str> = text.split(|char: char| !char.is_alphanumeric() && char != '_').collect();
-    match words.contains("onMessage") {
-        true if words.contains("cumulocityType") => Some(World::Decoder),
-        _ if words.contains("onInterval") => Some(World::Processor),
-        true if ["payload", "device", "values"].iter().all(|name| words.contains(name)) => Some(World::Decoder),
-        true => None,
-        false if ["decodeUplink", "Decoder", "Decode"].iter().any(|name| words.contains(name)) => Some(World::Decoder),
-        false if words.contains("decide") => Some(World::Rule),
-        false => (words.contains("onLine") || words.contains("onData")).then_some(World::Driver),
-    }
-}
-
 /// A name is a lowercase letter followed by lowercase letters, digits and hyphens. Names of built-in plugins are
 /// reserved.
 fn check_name(name: &str) -> Result<(), InvalidInput> {
@@ -680,24 +589,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn world_is_inferred_from_the_function_name() {
-        for (text, world) in [
-            ("// Hot.\nexport default function filter(message) {}", Some(World::Filter)),
-            ("export default  function  transform (message) {}", Some(World::Transform)),
-            ("export default function (message) {}", None),
-            ("export default (message) => filter(message)", None),
-            ("function filter(message) {}", None),
-            ("export function onLine(text, context) {}", Some(World::Driver)),
-            ("export function onMessage({ payload }) { return { device, values } }", Some(World::Decoder)),
-            ("export function onMessage(message) { return message.values }", None),
-            ("export function decide(values) {}", Some(World::Rule)),
-            ("function decodeUplink(input) { return decide(input) }", Some(World::Decoder)),
-        ] {
-            assert_eq!(infer_world(text.as_bytes()), world, "{text}");
-        }
-    }
-
-    #[test]
     fn names_are_lowercase_and_not_built_in() {
         for good in ["a", "hot-pumps", "v2", "a-", &"a".repeat(64)] {
             assert_eq!(check_name(good), Ok(()), "{good}");
@@ -705,12 +596,5 @@ mod tests {
         for bad in ["", "1a", "-a", "A", "a_b", "a.b", "a/b", "ä", "type-filter", &"a".repeat(65)] {
             assert!(check_name(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn only_known_media_types_are_accepted() {
-        assert_eq!(PluginLanguage::from_media_type("Application/WASM"), Some(PluginLanguage::Wasm));
-        assert_eq!(PluginLanguage::from_media_type("text/javascript"), Some(PluginLanguage::JavaScript));
-        assert_eq!(PluginLanguage::from_media_type("application/octet-stream"), None);
     }
 }
