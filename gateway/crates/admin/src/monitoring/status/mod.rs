@@ -6,26 +6,33 @@
 mod bridge_checks;
 mod checks;
 mod connection_checks;
+mod disk_checks;
+mod display_names;
+mod formatting;
+mod gateway_checks;
 mod identity_checks;
 mod input_checks;
 mod kafka_checks;
 mod mqtt_checks;
 mod output_checks;
+mod publication_checks;
 mod report;
 mod rule_checks;
 mod section;
 mod storage_checks;
+mod stream_checks;
+mod topic_checks;
 mod value_checks;
 
-pub use self::checks::format_bytes;
-use self::checks::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, abbreviate_list, percent, pluralize, tenant_suffix};
-pub(crate) use self::checks::{
-    SharedChecks, TOPIC_FULL_SUBJECT, consumer_state, consumer_subject, reads_statistics, sees_all_tenants,
-    topic_state, topic_subject,
-};
+pub(crate) use self::checks::{SharedChecks, reads_statistics, sees_all_tenants};
+pub(crate) use self::display_names::{consumer_subject, topic_subject};
+pub use self::formatting::format_bytes;
+use self::formatting::{abbreviate_list, percent, pluralize, tenant_suffix};
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;
+pub(crate) use self::publication_checks::TOPIC_FULL_SUBJECT;
 pub use self::report::{STATUS_PATH, Status, StatusPart};
 pub(crate) use self::report::{report, routes, tenant_problems, with_statistics_roles};
-use self::section::{StatusProblem, StatusProblems};
+use self::section::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems};
+pub(crate) use self::topic_checks::{consumer_state, topic_state};
 pub(crate) use self::value_checks::device_name;

@@ -1,17 +1,55 @@
-//! The lines of the status that are specific to outputs: drops, dead letters, loops, pauses and failing operations.
+//! The lines of the status about outputs and other endpoints: failures, drops, dead letters, loops and pauses.
 
 use tidegate_base::time::timestamps::format_duration;
-use tidegate_engine::backlog::TopicStatistics;
+use tidegate_client::failure::without_response_body;
+use tidegate_engine::backlog::{TopicKey, TopicStatistics};
 use tidegate_engine::output::loop_detection::FeedbackLoop;
+use tidegate_server::access::{Principal, Role};
 
-use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize};
-use crate::monitoring::endpoint_health::OutputHealth;
+use super::display_names::DisplayNames;
+use super::{REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, format_bytes, pluralize};
+use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, OutputHealth};
 
 /// The states of the `endpoints` lines, most severe first.
-pub(super) const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];
+const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];
+
+pub(super) fn check_endpoints(
+    endpoints: &EndpointHealth,
+    viewer: &Principal,
+    names: &DisplayNames<'_>,
+) -> (String, Vec<StatusProblem>) {
+    // An endpoint's response can quote a message, which the metrics and statistics roles may not read.
+    let sees_errors = |topic: &TopicKey| {
+        (topic.tenant == viewer.tenant && viewer.allows(Role::Notification2Admin))
+            || viewer.allows(Role::TidegateOperator)
+    };
+    let to_problem = |FailingEndpoint { topic, consumer, description }: &FailingEndpoint| {
+        let description = if sees_errors(topic) { description } else { without_response_body(description) };
+        names.consumer_problem(topic, consumer, "failing", description)
+    };
+    let EndpointHealth { outputs, subscriptions, failing } = endpoints;
+    let mut problems: Vec<_> = failing.iter().map(to_problem).collect();
+    for output in outputs {
+        let found = check_output(output, sees_errors(&output.topic)).into_iter();
+        problems
+            .extend(found.map(|(state, text)| names.consumer_problem(&output.topic, &output.consumer, state, &text)));
+    }
+    problems.sort_by_key(|problem| ENDPOINT_STATES.iter().position(|known| *known == problem.state));
+    let all_own_queues = !outputs.is_empty() && outputs.iter().all(|output| output.topic.owning_output().is_some());
+    let counts = if all_own_queues && subscriptions.is_empty() {
+        pluralize(outputs.len(), "output")
+    } else {
+        format!(
+            "{}, {}",
+            pluralize(outputs.len(), "push consumer"),
+            pluralize(subscriptions.len(), "NGSI-LD subscription")
+        )
+    };
+    (counts + &summarize_outputs(outputs), problems)
+}
 
 /// Returns the problems of an output, without its name.
-pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
+fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
     let OutputHealth { id, dead_letters, .. } = output;
     let mut problems = Vec::new();
     if let Some(error) = &output.operations_error {
@@ -80,7 +118,7 @@ pub(crate) fn output_state(output: &OutputHealth, is_failing: bool) -> Option<&'
 }
 
 /// Returns what the summary of healthy endpoints adds about messages that were not delivered.
-pub(super) fn summarize_outputs(outputs: &[OutputHealth]) -> String {
+fn summarize_outputs(outputs: &[OutputHealth]) -> String {
     let counts: [(&str, u64); 2] = [
         ("dead letters dropped", outputs.iter().map(|output| output.dead_letters.dropped).sum()),
         ("messages skipped since startup", outputs.iter().map(|output| output.skipped).sum()),

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use tidegate_base::reading::Quality;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::App;
 use tidegate_core::devices::doubtful_values::{DoubtfulValue, doubtful_values};
@@ -36,8 +35,7 @@ pub(super) async fn check_values(app: &App, viewer: &Principal) -> Option<Status
 }
 
 fn describe(app: &App, value: &DoubtfulValue) -> String {
-    let quality = if value.quality == Quality::Stale { "stale" } else { "unavailable" };
-    format!("{} of {} is {quality}", value.name, device_name(app, value.device))
+    format!("{} of {} is {}", value.name, device_name(app, value.device), value.quality)
 }
 
 /// The name of a device, or else its address by id.

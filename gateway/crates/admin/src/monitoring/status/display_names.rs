@@ -1,0 +1,78 @@
+//! How the status names topics and consumers.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tidegate_base::message::Tenant;
+use tidegate_engine::backlog::TopicKey;
+use tidegate_ngsi::subscriptions::NgsiSubscription;
+
+use super::section::StatusProblem;
+
+/// The subject of a topic's problems. An output and its own queue are one subject.
+pub(crate) fn topic_subject(key: &TopicKey) -> String {
+    match key.owning_output() {
+        Some(output) => format!("output {output}"),
+        None => format!("queue {}", key.name),
+    }
+}
+
+/// The subject of the problems of a consumer, which may be an output.
+pub(crate) fn consumer_subject(key: &TopicKey, consumer: &str) -> String {
+    if key.owning_output().is_some() { topic_subject(key) } else { format!("consumer {consumer} of {}", key.name) }
+}
+
+/// Formats the names of topics and consumers for the report.
+pub(super) struct DisplayNames<'a> {
+    /// The caller's tenant, which is omitted from names.
+    pub(super) own_tenant: &'a Tenant,
+    pub(super) subscriptions: &'a HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
+}
+
+impl DisplayNames<'_> {
+    pub(super) fn qualify(&self, tenant: &Tenant, name: &str) -> String {
+        if tenant == self.own_tenant { name.to_owned() } else { format!("{name} of tenant {tenant}") }
+    }
+
+    pub(super) fn topic(&self, key: &TopicKey) -> String {
+        match key.owning_output() {
+            Some(output) => self.qualify(&key.tenant, &format!("output {output}")),
+            None => self.qualify(&key.tenant, &key.name),
+        }
+    }
+
+    /// NGSI-LD consumers are named after their subscription.
+    fn consumer(&self, key: &TopicKey, consumer: &str) -> String {
+        match self.subscriptions.get(key) {
+            Some(subscription) => self.qualify(&key.tenant, &subscription.id),
+            None if key.owning_output().is_some() => self.topic(key),
+            None => format!("{consumer} of {}", self.topic(key)),
+        }
+    }
+
+    pub(super) fn consumer_problem(
+        &self,
+        key: &TopicKey,
+        consumer: &str,
+        state: &'static str,
+        text: &str,
+    ) -> StatusProblem {
+        let subject = match self.subscriptions.get(key) {
+            Some(subscription) => format!("subscription {}", subscription.id),
+            None => consumer_subject(key, consumer),
+        };
+        StatusProblem::about(subject, state, format!("{}: {text}", self.consumer(key, consumer)))
+    }
+}
+
+#[cfg(test)]
+impl DisplayNames<'static> {
+    /// As the tenant `edge` sees them, without NGSI-LD subscriptions.
+    pub(super) fn for_tests() -> Self {
+        use std::sync::LazyLock;
+
+        static TENANT: LazyLock<Tenant> = LazyLock::new(|| "edge".into());
+        static NONE: LazyLock<HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>> = LazyLock::new(HashMap::new);
+        Self { own_tenant: &TENANT, subscriptions: &NONE }
+    }
+}

@@ -1,0 +1,37 @@
+//! Formats the counts, sizes and lists in the descriptions of the status.
+
+use tidegate_base::message::Tenant;
+use tidegate_server::access::Principal;
+
+use super::section::MAX_LISTED_ITEMS;
+
+/// Names the tenant, unless it is the viewer's.
+pub(super) fn tenant_suffix(tenant: &Tenant, viewer: &Principal) -> String {
+    if *tenant == viewer.tenant { String::new() } else { format!(" of tenant {tenant}") }
+}
+
+pub(super) fn percent(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100) / whole.max(1)
+}
+
+/// Joins the first few items and counts the rest.
+pub(super) fn abbreviate_list(items: &[String]) -> String {
+    match items.split_at_checked(MAX_LISTED_ITEMS) {
+        Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
+        _ => items.join(", "),
+    }
+}
+
+/// Formats a size with a binary unit.
+pub fn format_bytes(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {
+        return format!("{bytes} bytes");
+    };
+    let tenths = (bytes >> (bits - 10)) * 10 / 1024;
+    if tenths < 100 { format!("{}.{} {unit}", tenths / 10, tenths % 10) } else { format!("{} {unit}", tenths / 10) }
+}
+
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,283 @@
+//! The lines of the status about topics, the queues of outputs, and consumers that lag.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tidegate_base::time::timestamps::format_duration;
+use tidegate_engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
+
+use super::display_names::{DisplayNames, topic_subject};
+use super::output_checks::describe_queue_drops;
+use super::{NEARLY_FULL_PERCENT, StatusProblem, format_bytes, percent, pluralize};
+
+/// A consumer is behind when its oldest message is older than this, or than a quarter of the topic's TTL.
+const BEHIND_THRESHOLD_MS: u64 = 3_600_000;
+
+/// Whether a topic's share of the store is less than its own quota.
+fn is_limited_by_store(topic: &TopicStatistics) -> bool {
+    topic.quota_bytes < topic.policy.quota_bytes
+}
+
+/// Whether a topic will soon refuse messages, or drop them earlier than its settings say.
+fn is_filling(topic: &TopicStatistics) -> bool {
+    // Topics with other policies, and non-persistent topics, drop old messages instead of refusing new ones.
+    let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
+    (refuses_when_full || is_limited_by_store(topic)) && percent(topic.bytes, topic.quota_bytes) >= NEARLY_FULL_PERCENT
+}
+
+/// The state of a topic's most severe problem, if it has one.
+pub(crate) fn topic_state(topic: &TopicStatistics) -> Option<&'static str> {
+    is_filling(topic).then_some("filling").or(topic.held.values().any(|held| held.messages > 0).then_some("held"))
+}
+
+/// The state of a consumer that lags.
+pub(crate) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatistics) -> Option<&'static str> {
+    classify_lag(consumer, topic.policy.ttl_ms(), topic.key.non_persistent).map(ConsumerLag::state)
+}
+
+/// `topics` are either the own queues of outputs, or other topics.
+pub(super) fn check_topics<'a>(
+    topics: impl IntoIterator<Item = &'a TopicStatistics>,
+    names: &DisplayNames<'_>,
+) -> (String, Vec<StatusProblem>) {
+    let topics: Vec<_> = topics.into_iter().collect();
+    let are_own_queues = topics.iter().any(|topic| topic.key.owning_output().is_some());
+    let remedy = if are_own_queues { "repair or delete the output" } else { "start or remove its consumers" };
+    let mut problems = Vec::new();
+    for topic in &topics {
+        if is_filling(topic) {
+            let percent = percent(topic.bytes, topic.quota_bytes);
+            let name = names.topic(&topic.key);
+            let description = if is_limited_by_store(topic) {
+                format!(
+                    "{name} uses {percent} % of the {} that the store has for it, and is full at 100 % (onFull is {}); \
+                     {remedy}, or raise store.max_bytes",
+                    format_bytes(topic.quota_bytes),
+                    topic.policy.on_full.as_str()
+                )
+            } else {
+                format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
+            };
+            problems.push((Reverse(percent), "filling", description, topic_subject(&topic.key)));
+        }
+        if let Some(drops) = describe_queue_drops(topic) {
+            let description = format!("{}: {drops}", names.topic(&topic.key));
+            problems.push((Reverse(100), "dropped", description, topic_subject(&topic.key)));
+        }
+        let held: u64 = topic.held.values().map(|held| held.messages).sum();
+        if held > 0 {
+            let mut description =
+                format!("{}: {} because a plugin is failing", names.topic(&topic.key), format_pending(held));
+            if let Some(output) = topic.key.owning_output() {
+                description += &format!("; see `tidegate output held {output}`");
+            }
+            problems.push((Reverse(0), "held", description, topic_subject(&topic.key)));
+        }
+    }
+    problems.sort();
+    let (messages, bytes): (u64, u64) =
+        (topics.iter().map(|topic| topic.messages).sum(), topics.iter().map(|topic| topic.bytes).sum());
+    let consumers: usize = topics.iter().map(|topic| topic.consumers.len()).sum();
+    let counts = if are_own_queues {
+        pluralize(topics.len(), "queue")
+    } else {
+        format!("{}, {}", pluralize(topics.len(), "topic"), pluralize(consumers, "consumer"))
+    };
+    let summary = format!("{counts}, {} ({})", format_pending(messages), format_bytes(bytes));
+    let to_problem = |(_, state, description, subject)| StatusProblem::about(subject, state, description);
+    (summary, problems.into_iter().map(to_problem).collect())
+}
+
+/// Reports lagging consumers. The `stalled` ones, which are paused or have a failing endpoint, are reported elsewhere,
+/// unless their messages are about to expire.
+pub(super) fn check_consumers(
+    topics: &[TopicStatistics],
+    stalled: &HashSet<(&TopicKey, &str)>,
+    names: &DisplayNames<'_>,
+) -> (String, Vec<StatusProblem>) {
+    let mut lagging = Vec::new();
+    for TopicStatistics { key, consumers, policy, .. } in topics {
+        for consumer in consumers {
+            let is_stalled = stalled.contains(&(&**key, &*consumer.name));
+            let lag = classify_lag(consumer, policy.ttl_ms(), key.non_persistent);
+            lagging
+                .extend(lag.filter(|lag| *lag == ConsumerLag::Expiring || !is_stalled).map(|lag| (lag, key, consumer)));
+        }
+    }
+    lagging.sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
+    let to_problem = |(lag, key, consumer): (ConsumerLag, &Arc<TopicKey>, &ConsumerStatistics)| {
+        names.consumer_problem(key, &consumer.name, lag.state(), &lag.describe(consumer))
+    };
+    (String::new(), lagging.into_iter().map(to_problem).collect())
+}
+
+/// The kinds of consumer lag, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ConsumerLag {
+    /// The consumer's messages will expire soon.
+    Expiring,
+    /// The consumer's client rejects a message as too large.
+    OversizedMessage,
+    /// The consumer skipped messages because the topic was full.
+    Parked,
+    /// The consumer has not acknowledged messages for a long time.
+    Behind,
+}
+
+impl ConsumerLag {
+    fn state(self) -> &'static str {
+        match self {
+            Self::Expiring => "expiring",
+            Self::OversizedMessage => "refusing",
+            Self::Parked => "parked",
+            Self::Behind => "behind",
+        }
+    }
+
+    fn describe(self, consumer: &ConsumerStatistics) -> String {
+        let ConsumerStatistics { clients, backlog_messages, oversized_bytes, .. } = consumer;
+        let format_ms = |ms: Option<u64>| format_duration(ms.unwrap_or_default() / 1000);
+        match self {
+            Self::Expiring | Self::Behind => format!(
+                "{}; the oldest is {} old and expires in {}; {}",
+                format_pending(*backlog_messages),
+                format_ms(consumer.oldest_age_ms),
+                format_ms(consumer.expires_in_ms),
+                if *clients == 0 { "no client is connected" } else { "a client is connected" }
+            ),
+            Self::OversizedMessage => {
+                format!(
+                    "the client disconnects when it is sent a message of {} bytes",
+                    oversized_bytes.unwrap_or_default()
+                )
+            }
+            Self::Parked => "messages were skipped because the topic was full".to_owned(),
+        }
+    }
+}
+
+/// Classifies a consumer's lag, if any. Message age is ignored for non-persistent topics.
+fn classify_lag(consumer: &ConsumerStatistics, ttl_ms: u64, non_persistent: bool) -> Option<ConsumerLag> {
+    if consumer.oversized_bytes.is_some() {
+        return Some(ConsumerLag::OversizedMessage);
+    }
+    if consumer.parked {
+        return Some(ConsumerLag::Parked);
+    }
+    let age_ms = consumer.oldest_age_ms.filter(|_| !non_persistent)?;
+    match age_ms {
+        _ if age_ms >= ttl_ms / 4 * 3 => Some(ConsumerLag::Expiring),
+        _ if age_ms >= BEHIND_THRESHOLD_MS.min(ttl_ms / 4) => Some(ConsumerLag::Behind),
+        _ => None,
+    }
+}
+
+fn format_pending(messages: u64) -> String {
+    if messages == 1 { "1 message pending".to_owned() } else { format!("{messages} messages pending") }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use tidegate_engine::backlog::{HeldStatistics, TopicPolicy};
+
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn topic(name: &str, on_full: OnFull, consumers: Vec<ConsumerStatistics>) -> TopicStatistics {
+        TopicStatistics {
+            key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
+            policy: TopicPolicy { quota_bytes: 1_000, ttl_seconds: 36 * 3_600, on_full, gap_messages: false },
+            quota_bytes: 1_000,
+            messages: 5,
+            bytes: 800,
+            oldest_age_ms: None,
+            expires_in_ms: None,
+            held: BTreeMap::new(),
+            appended: 0,
+            delivered: 0,
+            rate_in: 0.0,
+            rate_out: 0.0,
+            drops: Default::default(),
+            consumers,
+        }
+    }
+
+    fn consumer(name: &str, age_ms: u64) -> ConsumerStatistics {
+        ConsumerStatistics {
+            name: name.into(),
+            clients: 0,
+            backlog_messages: 5,
+            backlog_bytes: 800,
+            oldest_age_ms: Some(age_ms),
+            expires_in_ms: Some((36 * HOUR_MS).saturating_sub(age_ms)),
+            delivered: 0,
+            redelivered: 0,
+            acknowledged: 0,
+            ack_rate: 0.0,
+            last_ack_ms: None,
+            parked: false,
+            oversized_bytes: None,
+        }
+    }
+
+    #[test]
+    fn lagging_consumers_are_listed_by_urgency() {
+        let oversized = ConsumerStatistics { oversized_bytes: Some(70_000), ..consumer("small", 0) };
+        let parked = ConsumerStatistics { parked: true, ..consumer("left", 0) };
+        let consumers = vec![
+            consumer("new", HOUR_MS - 1),
+            consumer("slow", HOUR_MS),
+            consumer("gone", 27 * HOUR_MS),
+            oversized,
+            parked,
+        ];
+        let topics = [
+            topic("pumps", OnFull::Reject, consumers),
+            topic("Live", OnFull::Reject, vec![consumer("x", 30 * HOUR_MS)]),
+        ];
+        let states = |failing: &HashSet<_>| {
+            let (_, problems) = check_consumers(&topics, failing, &DisplayNames::for_tests());
+            problems
+                .iter()
+                .map(|problem| {
+                    format!("{} {}", problem.state, problem.description.split(' ').next().unwrap_or_default())
+                })
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(states(&HashSet::new()), ["expiring gone", "refusing small", "parked left", "behind slow"]);
+        // A failing endpoint is reported elsewhere, but expiring messages are still reported here.
+        let failing = [(&*topics[0].key, "gone"), (&*topics[0].key, "slow")].into();
+        assert_eq!(states(&failing), ["expiring gone", "refusing small", "parked left"]);
+        let (_, problems) = check_consumers(&topics, &HashSet::new(), &DisplayNames::for_tests());
+        let expected =
+            "gone of pumps: 5 messages pending; the oldest is 1 d 3 h old and expires in 9 h; no client is connected";
+        assert_eq!(problems[0], StatusProblem::about("consumer gone of pumps".into(), "expiring", expected.into()));
+    }
+
+    #[test]
+    fn nearly_full_topics_and_held_messages_are_reported() {
+        let held = HeldStatistics { messages: 7, ..HeldStatistics::default() };
+        let holding =
+            TopicStatistics { bytes: 0, held: [(1, held)].into(), ..topic("held", OnFull::Reject, Vec::new()) };
+        let below_threshold = TopicStatistics { bytes: 799, ..topic("less", OnFull::Reject, Vec::new()) };
+        let topics = [
+            holding,
+            topic("full", OnFull::Reject, Vec::new()),
+            topic("ring", OnFull::EvictOldest, Vec::new()),
+            below_threshold,
+        ];
+        let (summary, problems) = check_topics(&topics, &DisplayNames::for_tests());
+        assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
+        assert!(check_topics(&topics[..1], &DisplayNames::for_tests()).0.starts_with("1 topic, "));
+        let expected = [
+            ("queue full", "filling", "full uses 80 % of its quota; new messages are refused at 100 %"),
+            ("queue held", "held", "held: 7 messages pending because a plugin is failing"),
+        ];
+        let expected = expected.map(|(subject, state, text)| StatusProblem::about(subject.into(), state, text.into()));
+        assert_eq!(problems, expected);
+    }
+}
