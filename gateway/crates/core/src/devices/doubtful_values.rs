@@ -34,13 +34,14 @@ pub fn doubtful_values<'a>(app: &'a App, tenant: &'a Tenant) -> BoxFuture<'a, Re
                 devices.extend(candidates(app, tenant, &address).await?);
             }
         }
-        let devices: Vec<u64> = devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect();
+        let mut devices: Vec<u64> = devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect();
+        let offline = status::offline_among(app, &devices).await?;
+        devices.retain(|id| !offline.contains(id));
         let mut doubtful = Vec::new();
         for devices in devices.chunks(DEVICES_PER_READ) {
-            let offline = status::offline_among(app, devices).await?;
             let all_values = status::current_values(app, devices).await?;
             let mut all_descriptions = descriptions::load(app, tenant, devices).await?;
-            for (&device, mut found) in devices.iter().zip(all_values).filter(|(id, _)| !offline.contains(id)) {
+            for (&device, mut found) in devices.iter().zip(all_values) {
                 let description = all_descriptions.remove(&device).unwrap_or_default();
                 quality::mark_stale(&mut found.values, &description, false, &app.clock);
                 for value in found.values.iter().filter(|value| value.quality != Quality::Good) {

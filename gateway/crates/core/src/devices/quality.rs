@@ -31,7 +31,7 @@ impl TimeOrder {
 /// Marks the values whose outage is not older than their reading.
 pub(super) fn mark_unavailable(values: &mut [CurrentValue], outages: &Outages, order: &TimeOrder) {
     for value in values {
-        let name = value.name().to_string();
+        let name = value.name().displayed();
         let Some(outage_ms) = outages.time_ms(&name).filter(|_| name != ONLINE) else { continue };
         if order.key(outage_ms) >= order.key(value.time_ms) {
             value.quality = Quality::Unavailable;
@@ -47,8 +47,8 @@ pub(super) fn mark_stale(
     clock: &Clock,
 ) {
     for value in values.iter_mut().filter(|value| value.quality == Quality::Good) {
-        let name = value.name().to_string();
-        let max_age_seconds = description.values.get(&name).and_then(|described| described.max_age_seconds);
+        let name = value.name().displayed();
+        let max_age_seconds = description.values.get(&*name).and_then(|described| described.max_age_seconds);
         let is_expired = max_age_seconds.is_some_and(|seconds| is_older_than(value, i64::from(seconds) * 1000, clock));
         if name != ONLINE && (is_offline || is_expired) {
             value.quality = Quality::Stale;

@@ -108,17 +108,17 @@ pub fn load<'a>(
 pub async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u64>> {
     let query = sqlx::query_scalar("SELECT id FROM managed_object_key WHERE tenant = ?").bind(tenant.as_str());
     let ids: Vec<u64> = query.fetch_all(&mut *app.long_reads.begin_step().await?).await?;
-    let mut offline = BTreeSet::new();
-    for ids in ids.chunks(DEVICES_PER_READ) {
-        offline.extend(offline_among(app, ids).await?);
-    }
-    Ok(offline)
+    offline_among(app, &ids).await
 }
 
 /// Returns those of the devices that are known to be offline.
 pub(super) async fn offline_among(app: &App, devices: &[u64]) -> sqlx::Result<BTreeSet<u64>> {
-    let reported = reported_online(app, devices).await?;
-    Ok(devices.iter().copied().filter(|id| is_online(app, *id, reported.get(id).copied()) == Some(false)).collect())
+    let mut offline = BTreeSet::new();
+    for devices in devices.chunks(DEVICES_PER_READ) {
+        let reported = reported_online(app, devices).await?;
+        offline.extend(devices.iter().filter(|id| is_online(app, **id, reported.get(id).copied()) == Some(false)));
+    }
+    Ok(offline)
 }
 
 /// The value `online` of those devices that have it.
@@ -161,11 +161,8 @@ pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Res
         let on_off = value_names::announced_on_off(&app.store, devices).await?;
         let order = TimeOrder::new(&app.clock);
         for (device, DeviceValues { values, .. }) in devices.iter().zip(&mut all_values) {
-            let DiscreteState { values: states, outages, .. } = all_discrete.remove(device).unwrap_or_default();
-            add_discrete(states, values, &order);
             restore_on_off(*device, &on_off, values);
-            add_retained(all_retained.remove(device).unwrap_or_default(), values);
-            mark_unavailable(values, &outages, &order);
+            merge(values, all_discrete.remove(device), all_retained.remove(device), &order);
         }
         Ok(all_values)
     })
@@ -199,13 +196,23 @@ pub fn recent_values<'a>(
         let order = TimeOrder::new(&app.clock);
         for device in devices {
             let values = all_values.entry(*device).or_default();
-            let DiscreteState { values: states, outages, .. } = all_discrete.remove(device).unwrap_or_default();
-            add_discrete(states, values, &order);
-            add_retained(all_retained.remove(device).unwrap_or_default(), values);
-            mark_unavailable(values, &outages, &order);
+            merge(values, all_discrete.remove(device), all_retained.remove(device), &order);
         }
         Ok(all_values)
     })
+}
+
+/// Adds a device's other values to its numbers, and marks the unavailable ones.
+fn merge(
+    values: &mut Vec<CurrentValue>,
+    discrete: Option<DiscreteState>,
+    retained: Option<Vec<CurrentValue>>,
+    order: &TimeOrder,
+) {
+    let DiscreteState { values: states, outages, .. } = discrete.unwrap_or_default();
+    add_discrete(states, values, order);
+    add_retained(retained.unwrap_or_default(), values);
+    mark_unavailable(values, &outages, order);
 }
 
 /// A retained value is current only while the device has not reported that value.

@@ -226,7 +226,7 @@ fn periods_shared_by<'a>(
 pub(crate) fn for_each_written_value(outcome: &StatefulOutcome, mut visit: impl FnMut(&str, Option<&str>, &str)) {
     for object in outcome.objects.iter().filter(|object| *object.api == *Api::Measurements.as_str()) {
         let _ = for_each_value(&object.body, |value| {
-            visit(&object.external_id, object.external_id_type.as_deref(), &value.name.to_string());
+            visit(&object.external_id, object.external_id_type.as_deref(), &value.name.displayed());
             Ok(())
         });
     }
