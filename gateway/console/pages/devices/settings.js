@@ -36,7 +36,7 @@ function valueFields(index, stored, current) {
       field("Label", text("label", current.label)),
       field("Class", select(`${index}.class`, [["", announcedClass ? `Announced: ${announcedClass}` : "Not set"],
         ...CLASSES], stored.class)),
-      field("Unit", text("unit", current.unit), "Numbers are not converted.")),
+      field("Unit", text("unit", current.unit), "Convertible readings are converted.")),
     fields(
       field("Minimum", input(`${index}.min`, stored.min, NUMBER), "Lower readings are left out."),
       field("Maximum", input(`${index}.max`, stored.max, NUMBER), "Higher readings are left out."),

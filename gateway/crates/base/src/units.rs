@@ -119,6 +119,7 @@ impl Conversion {
     /// Finds the conversion between two units. An empty one stands for any unit.
     #[must_use]
     pub fn between(from: &str, to: &str) -> Self {
+        let (from, to) = (normalize(from), normalize(to));
         if from == to || from.is_empty() || to.is_empty() {
             return Self::Identity;
         }
@@ -128,7 +129,7 @@ impl Conversion {
                 let offset = from.offset * factor - to.offset;
                 if factor == 1.0 && offset == 0.0 { Self::Identity } else { Self::Linear { factor, offset } }
             }
-            // Such as `KWh` and `kWh`.
+            // Such as `PPM` and `ppm`.
             (None, _) | (_, None) if from.eq_ignore_ascii_case(to) => Self::Identity,
             _ => Self::Impossible,
         }
@@ -180,7 +181,8 @@ mod tests {
 
     #[test]
     fn other_spellings_need_no_conversion_and_other_quantities_have_none() {
-        for (from, to) in [("m3", "m³"), ("C", "°C"), ("KWh", "kWh"), ("", "kWh"), ("hPa", "mbar")] {
+        let convertible = [("m3", "m³"), ("C", "°C"), ("KWh", "kWh"), ("", "kWh"), ("hPa", "mbar")];
+        for (from, to) in convertible.into_iter().chain([("lux", "lx"), ("%", "%RH")]) {
             assert_eq!(Conversion::between(from, to), Conversion::Identity, "{from}");
         }
         for (from, to) in [("kWh", "m³"), ("W", "Wh"), ("pulses", "L")] {

@@ -46,7 +46,7 @@ pub(super) struct ConfigureArgs {
     /// What kind of quantity the value is
     #[arg(long, requires = "value", value_parser = ["gauge", "counter", "state"])]
     class: Option<String>,
-    /// The unit to show; numbers are not converted
+    /// The unit to show; convertible readings are converted
     #[arg(long, requires = "value")]
     unit: Option<String>,
     /// Leave out readings below this
