@@ -47,21 +47,21 @@ impl NamedNumber<'_> {
     pub fn fault(&self) -> Option<String> {
         // This spares nearly every number the other checks.
         let may_be_sentinel = matches!(self.json.as_bytes(), [b'-', b'1' | b'3', ..] | [b'9', b'9', b'9', ..]);
-        if may_be_sentinel || self.is_marked_invalid { self.explain() } else { None }
+        let has_exponent = self.json.bytes().any(|byte| byte > b'9');
+        if may_be_sentinel || has_exponent || self.is_marked_invalid { self.explain() } else { None }
     }
 
     fn explain(&self) -> Option<String> {
-        let has_decimals = self.json.contains('.');
-        let number = if has_decimals { self.json.trim_end_matches('0').trim_end_matches('.') } else { self.json };
+        let number: f64 = self.json.parse().ok()?;
         let is_shelly = self.family == Some(Family::Shelly);
         let reason = match number {
             _ if self.is_marked_invalid => MARKED_INVALID,
-            "-127" | "-196.6" if self.is_temperature() => "is what a DS18B20 gives without its probe; check the wiring",
-            "-327.68" if self.is_temperature() => "is Zigbee's code for an invalid temperature; check the sensor",
-            "999" if is_shelly && (self.is_temperature() || self.is_humidity()) => {
+            -127.0 | -196.6 if self.is_temperature() => "is what a DS18B20 gives without its probe; check the wiring",
+            -327.68 if self.is_temperature() => "is Zigbee's code for an invalid temperature; check the sensor",
+            999.0 if is_shelly && (self.is_temperature() || self.is_humidity()) => {
                 "is a Shelly's code for a lost probe; check the wiring"
             }
-            "-1" if is_shelly && matches!(self.key, "battery" | "lux" | "tilt" | "pos" | "concentration") => {
+            -1.0 if is_shelly && matches!(self.key, "battery" | "lux" | "tilt" | "pos" | "concentration") => {
                 "is a Shelly's code for a value that it does not know; check or calibrate the device"
             }
             _ => return None,

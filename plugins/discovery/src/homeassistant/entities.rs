@@ -83,7 +83,7 @@ fn sensor(value: AnnouncedValue, options: &Options<'_>) -> Result<AnnouncedEntit
         ValueKind::Text
     } else if value.decimals.is_some() || display_text(options.get("state_class")).is_some() {
         ValueKind::Number(None)
-    } else if is_version(&value.name) && options.template("value_template")? == IDENTITY {
+    } else if is_identifier(&value.name) && options.template("value_template")? == IDENTITY {
         ValueKind::Text
     } else {
         ValueKind::NumberOrText
@@ -91,9 +91,12 @@ fn sensor(value: AnnouncedValue, options: &Options<'_>) -> Result<AnnouncedEntit
     read_only(value, options, kind)
 }
 
-/// A bare payload has no quotes that would tell the version `2.10` from the number 2.1.
-fn is_version(name: &str) -> bool {
-    name.rsplit(['_', '-']).next().is_some_and(|word| is_one_of(word, &["version", "ver", "firmware", "fw"]))
+/// A bare payload has no quotes that would tell the version `2.10` or the card `1234` from a number, so the name decides.
+fn is_identifier(name: &str) -> bool {
+    const WORDS: &[&str] =
+        &["version", "ver", "firmware", "fw", "id", "uid", "rfid", "card", "serial", "barcode", "imei", "iccid"];
+    let last_word = name.rsplit(['_', '-']).find(|word| !word.eq_ignore_ascii_case("number"));
+    last_word.is_some_and(|word| is_one_of(word, WORDS))
 }
 
 fn binary_sensor(value: AnnouncedValue, options: &Options<'_>) -> Result<AnnouncedEntity, String> {

@@ -235,7 +235,11 @@ fn lost_probe_is_no_reading() {
 fn ids_and_versions_stay_text() {
     for (name, payload, expected) in [
         ("card", "12A4", json!("12A4")),
-        ("card", "12E4", json!("12E4")),
+        ("code", "12E4", json!("12E4")),
+        ("card", "1234", json!("1234")),
+        ("last_tag_id", "1234", json!("1234")),
+        ("serial_number", "89490200001234567890", json!("89490200001234567890")),
+        ("boot_number", "1234", json!(1234)),
         ("firmware_version", "2.10", json!("2.10")),
         ("ratio", "2.10", json!(2.1)),
         ("ratio", "1e-05", json!(1e-5)),
