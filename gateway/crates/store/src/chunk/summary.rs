@@ -84,9 +84,26 @@ impl Summary {
         Ok(Self { body_bytes, kinds, series })
     }
 
+    /// Whether it has all parts. Earlier releases wrote neither the course nor `has_one_unit`.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.series.iter().all(|series| series.has_one_unit.is_some())
+    }
+
+    /// Returns the blob of this summary with all parts, which it computes from the chunk's data.
+    ///
+    /// # Errors
+    /// If the data is damaged, or does not belong to this summary.
+    pub fn complete(&self, source: u64, data: Vec<u8>) -> Result<Vec<u8>, ChunkError> {
+        let computed = Self::compute(&Chunk::open(source, data)?, self.body_bytes)?;
+        let blob = computed.encode(source);
+        ensure(Self::decode(source, &blob)? == computed && self.agrees_with(computed))?;
+        Ok(blob)
+    }
+
     /// Whether this stored summary agrees with a computed one, in the parts that it has.
     pub(super) fn agrees_with(&self, mut computed: Self) -> bool {
-        if self.series.iter().all(|series| series.has_one_unit.is_none()) {
+        if !self.is_complete() {
             for series in &mut computed.series {
                 series.has_one_unit = None;
                 series.statistics.course = None;

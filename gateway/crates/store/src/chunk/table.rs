@@ -39,6 +39,14 @@ pub fn insert(tenant: &str, source: u64, chunk: EncodedChunk) -> Statement {
     }
 }
 
+/// Replaces a chunk's summary with another one of the same data.
+pub fn replace_summary(chunk_id: i64, summary: Vec<u8>) -> Statement {
+    Statement {
+        sql: "UPDATE measurement_chunk SET summary = ? WHERE id = ?",
+        values: vec![Value::Blob(summary.into()), Value::Int(chunk_id)],
+    }
+}
+
 /// The statement that removes one chunk's row.
 pub fn delete(chunk_id: i64) -> Statement {
     Statement { sql: "DELETE FROM measurement_chunk WHERE id = ?", values: vec![Value::Int(chunk_id)] }

@@ -9,6 +9,7 @@
 //! 2. Delete the superseded rows in the order of time, which frees whole pages (`sweep.rs`).
 //!
 //! Every commit leaves a valid history, so a pass can be cancelled or killed anywhere. The next one sweeps first.
+//! After an upgrade, a pass ends by completing the summaries of older chunks (`summaries.rs`).
 //!
 //! A wrong clock or a change of the time zone only affects when rows are sealed and where chunks end. No reader relies
 //! on either.
@@ -20,6 +21,7 @@ mod gathering;
 pub mod job;
 mod pacing;
 mod pass;
+mod summaries;
 mod sweep;
 #[cfg(test)]
 mod tests;

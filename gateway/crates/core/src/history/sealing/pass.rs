@@ -15,6 +15,7 @@ use super::boundaries::Boundaries;
 use super::draft::SealedBatch;
 use super::gathering::{SealCursor, gather};
 use super::pacing::{SpaceGauge, StepLimits, Throttle};
+use super::summaries::{self, SummaryStep};
 use super::sweep;
 use super::window::{ExaminedRows, Window};
 use crate::history::lock::History;
@@ -89,6 +90,30 @@ impl<'a> Pass<'a> {
             self.seal_tenant(&tenant, &boundaries, before_ms, record).await?;
             // Rows that arrived during the pass may lie in windows that it had already left.
             record.examined = ExaminedRows { before_ms, max_id: self.max_unsealable_id.min(newest_id) };
+        }
+        match self.complete_summaries().await {
+            // Queries work without them, so they can wait for a pass that finds space.
+            Err(BackgroundJobError::Write(WriteError::StoreFull)) => Ok(()),
+            completed => completed,
+        }
+    }
+
+    async fn complete_summaries(&mut self) -> Result<(), BackgroundJobError> {
+        let is_due = self.history.reads.read_step(|snapshot| Ok(summaries::is_due(snapshot)?)).await?;
+        let limits = self.limits;
+        let mut next = is_due.then_some(i64::MIN);
+        while let Some(after_id) = next {
+            let lock = self.history.lock().await;
+            let read = self.history.reads.read_step(move |snapshot| Ok(SummaryStep::read(snapshot, after_id, limits)?));
+            let step = read.await?;
+            next = step.after_id;
+            let decoded = tokio::task::spawn_blocking(move || step.into_statements());
+            let statements = decoded.await.map_err(|error| StoreError::Database(error.into()))?;
+            if !statements.is_empty() {
+                lock.commit(Change { statements, ..Change::default() }).await?;
+            }
+            drop(lock);
+            self.end_step().await?;
         }
         Ok(())
     }

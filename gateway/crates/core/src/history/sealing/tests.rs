@@ -11,7 +11,7 @@ use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_engine::backlog::{BacklogLimits, Ledger};
 use tidegate_engine::consumer::GroupLimits;
 use tidegate_engine::writer::{Change, ConsumerLimits, WriteError, Writer};
-use tidegate_store::chunk::{Chunk, MAX_ROW_BYTES, Position};
+use tidegate_store::chunk::{Chunk, MAX_ROW_BYTES, Position, Summary};
 use tidegate_store::{FILE_NAME, ObjectRow, Statement, Store};
 
 use super::boundaries::Boundaries;
@@ -285,6 +285,36 @@ async fn damaged_chunks_and_deleted_devices_are_left_alone() {
     fixture.execute("DELETE FROM measurement_chunk WHERE count = 1").await;
     assert_eq!(fixture.remove(RemovalScope::Times(0..20)).await, 0);
     assert_eq!(fixture.remove(RemovalScope::Times(0..21)).await, 3);
+}
+
+#[tokio::test]
+async fn a_background_pass_completes_the_summaries_of_earlier_releases_once() {
+    const SOURCE: u32 = 7;
+    /// More than fit in one step.
+    const CHUNKS: i64 = 40;
+    const DAMAGED: i64 = 3;
+    let (summary, data) = include_str!("../../../../store/src/chunk/tests/version_1.hex").split_once("\n\n").unwrap();
+    let [summary, data]: [Vec<u8>; 2] =
+        [summary, data].map(|hex| hex.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect());
+    let fixture = Fixture::new().await;
+    let insert = "INSERT INTO measurement_chunk VALUES (?1, 'edge', ?2, ?1, 0, ?1, 0, 0, 0, 1, 1, 120, ?3, ?4)";
+    for id in 1..=CHUNKS {
+        let data = if id == DAMAGED { &data[1..] } else { &data[..] };
+        fixture.database.execute(insert, (id, SOURCE, &summary, data)).unwrap();
+    }
+    fixture.job().background_pass(SpacePressure::None).await.unwrap();
+    for id in (1..=CHUNKS).filter(|id| *id != DAMAGED) {
+        let select = "SELECT summary, data FROM measurement_chunk WHERE id = ?";
+        let stored: (Vec<u8>, Vec<u8>) = fixture.database.query_row(select, [id], |row| row.try_into()).unwrap();
+        let energy = &Summary::decode(SOURCE.into(), &stored.0).unwrap().series[0];
+        assert!(energy.statistics.course.is_some_and(|course| course.area.total() > 0.0), "chunk {id}");
+        assert_eq!((energy.has_one_unit, energy.statistics.sum()), (Some(true), 1_285_000.0));
+        assert!(stored.1 == data);
+    }
+    fixture.database.execute(insert, (CHUNKS + 1, SOURCE, &summary, &data)).unwrap();
+    fixture.job().background_pass(SpacePressure::None).await.unwrap();
+    let unchanged = format!("SELECT id FROM measurement_chunk WHERE length(summary) = {} ORDER BY id", summary.len());
+    assert_eq!(fixture.numbers(&unchanged), [DAMAGED, CHUNKS + 1], "the table is not read again");
 }
 
 #[tokio::test]
