@@ -16,6 +16,8 @@ const MONTHS: usize = 6;
 const READINGS_PER_MONTH: usize = 12;
 const READINGS: usize = MONTHS * READINGS_PER_MONTH;
 const MAX_STEP: f64 = 15.0;
+const KINDS: usize = 9;
+const METERS: usize = 4 * KINDS;
 
 fn ms(time: &str) -> i64 {
     time.parse::<Timestamp>().unwrap().as_millisecond()
@@ -48,6 +50,8 @@ struct Meter {
     truth: f64,
     /// The steps next to those glitches that hide a step.
     tolerance: f64,
+    /// Whether a jump must be named in a notice.
+    needs_notice: bool,
     readings: Vec<(f64, &'static str)>,
 }
 
@@ -57,7 +61,7 @@ impl Meter {
         let register_size = [65_536.0, 4_294_967_296.0].get(kind).copied();
         let is_reset = matches!(kind, 2 | 3);
         let mut count = register_size.map_or(if is_reset { 0.0 } else { 50_000.0 }, |size| size - 400.0);
-        let mut meter = Self { truth: 0.0, tolerance: 0.0, readings: Vec::new() };
+        let mut meter = Self { truth: 0.0, tolerance: 0.0, needs_notice: false, readings: Vec::new() };
         for index in 0..READINGS {
             let step = 5.0 + rng.below(11) as f64;
             if is_reset && index % 18 == 0 {
@@ -71,6 +75,10 @@ impl Meter {
         // The first or last reading of a chunk, and any other.
         positions.push(READINGS_PER_MONTH * (1 + rng.below(2) as usize) - rng.below(2) as usize);
         positions.push(READINGS / 2 + 4 + rng.below(READINGS as u64 / 2 - 8) as usize);
+        if kind >= 6 {
+            meter.add_longer_fault(rng, kind);
+            positions.clear();
+        }
         for index in positions {
             let number = &mut meter.readings[index].0;
             *number = *rng.choose(&[*number + 5000.0, 4_294_967_295.0, 1.0, 0.0]);
@@ -87,6 +95,38 @@ impl Meter {
         meter
     }
 
+    /// Adds pairs of wrong readings, or lets a unit appear late.
+    fn add_longer_fault(&mut self, rng: &mut SeededRng, kind: usize) {
+        // Before, across or after the end of a chunk, and anywhere else.
+        let at_edge = READINGS_PER_MONTH * (1 + rng.below(2) as usize) - rng.below(3) as usize;
+        let anywhere = READINGS / 2 + rng.below(READINGS as u64 / 2 - 4) as usize;
+        if kind == 6 {
+            for index in [at_edge, anywhere] {
+                let offset = *rng.choose(&[9000.0, 4e9, -49_000.0]);
+                self.readings[index].0 += offset;
+                self.readings[index + 1].0 = self.readings[index].0 + *rng.choose(&[0.0, 10.0]);
+            }
+            return;
+        }
+        let first_with_unit = *rng.choose(&[at_edge, anywhere]);
+        let earlier_use = self.readings[first_with_unit - 1].0 - self.readings[0].0;
+        self.needs_notice = kind == 7;
+        for (number, unit) in &mut self.readings[..first_with_unit] {
+            *number /= if self.needs_notice { 1000.0 } else { 1.0 };
+            *unit = "";
+        }
+        if self.needs_notice {
+            // Nothing says that the earlier readings were in kWh, so they count as they are.
+            self.truth -= earlier_use * 0.999;
+            self.tolerance = MAX_STEP;
+        }
+    }
+
+    #[track_caller]
+    fn assert_notice(&self, notices: &Value) {
+        assert!(!self.needs_notice || notices.to_string().contains("is not counted"), "{notices} for {self:?}");
+    }
+
     #[track_caller]
     fn assert_total(&self, total: f64, place: &str) {
         assert!((total - self.truth).abs() <= self.tolerance + 1e-6, "{total} in {place}, for {self:?}");
@@ -101,7 +141,7 @@ async fn random_glitches_leave_the_true_total_in_history_and_in_a_rule() {
         "maxLate": "1d", "then": [{"event": "a spike was counted"}]});
     put_rule(&gateway, "used", &rule).await.expect(201);
     let mut rng = SeededRng::with_default("COUNTER_SEED", 1);
-    let meters: Vec<_> = (0..24).map(|index| Meter::draw(&mut rng, index % 6)).collect();
+    let meters: Vec<_> = (0..METERS).map(|index| Meter::draw(&mut rng, index % KINDS)).collect();
     for (number, meter) in meters.iter().enumerate() {
         let device = create_device(&gateway, &format!("m{number:02}")).await;
         let mut measurements = Vec::new();
@@ -118,6 +158,7 @@ async fn random_glitches_leave_the_true_total_in_history_and_in_a_rule() {
         let instances = status["instances"].as_array().unwrap();
         let instance = instances.iter().find(|instance| instance["device"] == format!("m{number:02}")).unwrap();
         meter.assert_total(instance["values"]["used"].as_f64().unwrap(), "the rule");
+        meter.assert_notice(&instance["notices"]);
     }
     assert_eq!(gateway.get("/event/events").await.expect(200).json()["events"], json!([]));
 
@@ -127,6 +168,7 @@ async fn random_glitches_leave_the_true_total_in_history_and_in_a_rule() {
             let query = format!("value=m{number:02}/total&aggregate=increase&step=1mo");
             let whole = table(&gateway, &query).await;
             meter.assert_total(total(&whole), "the history");
+            meter.assert_notice(&whole["notices"]);
             let before = table(&gateway, &format!("{query}&to=2026-02")).await;
             let after = table(&gateway, &format!("{query}&from=2026-02")).await;
             meter.assert_total(total(&before) + total(&after), "two periods");
@@ -137,7 +179,27 @@ async fn random_glitches_leave_the_true_total_in_history_and_in_a_rule() {
             }
         }
         compact(&gateway).await;
-        assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await, 24 * MONTHS as i64);
+        assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await, (METERS * MONTHS) as i64);
+    }
+}
+
+#[tokio::test]
+async fn a_jump_counts_in_its_own_step_although_later_steps_confirm_it() {
+    let gateway = Gateway::start().await;
+    let meter = create_device(&gateway, "meter").await;
+    let numbers = [500.0, 501.0, 502.0, 900.0, 901.0, 902.0];
+    let on_day = |(day, number)| reading(&meter, "gas", ms("2026-03-01T00:00Z") + day * DAY_MS, number);
+    post_all(&gateway, &Vec::from_iter((0..).zip(numbers).map(on_day))).await;
+    for _ in ["unsealed", "sealed"] {
+        for (period, cells) in [
+            ("from=2026-03-01", json!([0, 1, 1, 398, 1, 1])),
+            ("to=2026-03-05", json!([0, 1, 1, 398])),
+            ("from=2026-03-05", json!([1, 1])),
+        ] {
+            let table = table(&gateway, &format!("value=meter/gas&step=1d&aggregate=increase&{period}")).await;
+            assert_eq!(column(&table), cells, "{period}");
+        }
+        compact(&gateway).await;
     }
 }
 
@@ -252,8 +314,8 @@ async fn ordinary_chunks_are_not_decoded() {
         let time_ms = ms(&format!("2026-0{}-{:02}T00:00Z", 1 + index / 3, 1 + index % 3 * 10));
         with_unit(&meter, "energy", time_ms, (100 + index * index) as f64, "kWh")
     };
-    post_all(&gateway, &Vec::from_iter((0..18).map(on_day))).await;
-    let query = "value=meter/energy&step=1mo&to=2026-07&aggregate=increase,average";
+    post_all(&gateway, &Vec::from_iter((0..24).map(on_day))).await;
+    let query = "value=meter/energy&step=1mo&to=2026-09&aggregate=increase,average";
     let unsealed = table(&gateway, query).await;
     compact(&gateway).await;
     let sql = "UPDATE measurement_chunk SET data = x'00' WHERE first_time BETWEEN ? AND ?";

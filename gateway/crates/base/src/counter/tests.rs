@@ -9,9 +9,9 @@ fn count_at(readings: impl IntoIterator<Item = (i64, f64)>) -> (f64, Vec<Counter
     let mut counter = Counter::default();
     let mut verdicts = Vec::new();
     for (minute, number) in readings {
-        verdicts.push(counter.add(minute * MINUTE_MS, number));
+        verdicts.extend(counter.add(minute * MINUTE_MS, number).iter());
     }
-    verdicts.push(counter.provisional());
+    verdicts.extend(counter.provisional().iter());
     let total: f64 = verdicts.iter().map(CounterVerdict::amount).sum();
     ((total * 1e6).round() / 1e6, verdicts.iter().filter_map(|verdict| verdict.doubt).collect())
 }
@@ -43,6 +43,29 @@ fn single_wrong_readings_are_left_out() {
         ("100 101 40 1 2", 3.0),
         ("100 101 1 4000000 2 3", 4.0),
     ]);
+}
+
+#[test]
+fn two_wrong_readings_in_a_row_are_left_out() {
+    for first in ["9000", "9001", "4294967295", "540", "400", "7", "-1"] {
+        for second in ["9000", "9001", "4294967295", "540", "400", "7", "-1"] {
+            assert_totals(&[(&format!("500 501 502 {first} {second} 505 506"), 6.0)]);
+        }
+    }
+    let twice = [(0, 500.0), (1, 501.0), (2, 9000.0), (3, 9000.0), (3, 9000.0), (4, 503.0)];
+    assert_eq!(count_at(twice), (3.0, Vec::new()));
+    let doubt = CounterDoubt::Unconfirmed { level: 3.0, reading: 100.0 };
+    assert_eq!(count("1 2 3 100 100 4 5"), (4.0, vec![doubt]), "it may have been used, and then reset");
+}
+
+#[test]
+fn more_wrong_readings_in_a_row_get_a_notice() {
+    for (wrong, level) in
+        [("9000 9000 9000 9000", 9000.0), ("9000 9001 9001", 9001.0), ("9000 9001 9002", 9002.0), ("7 7 7", 7.0)]
+    {
+        let doubt = CounterDoubt::NewLevel { level, reading: 505.0 };
+        assert_eq!(count(&format!("500 501 502 {wrong} 505 506 507")).1, [doubt], "{wrong}");
+    }
 }
 
 #[test]
@@ -104,7 +127,9 @@ fn an_unusual_last_reading_waits_for_the_next() {
         let doubt = CounterDoubt::Unconfirmed { level: 2400.5, reading };
         assert_eq!(count(&format!("2400 2400.5 {reading}")), (0.5, vec![doubt]));
     }
-    assert_totals(&[("2400 2400.5 4200.5 4201", 1801.0)]);
+    let doubt = CounterDoubt::Unconfirmed { level: 2400.5, reading: 4200.5 };
+    assert_eq!(count("2400 2400.5 4200.5 4201"), (0.5, vec![doubt]));
+    assert_totals(&[("2400 2400.5 4200.5 4201 4201", 1801.0), ("2400 2400.5 2500 2600", 200.0)]);
     assert_eq!(count_at([(0, 1.0), (60, 2.0), (120, 3.0), (6000, 100.0)]), (99.0, Vec::new()), "after an outage");
 }
 

@@ -1,7 +1,7 @@
 //! Reads what a counter has counted in each step.
 //!
-//! A reading is judged by its neighbours, so the cursor starts a few changes before the period, and ends one reading
-//! after it. A step's result therefore does not depend on the period.
+//! A reading is judged by its neighbours, so the cursor starts a few changes before the period, and ends one or two
+//! readings after it. A step's result therefore does not depend on the period.
 //!
 //! A chunk whose statistics show a steady rise is a *run*, and its first and last reading stand for all. But the end of
 //! a run may be a spike, and what follows it is judged by its last steps. So the last runs are held back, and are
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidegate_base::counter::{CONTEXT_CHANGES, Counter, CounterVerdict, REMEMBERED_STEPS};
+use tidegate_base::counter::{CONTEXT_CHANGES, CONTEXT_RISES, Counter, CounterVerdict, CounterVerdicts};
 use tidegate_base::time::timestamps::END_MS;
 use tidegate_base::units::Conversion;
 use tidegate_store::chunk::{Point, Position, SeriesStatistics};
@@ -24,7 +24,7 @@ use super::page::{EntryData, HistoryEntry, HistoryPage, Notice};
 use super::series_set::{SeriesName, SeriesSet};
 use super::steps::Steps;
 
-/// Only one reading after the period is needed.
+/// At most two readings after the period are needed.
 const LOOKAHEAD_BYTES: usize = 1024;
 /// A run is one chunk, and is decoded in one go.
 const RUN_BYTES: usize = 1 << 20;
@@ -49,7 +49,7 @@ impl Run {
     }
 }
 
-/// The step of the newest reading.
+/// A step with a reading whose verdict is not final.
 struct OpenStep {
     position: Position,
     end_ms: i64,
@@ -78,7 +78,10 @@ pub(super) struct IncreaseCursor {
     counter: Counter,
     /// Whether the readings have a unit that cannot be converted.
     has_foreign_unit: bool,
+    /// The step of the newest reading.
     step: Option<OpenStep>,
+    /// The step before it, while that ends with a jump that is still open.
+    jump_step: Option<OpenStep>,
     /// A damaged chunk before the period, unless an intact reading lies in between.
     earlier_damage: Option<EntryData>,
 }
@@ -112,6 +115,7 @@ impl IncreaseCursor {
             counter: Counter::default(),
             has_foreign_unit: false,
             step: None,
+            jump_step: None,
             earlier_damage: None,
         }
     }
@@ -132,7 +136,7 @@ impl IncreaseCursor {
         }
         while !self.input.entries.is_empty() {
             let has_decoded = self.take_entry(snapshot, page)?;
-            if self.phase == Phase::After && self.step.is_none() {
+            if self.phase == Phase::After && self.step.is_none() && self.jump_step.is_none() {
                 return Ok(true);
             }
             if has_decoded && !page.can_grow(deadline) {
@@ -178,7 +182,7 @@ impl IncreaseCursor {
                 self.phase = Phase::After;
             }
             Phase::Within | Phase::After => {
-                self.apply(&self.counter.provisional(), page);
+                self.apply(self.counter.provisional(), page);
                 self.close_step(page);
                 return Ok(true);
             }
@@ -203,7 +207,7 @@ impl IncreaseCursor {
         let mut has_decoded = !self.runs.is_empty();
         self.decode_runs(snapshot, page)?;
         if let Some(run) = run {
-            if run.statistics.max == 0.0 || self.phase == Phase::After {
+            if run.statistics.max == 0.0 {
                 self.add_ends(&run, page);
             } else {
                 self.decode(&run, snapshot, page)?;
@@ -231,7 +235,7 @@ impl IncreaseCursor {
             return;
         }
         let mut rising = (0..self.runs.len()).rev().filter(|index| !self.runs[*index].is_flat());
-        let first_needed = rising.nth(REMEMBERED_STEPS - 1).unwrap_or(0);
+        let first_needed = rising.nth(CONTEXT_RISES - 1).unwrap_or(0);
         let settled: Vec<Run> = self.runs.drain(..first_needed).collect();
         for run in &settled {
             self.add_ends(run, page);
@@ -283,11 +287,12 @@ impl IncreaseCursor {
             EntryData::Number { number, .. } => {
                 self.add_reading(position, Point { time_ms: position.time_ms, number }, page);
             }
+            EntryData::Notice(notice) if matches!(*notice, Notice::FirstUnit) => self.counter.note_first_unit(),
             EntryData::Notice(notice) => {
                 let is_foreign = matches!(*notice, Notice::Unit { conversion: Conversion::Impossible, .. });
                 // Numbers in unrelated units say nothing about each other.
                 if is_foreign || self.has_foreign_unit {
-                    self.apply(&self.counter.provisional(), page);
+                    self.apply(self.counter.provisional(), page);
                     self.counter = Counter::default();
                 }
                 self.has_foreign_unit = is_foreign;
@@ -305,10 +310,14 @@ impl IncreaseCursor {
     }
 
     fn add_reading(&mut self, position: Position, Point { time_ms, number }: Point, page: &mut HistoryPage) {
-        let verdict = self.counter.add(time_ms, number);
-        self.apply(&verdict, page);
+        let verdicts = self.counter.add(time_ms, number);
+        self.apply(verdicts, page);
         if self.step.as_ref().is_some_and(|step| time_ms >= step.end_ms) {
-            self.close_step(page);
+            if self.counter.has_open_jump() {
+                self.jump_step = self.step.take();
+            } else {
+                self.close_step(page);
+            }
         }
         if self.step.is_none() && self.period.contains(&time_ms) {
             let end_ms = self.steps.containing(time_ms).end.min(self.period.end);
@@ -319,8 +328,22 @@ impl IncreaseCursor {
         }
     }
 
-    /// A verdict is about the newest reading, and so belongs to the open step.
-    fn apply(&mut self, verdict: &CounterVerdict, page: &mut HistoryPage) {
+    /// Adds each verdict to the step of its reading.
+    fn apply(&mut self, verdicts: CounterVerdicts, page: &mut HistoryPage) {
+        if let Some((time_ms, verdict)) = verdicts.jump {
+            if let Some(jump_step) = self.jump_step.take() {
+                let newest_step = self.step.replace(jump_step);
+                self.add_to_step(&verdict, page);
+                self.close_step(page);
+                self.step = newest_step;
+            } else if self.period.contains(&time_ms) {
+                self.add_to_step(&verdict, page);
+            }
+        }
+        self.add_to_step(&verdicts.newest, page);
+    }
+
+    fn add_to_step(&mut self, verdict: &CounterVerdict, page: &mut HistoryPage) {
         let Some(step) = &mut self.step else { return };
         step.increase.add(verdict);
         if let Some(doubt) = verdict.doubt {
@@ -335,9 +358,10 @@ impl IncreaseCursor {
         }
     }
 
-    /// Entries must not overtake the open step.
+    /// Entries must not overtake an open step.
     fn push(&self, data: EntryData, page: &mut HistoryPage) {
         let start = Position { time_ms: self.period.start, id: 0 };
-        page.push(self.step.as_ref().map_or(start, |step| step.position), self.value, data);
+        let oldest = self.jump_step.as_ref().or(self.step.as_ref());
+        page.push(oldest.map_or(start, |step| step.position), self.value, data);
     }
 }

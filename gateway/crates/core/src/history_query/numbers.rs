@@ -37,12 +37,17 @@ struct SeriesOptions {
     /// The last unit that a reading had, and its conversion.
     stored_unit: String,
     conversion: Conversion,
+    /// Whether there have been readings, and none had a unit.
+    lacks_unit: bool,
     holding: Option<Holding>,
 }
 
 impl SeriesOptions {
     /// Converts a reading. A change of the unit adds a notice, which precedes the reading.
     fn convert(&mut self, position: Position, value: usize, number: f64, unit: &str, page: &mut HistoryPage) -> f64 {
+        if self.note_unit(unit) {
+            page.push(position, value, EntryData::Notice(Box::new(Notice::FirstUnit)));
+        }
         let Some(target) = self.unit.as_mut().filter(|_| !unit.is_empty()) else { return number };
         if self.stored_unit != unit {
             if target.is_empty() {
@@ -58,6 +63,13 @@ impl SeriesOptions {
         self.conversion.apply(number)
     }
 
+    /// Returns whether this is the first unit after readings without one.
+    fn note_unit(&mut self, unit: &str) -> bool {
+        let is_first = self.lacks_unit && !unit.is_empty();
+        self.lacks_unit = self.unit.is_some() && unit.is_empty() && self.stored_unit.is_empty();
+        is_first
+    }
+
     /// Whether a chunk's statistics say all that its readings would.
     fn accepts(&self, summary: &SeriesSummary, has_break: bool) -> bool {
         let keeps_unit = *summary.unit == *self.stored_unit && self.conversion == Conversion::Identity;
@@ -71,7 +83,8 @@ impl SeriesOptions {
             let max_age_ms = holding.max_age_ms.unwrap_or(i64::MAX);
             !has_break && summary.statistics.course.is_some_and(|course| course.max_interval_ms <= max_age_ms)
         });
-        has_right_unit && has_no_gap
+        let has_first_unit = self.lacks_unit && !summary.unit.is_empty();
+        has_right_unit && has_no_gap && !has_first_unit
     }
 }
 
@@ -120,7 +133,13 @@ impl NumberCursor {
         if let Some(holding) = holding {
             self.averaged.push((name.borrowed().to_string(), holding));
         }
-        let options = SeriesOptions { unit, stored_unit: String::new(), conversion: Conversion::Identity, holding };
+        let options = SeriesOptions {
+            unit,
+            stored_unit: String::new(),
+            conversion: Conversion::Identity,
+            lacks_unit: false,
+            holding,
+        };
         self.options.insert(value, options);
         self.series.insert(name, value);
     }
@@ -258,12 +277,15 @@ impl PageScan<'_> {
                 if (needs_runs && !is_run) || !self.cursor.options[&value].accepts(series, has_break) {
                     return Ok(false);
                 }
-                found.push((value, statistics));
+                found.push((value, series));
             }
         }
-        for (value, statistics) in found {
+        for (value, series) in found {
+            if let Some(options) = self.cursor.options.get_mut(&value) {
+                options.note_unit(&series.unit);
+            }
             self.sink.open_steps.remove(&value);
-            self.sink.page.push(chunk.first, value, EntryData::Statistics(Box::new(statistics)));
+            self.sink.page.push(chunk.first, value, EntryData::Statistics(Box::new(series.statistics)));
         }
         Ok(true)
     }

@@ -52,6 +52,8 @@ pub enum EntryData {
 
 /// Something that users should know about a value's results.
 pub enum Notice {
+    /// The next reading has a unit, and the earlier ones had none. Only a counter needs to know.
+    FirstUnit,
     /// The following readings were stored in the unit `from`.
     Unit {
         /// The unit of the readings.
@@ -96,7 +98,7 @@ impl HistoryPage {
             EntryData::Increase(_) => size_of::<Increase>(),
             EntryData::Notice(notice) => match &**notice {
                 Notice::Unit { from, to, .. } => size_of::<Notice>() + from.len() + to.len(),
-                Notice::Counter { .. } => size_of::<Notice>(),
+                Notice::FirstUnit | Notice::Counter { .. } => size_of::<Notice>(),
             },
             EntryData::Number { .. } | EntryData::Gap(_) | EntryData::Damaged { .. } => 0,
         };

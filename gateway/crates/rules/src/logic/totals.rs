@@ -1,13 +1,13 @@
 //! The daily totals of `increase` and `integrate`.
 //!
-//! `increase` sums the verdicts of a [`Counter`]. The newest reading has only a provisional one, which is added when
-//! the total is read, and is not part of the stored sum.
+//! `increase` sums the verdicts of a [`Counter`]. The newest readings have only provisional ones, which are added when
+//! the total is read, and are not part of the stored sum.
 //!
 //! `integrate` holds each reading until the next, or until a gap begins. The gateway's own downtime is a gap too. To
 //! tell it from a sensor that has nothing new, a total notes now and then that the rule is still running.
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::counter::{Counter, CounterDoubt};
+use tidegate_base::counter::{Counter, CounterDoubt, CounterVerdict};
 use tidegate_base::units::Conversion;
 
 use super::firing::is_default;
@@ -121,13 +121,15 @@ impl DailyTotal {
         if now_ms >= self.day_end_ms {
             return self.held_amount(calendar.last_midnight(now_ms), now_ms);
         }
-        let provisional = self.counter.as_ref().map_or(0.0, |counter| counter.provisional().amount());
+        let verdicts = self.counter.as_ref().map(Counter::provisional).unwrap_or_default();
+        let provisional = self.jump_of_day(verdicts.jump, calendar).amount() + verdicts.newest.amount();
         self.sum + provisional + self.held_amount(i64::MIN, now_ms)
     }
 
     /// What users should know about the value.
     pub(super) fn notices(&self, now_ms: i64) -> impl Iterator<Item = String> {
-        let waiting = self.counter.as_ref().and_then(|counter| counter.provisional().doubt);
+        let waiting =
+            self.counter.as_ref().and_then(|counter| counter.provisional().iter().find_map(|verdict| verdict.doubt));
         let of_today = self.day_notice.clone().filter(|_| now_ms < self.day_end_ms);
         [self.unit_notice.clone(), of_today, waiting.map(|doubt| doubt.to_string())].into_iter().flatten()
     }
@@ -178,22 +180,35 @@ impl DailyTotal {
         }
         let mut counter = self.counter.take().unwrap_or_else(|| Counter::at(self.last));
         let has_foreign_unit = Conversion::between(reading.unit, &self.unit) == Conversion::Impossible;
+        let lacked_unit = self.unit.is_empty();
         self.last = self.convert(reading);
-        let verdict = if has_missed_day || has_foreign_unit {
-            let verdict = std::mem::take(&mut counter).provisional();
+        if lacked_unit && !self.unit.is_empty() {
+            counter.note_first_unit();
+        }
+        let verdicts = if has_missed_day || has_foreign_unit {
+            let verdicts = std::mem::take(&mut counter).provisional();
             counter.add(time_ms, self.last);
-            verdict
+            verdicts
         } else {
             counter.add(time_ms, self.last)
         };
         self.counter = Some(counter);
-        // The verdict is about the previous reading, and belongs to the day of that.
-        if !is_new_day {
+        // The verdicts are about earlier readings, and belong to the days of those.
+        if is_new_day {
+            return;
+        }
+        for verdict in [self.jump_of_day(verdicts.jump, calendar), verdicts.newest] {
             self.add_amount(verdict.amount());
             if let Some(doubt) = verdict.doubt.filter(|doubt| *doubt != CounterDoubt::KeepsFalling) {
                 self.day_notice = Some(doubt.to_string());
             }
         }
+    }
+
+    /// The verdict on a jump, or one that adds nothing if the jump was on an earlier day.
+    fn jump_of_day(&self, jump: Option<(i64, CounterVerdict)>, calendar: &Calendar) -> CounterVerdict {
+        let jump = jump.filter(|(time_ms, _)| calendar.next_midnight(*time_ms) >= self.day_end_ms);
+        jump.map(|(_, verdict)| verdict).unwrap_or_default()
     }
 
     /// What the held reading adds to an integral between two times, beyond `sum`.

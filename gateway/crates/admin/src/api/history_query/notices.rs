@@ -26,7 +26,7 @@ pub(super) struct Notices(BTreeMap<(usize, NoticeKind), Notice>);
 impl Notices {
     pub(super) fn add(&mut self, value: usize, notice: Notice) {
         let kind = match notice {
-            Notice::Unit { conversion: Conversion::Identity, .. } => return,
+            Notice::FirstUnit | Notice::Unit { conversion: Conversion::Identity, .. } => return,
             Notice::Unit { conversion: Conversion::Linear { .. }, .. } => NoticeKind::Converted,
             Notice::Unit { conversion: Conversion::Impossible, .. } => NoticeKind::MixedUnits,
             Notice::Counter { doubt: CounterDoubt::KeepsFalling, .. } => NoticeKind::KeepsFalling,
@@ -39,6 +39,7 @@ impl Notices {
     pub(super) fn describe(&self, values: &[ResolvedValue], zone: &TimeZone) -> Vec<HistoryNotice> {
         let describe = |(&(value, _), notice): (&(usize, NoticeKind), &Notice)| {
             let (text, time) = match notice {
+                Notice::FirstUnit => return None,
                 Notice::Unit { from, to, conversion } => (conversion.describe(from, to)?, None),
                 Notice::Counter { time_ms, doubt } => (doubt.to_string(), Some(local_text(*time_ms, zone))),
             };

@@ -1,6 +1,7 @@
 //! `increase` and `integrate`.
 
 use serde_json::json;
+use tidegate_core::reported::OwnedReading;
 
 use super::site::{DAY, Site, ms, report};
 use crate::logic::{Event, Freshness, Report};
@@ -8,8 +9,9 @@ use crate::logic::{Event, Freshness, Report};
 const INTEGRAL: &str = "values.e = { value = 'a/w', integrate = 'day' }; on = 'e'; then = [{ event = '{e}' }]";
 
 fn read_in(site: &mut Site, minute: i64, address: &str, number: f64, unit: &str) {
-    let reading = report(minute, address, number, Freshness::Live);
-    site.deliver(minute, Report { units: vec![(reading.values[0].0.clone(), unit.into())], ..reading });
+    let mut report = report(minute, address, number, Freshness::Live);
+    report.readings[0].unit = Some(unit.into());
+    site.deliver(minute, report);
 }
 
 fn notices(site: &Site, minute: i64) -> String {
@@ -29,7 +31,32 @@ fn a_rule_does_not_act_on_a_spike_and_says_that_it_waits() {
     site.expect(5, &["0 today=0", "1 today=0.5", "2 today=0.5", "3 today=1", "4 today=1", "5 today=1.5"]);
     assert_eq!(notices(&site, 5), "null");
     site.read("meter/energy", &[(6, 2500.0), (7, 2500.0)]);
-    site.expect(7, &["6 today=1.5", "7 too much", "7 today=100"]);
+    site.restart(8);
+    site.read("meter/energy", &[(8, 2402.0), (9, 2500.0), (10, 2500.0), (11, 2500.0)]);
+    let waiting = ["6 today=1.5", "7 today=1.5", "8 today=2", "9 today=2", "10 today=2"];
+    site.expect(11, &[&waiting[..], &["11 too much", "11 today=100"]].concat());
+}
+
+#[test]
+fn a_jump_that_is_confirmed_after_midnight_is_not_added_to_the_new_day() {
+    let mut site = Site::from_guide(&["energy"]);
+    site.read("meter/energy", &[(DAY - 3, 500), (DAY - 2, 501), (DAY - 1, 900), (DAY + 1, 901)]);
+    site.restart(DAY + 2);
+    site.read("meter/energy", &[(DAY + 2, 902)]);
+    assert_eq!(site.status(DAY + 2, "energy")["instances"][0]["values"]["used"], 2);
+}
+
+#[test]
+fn a_jump_with_the_first_unit_is_not_counted() {
+    for (first, used, has_notice) in [(4000.0, 3, true), (4.0, 4, false)] {
+        let mut site = Site::from_guide(&["energy"]);
+        site.read("meter/energy", &[(0, 1), (1, 2), (2, 3)]);
+        site.restart(3);
+        read_in(&mut site, 3, "meter/energy", first, "Wh");
+        read_in(&mut site, 4, "meter/energy", first + 1.0, "Wh");
+        assert_eq!(site.status(4, "energy")["instances"][0]["values"]["used"], used);
+        assert_eq!(notices(&site, 4).contains("from 3 to 4000 is not counted"), has_notice);
+    }
 }
 
 #[test]
@@ -94,7 +121,7 @@ fn an_integral_stops_while_the_device_is_offline_or_has_no_value() {
     site.restart(15);
     site.read("a/online", &[(100, true)]);
     let empty = Report::new("a".into(), Vec::new(), ms(105), Freshness::Live);
-    site.send(105, Event::Report(Report { unavailable: vec!["w".into()], ..empty }));
+    site.send(105, Event::Report(Report { readings: vec![OwnedReading::unavailable("w".into())], ..empty }));
     site.read("a/online", &[(110, false), (120, true)]);
     site.read("a/w", &[(200, 60), (201, 0)]);
     site.expect(300, &["0 0", "200 15", "201 16"]);
