@@ -57,29 +57,61 @@ impl ReportedValues<'_> {
         }
     }
 
-    /// Extracts the values whose displayed names `is_wanted` accepts. Returns `None` if there are none.
-    pub fn extract(self, device: u64, mut is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
-        let mut report =
-            ValueReport { arrival: self.arrival(), ..ValueReport::new(device, self.time_ms(), Vec::new()) };
-        self.for_each(|reading| {
-            let name = reading.name.displayed();
+    /// Extracts the readings whose displayed names `is_wanted` accepts, without units. Returns `None` if there are none.
+    pub fn extract(self, device: u64, is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
+        self.extract_with_units(device, is_wanted, |_| false)
+    }
+
+    /// Like [`ReportedValues::extract`], and copies the units of the numbers whose names `needs_unit` accepts.
+    pub fn extract_with_units(
+        self,
+        device: u64,
+        mut is_wanted: impl FnMut(&str) -> bool,
+        needs_unit: impl Fn(&str) -> bool,
+    ) -> Option<ValueReport> {
+        let mut readings = Vec::new();
+        self.for_each(|Reading { name, value }| {
+            let name = name.displayed();
             if !is_wanted(&name) {
                 return;
             }
-            let name = Arc::<str>::from(name);
-            if let ReadingValue::Number(number) = reading.value
-                && !number.unit.is_empty()
-            {
-                report.units.push((name.clone(), Arc::from(&*number.unit)));
-            }
-            match DeviceValue::from_reading(reading.value) {
-                Some(value) => report.values.push((name, value)),
+            let unit = match value {
                 // A retained state can be months old.
-                None if self.skips_history() => {}
-                None => report.unavailable.push(name),
-            }
+                ReadingValue::Unavailable if self.skips_history() => return,
+                ReadingValue::Number(number) if !number.unit.is_empty() && needs_unit(&name) => {
+                    Some(Arc::from(&*number.unit))
+                }
+                _ => None,
+            };
+            readings.push(OwnedReading { name: name.into(), value: DeviceValue::from_reading(value), unit });
         });
-        (!report.values.is_empty() || !report.unavailable.is_empty()).then_some(report)
+        let report = ValueReport { device, time_ms: self.time_ms(), arrival: self.arrival(), readings };
+        (!report.readings.is_empty()).then_some(report)
+    }
+}
+
+/// A [`Reading`] that outlives its message.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OwnedReading {
+    /// In its displayed form.
+    pub name: Arc<str>,
+    /// `None` if the source has said that it has no value.
+    pub value: Option<DeviceValue>,
+    /// The unit of a number, if it has one and the receiver has asked for it.
+    pub unit: Option<Arc<str>>,
+}
+
+impl OwnedReading {
+    /// A good reading without a unit.
+    #[must_use]
+    pub fn new(name: Arc<str>, value: DeviceValue) -> Self {
+        Self { name, value: Some(value), unit: None }
+    }
+
+    /// Says that the source has no value of this name.
+    #[must_use]
+    pub fn unavailable(name: Arc<str>) -> Self {
+        Self { name, value: None, unit: None }
     }
 }
 
@@ -95,19 +127,21 @@ pub struct ValueReport {
     pub time_ms: i64,
     /// When and how the message reached the gateway.
     pub arrival: Arrival,
-    /// Each with its name.
-    pub values: Vec<(Arc<str>, DeviceValue)>,
-    /// The names for which the source has said that it has no value.
-    pub unavailable: Vec<Arc<str>>,
-    /// The name and the unit of each number that has one.
-    pub units: Vec<(Arc<str>, Arc<str>)>,
+    /// In the sender's order.
+    pub readings: Vec<OwnedReading>,
 }
 
 impl ValueReport {
     /// A report of good values that has not come in a message.
     #[must_use]
     pub fn new(device: u64, time_ms: i64, values: Vec<(Arc<str>, DeviceValue)>) -> Self {
-        Self { device, time_ms, arrival: Arrival::default(), values, unavailable: Vec::new(), units: Vec::new() }
+        let readings = values.into_iter().map(|(name, value)| OwnedReading::new(name, value)).collect();
+        Self { device, time_ms, arrival: Arrival::default(), readings }
+    }
+
+    /// The good readings, each with its name.
+    pub fn values(&self) -> impl Iterator<Item = (&str, &DeviceValue)> {
+        self.readings.iter().filter_map(|reading| Some((&*reading.name, reading.value.as_ref()?)))
     }
 }
 

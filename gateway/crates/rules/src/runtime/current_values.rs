@@ -11,7 +11,7 @@ use tidegate_core::App;
 use tidegate_core::devices::{status, value_names};
 use tidegate_core::error::ApiError;
 use tidegate_core::measurements::value_search::{CurrentValue, DeviceValues};
-use tidegate_core::reported::ValueReport;
+use tidegate_core::reported::{OwnedReading, ValueReport};
 
 use super::watched::WatchedValues;
 
@@ -37,12 +37,12 @@ fn to_report(device: u64, current: &CurrentValue, clock: &Clock) -> Option<Value
     let name = Arc::<str>::from(current.name().displayed());
     // A reading that was dated by a clock that was ahead may be of any age.
     let time_ms = if clock.misdated_times().contains(&current.time_ms) { 0 } else { current.time_ms };
-    let mut report = ValueReport::new(device, time_ms, vec![(name.clone(), current.data.to_device_value()?)]);
-    report.units.push((name.clone(), Arc::from(&*current.unit)));
+    let last_good = OwnedReading::new(name.clone(), current.data.to_device_value()?);
+    let mut readings = vec![OwnedReading { unit: Some(Arc::from(&*current.unit)), ..last_good }];
     if current.quality == Quality::Unavailable {
-        report.unavailable.push(name);
+        readings.push(OwnedReading::unavailable(name));
     }
-    Some(report)
+    Some(ValueReport { readings, ..ValueReport::new(device, time_ms, Vec::new()) })
 }
 
 async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) -> sqlx::Result<Vec<u64>> {

@@ -76,13 +76,13 @@ impl KnownDevices {
         &mut self,
         app: &App,
         tenant: &Tenant,
-        ValueReport { device, time_ms, values, unavailable, units, arrival }: ValueReport,
+        ValueReport { device, time_ms, readings, arrival }: ValueReport,
         origin: Freshness,
     ) -> sqlx::Result<Report> {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
         let max_delay_ms = if arrival.max_delay_ms == u32::MAX { i64::MAX } else { arrival.max_delay_ms.into() };
-        let report = Report::new(usual.clone(), values, time_ms, origin);
-        Ok(Report { other_addresses: others.clone(), unavailable, units, max_delay_ms, ..report })
+        let report = Report::new(usual.clone(), Vec::new(), time_ms, origin);
+        Ok(Report { other_addresses: others.clone(), readings, max_delay_ms, ..report })
     }
 
     /// Whether this is still the usual address of a device.

@@ -27,7 +27,7 @@ impl Rules {
 
     fn note_availability(&self, device: u64, values: ReportedValues<'_>) {
         if let Some(report) = values.extract(device, |name| name == ONLINE)
-            && let Some(is_online) = report.values.first().and_then(|(_, value)| value.as_on_off())
+            && let Some(is_online) = report.values().next().and_then(|(_, value)| value.as_on_off())
         {
             self.context.commands.note_unstored_availability(device, is_online, report.arrival.received_ms);
         }
@@ -35,7 +35,7 @@ impl Rules {
 
     fn confirm_commands(&self, device: u64, values: ReportedValues<'_>) {
         let Some(report) = values.extract(device, |_| true) else { return };
-        for (name, value) in &report.values {
+        for (name, value) in report.values() {
             self.context.commands.observe(device, name, value, report.arrival.received_ms);
         }
     }
@@ -75,9 +75,8 @@ impl ValueObserver for Rules {
                 let mut needs_any = watch.is_target();
                 // These include its availability, and whether a limit is enabled.
                 let needs_all = watch.is_target() && matches!(values, ReportedValues::Discrete(_));
-                reports.extend(
-                    values.extract(device, |name| std::mem::take(&mut needs_any) || needs_all || watch.contains(name)),
-                );
+                let is_wanted = |name: &str| std::mem::take(&mut needs_any) || needs_all || watch.contains(name);
+                reports.extend(values.extract_with_units(device, is_wanted, |name| watch.needs_unit(name)));
             }
         }
         merge_by_message(&mut reports);
@@ -136,12 +135,10 @@ fn merge_by_message(reports: &mut Vec<ValueReport>) {
         let is_same_message = key(later) == key(earlier);
         if is_same_message {
             // An on/off value can come with its number, which is meant for outputs.
-            for (name, _) in later.values.iter().filter(|(_, value)| matches!(value, DeviceValue::OnOff(_))) {
-                earlier.values.retain(|(other, value)| other != name || !matches!(value, DeviceValue::Number(_)));
+            for (name, _) in later.values().filter(|(_, value)| matches!(value, DeviceValue::OnOff(_))) {
+                earlier.readings.retain(|own| &*own.name != name || !matches!(own.value, Some(DeviceValue::Number(_))));
             }
-            earlier.values.append(&mut later.values);
-            earlier.unavailable.append(&mut later.unavailable);
-            earlier.units.append(&mut later.units);
+            earlier.readings.append(&mut later.readings);
         }
         is_same_message
     });
@@ -163,7 +160,7 @@ mod tests {
             report("relay", DeviceValue::OnOff(true)),
         ];
         merge_by_message(&mut reports);
-        let values: Vec<_> = reports[0].values.iter().map(|(_, value)| value.clone()).collect();
+        let values: Vec<_> = reports[0].values().map(|(_, value)| value.clone()).collect();
         assert_eq!(values, [DeviceValue::Number(40.0), DeviceValue::OnOff(true)]);
     }
 }

@@ -24,6 +24,8 @@ pub(super) struct WatchedValues {
 #[derive(Default)]
 pub(super) struct WatchedNames {
     pub(super) names: HashSet<Name, foldhash::fast::RandomState>,
+    /// The names of which a rule keeps a daily total. Nothing else uses units.
+    with_total: HashSet<Name, foldhash::fast::RandomState>,
     /// Whether a rule sets one of its values. Any report then shows that the device is back.
     is_target: bool,
 }
@@ -38,6 +40,9 @@ impl WatchedValues {
         for rule in rules {
             for value in rule.watches() {
                 watched.entry(value).names.insert(value.value.clone());
+            }
+            for source in rule.sources.iter().filter(|source| source.is_daily()) {
+                watched.entry(&source.address).with_total.insert(source.address.value.clone());
             }
             for (_, write) in rule.writes() {
                 if let Write::Set(target, _) = write {
@@ -73,6 +78,10 @@ impl DeviceWatch<'_> {
     /// Whether a rule reads or sets this value.
     pub(super) fn contains(&self, name: &str) -> bool {
         self.0.iter().any(|watched| watched.names.contains(name))
+    }
+
+    pub(super) fn needs_unit(&self, name: &str) -> bool {
+        self.0.iter().any(|watched| watched.with_total.contains(name))
     }
 
     pub(super) fn is_target(&self) -> bool {

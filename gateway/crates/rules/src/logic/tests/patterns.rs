@@ -1,6 +1,7 @@
 //! The patterns of the guide.
 
 use serde_json::json;
+use tidegate_core::reported::OwnedReading;
 use tidegate_plugin::DeviceValue;
 
 use super::site::{DAY, Site, report};
@@ -121,7 +122,7 @@ fn instances_share_named_values_and_a_message_changes_its_values_together() {
     let mut site = Site::with("values = { a = '*/a', b = 'id:7/b' }; when = 'a > b'; then = [{ event = '{device}' }]");
     for (minute, a, b) in [(0, 1, 2.0), (1, 3, 4.0)] {
         let mut message = report(minute, "hub/a", a, Freshness::Live);
-        message.values.push(("b".into(), DeviceValue::Number(b)));
+        message.readings.push(OwnedReading::new("b".into(), DeviceValue::Number(b)));
         message.other_addresses.push("id:7".into());
         site.deliver(minute, message);
     }

@@ -181,7 +181,7 @@ impl Site {
     }
 
     pub(super) fn deliver(&mut self, minute: i64, report: Report) {
-        self.current.insert((report.device.clone(), report.values[0].0.clone()), report.clone());
+        self.current.insert((report.device.clone(), report.readings[0].name.clone()), report.clone());
         self.send(minute, Event::Report(report));
     }
 

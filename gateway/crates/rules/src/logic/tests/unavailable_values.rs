@@ -1,5 +1,7 @@
 //! Values whose source has said that it has none.
 
+use tidegate_core::reported::OwnedReading;
+
 use super::site::{Site, ms};
 use crate::logic::{Event, Freshness, Report};
 
@@ -12,7 +14,7 @@ const HEATER: &str = r#"
 
 fn lose_probe(site: &mut Site, minute: i64, measured: i64) {
     let empty = Report::new("room".into(), Vec::new(), ms(measured), Freshness::Live);
-    site.send(minute, Event::Report(Report { unavailable: vec!["t".into()], ..empty }));
+    site.send(minute, Event::Report(Report { readings: vec![OwnedReading::unavailable("t".into())], ..empty }));
 }
 
 #[test]
