@@ -1,12 +1,14 @@
 //! The format `values`, and the on/off values, texts and availability of `includeStates`.
 
+use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 
-use super::expect;
 use super::own_queue::{OUTPUTS, create, expect_plain, get, start};
+use super::{CONFIG, expect};
+use crate::crash::switches::FaultSwitches;
 use crate::drivers::PseudoTerminal;
 use crate::harness::{
-    Gateway, MockBroker, MockEndpoint, Mqtt5Client, PASSWORD, ReceivedPush, TIME, event, eventually,
+    Gateway, MockBroker, MockEndpoint, Mqtt5Client, PASSWORD, ReceivedPush, TIME, event, eventually, publication,
     tenant_subscription,
 };
 use crate::inputs::{connect, create_input, find_device, json_input, publish, upload_script};
@@ -110,6 +112,28 @@ async fn changes_reach_only_the_outputs_that_ask_for_them() {
     let mut client = connect(&gateway, "sensor").await;
     publish(&mut client, "sensors/inside", r#"{"temperature":95,"mode":"eco"}"#).await;
     assert_eq!(next_values(&mut endpoint).await, json!({"temperature": 95}));
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn a_new_output_gets_an_unchanged_value_after_a_failed_commit() {
+    let switches = FaultSwitches::new();
+    let (gateway, mut endpoint) = tokio::join!(switches.gateway().config(CONFIG).start(), MockEndpoint::start());
+    let payload = r#"{"temperature":20,"mode":"eco"}"#;
+    publish(&mut connect_sensors(&gateway).await, "sensors/inside", payload).await;
+    let push = json!({"uri": endpoint.url("/"), "format": "values"});
+    create(&gateway, &json!({"subscriber": "hook", "includeStates": true, "push": push})).await;
+    let is_stored = async || {
+        let mut client = connect(&gateway, "sensor").await;
+        client.start_publishing(publication("sensors/inside", 1, payload)).await;
+        matches!(client.response().await, Some(MqttPacket::PubAck5(_)))
+    };
+
+    switches.fail_commits();
+    assert!(!is_stored().await);
+    switches.allow_commits();
+    eventually("the store takes the message", async || is_stored().await.then_some(())).await;
+    assert_eq!(next_values(&mut endpoint).await, json!({"temperature": 20, "mode": "eco"}));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -64,7 +64,7 @@ pub mod parameters;
 mod parsed_object;
 pub mod processing_mode;
 pub mod range_counts;
-pub mod ranges;
+mod ranges;
 pub mod reported;
 pub mod response;
 pub mod retention_period;

@@ -25,22 +25,43 @@ use super::events::event::Event;
 use super::measurements::measurement::Measurement;
 pub use super::parsed_object::{ObjectLimits, ParsedObject};
 use super::processing_mode::ProcessingOptions;
+use super::range_counts::CheckedReading;
+use super::ranges;
 use super::reported::{Reaction, ReportedValues, ValueReport};
+use super::subscriptions::sent_values::FirstReports;
+
+/// What [`store_objects`] has committed and left out.
+pub struct StoredBatch<'a> {
+    /// Without the measurements that have lost all their numbers to ranges.
+    pub object_count: usize,
+    /// The numbers that have a range, for the caller to count.
+    pub checked: Vec<CheckedReading>,
+    /// The changes of discrete values that were not written.
+    pub unwritten: UnwrittenValues<'a>,
+}
 
 /// Stores and publishes pairs of device and object, in order and in one commit with `reports`, `change` and the
 /// reaction of rules. Roles are not checked. A full topic misses the messages.
+///
+/// A number outside its range is left out, and a report that its value is unavailable is added to `reports`.
 ///
 /// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
 pub fn store_objects<'a: 'f, 'f>(
     app: &'f Arc<App>,
     caller: &'f Caller,
     mut objects: Vec<(u64, ParsedObject)>,
-    reports: &'a [(u64, DiscreteReport)],
+    reports: &'a mut Vec<(u64, DiscreteReport)>,
     mut change: Change,
     now_ms: i64,
-) -> BoxFuture<'f, Result<UnwrittenValues<'a>, ApiError>> {
+) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
     Box::pin(async move {
         let tenant = &caller.principal.tenant;
+        let checked = ranges::enforce(app, tenant, &mut objects, reports);
+        let reports: &'a [_] = reports;
+        let object_count = objects.len();
+        if object_count > 0 {
+            change.effect = WriteEffect::Grows;
+        }
         // Inputs start before rules, which must not miss the messages that were stored raw.
         let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
         let observed = observer.observe(tenant, &mut reported(&objects, reports));
@@ -48,7 +69,8 @@ pub fn store_objects<'a: 'f, 'f>(
         record_activity(app, &objects, reports);
         let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
         let reaction = react(app, tenant, observed, &mut request).await?;
-        commit(app, caller, request, objects, reports, reaction, now_ms).await
+        let unwritten = commit(app, caller, request, objects, reports, reaction, now_ms).await?;
+        Ok(StoredBatch { object_count, checked, unwritten })
     })
 }
 
@@ -56,12 +78,13 @@ pub fn store_objects<'a: 'f, 'f>(
 pub async fn show_unstored(
     app: &App,
     tenant: &Tenant,
-    objects: &[(u64, ParsedObject)],
-    reports: &[(u64, DiscreteReport)],
+    mut objects: Vec<(u64, ParsedObject)>,
+    mut reports: Vec<(u64, DiscreteReport)>,
 ) {
     let Some(observer) = app.value_observer.wait().await.upgrade() else { return };
-    record_activity(app, objects, reports);
-    let observed = observer.observe(tenant, &mut reported(objects, reports));
+    ranges::enforce(app, tenant, &mut objects, &mut reports);
+    record_activity(app, &objects, &reports);
+    let observed = observer.observe(tenant, &mut reported(&objects, &reports));
     react_unstored(app, tenant, observed).await;
 }
 
@@ -159,8 +182,9 @@ async fn commit<'a>(
     transaction.request = request;
     transaction.order_guard = reaction.order_guard;
     let statements = discrete.stage(app, tenant).await?;
-    let states = match app.subscription_index.sent_values(tenant) {
-        Some(sent) => StateMessages::select(&sent, &all_reports, &discrete.changes),
+    let mut first_reports = app.subscription_index.sent_values(tenant).map(FirstReports::new);
+    let states = match &mut first_reports {
+        Some(first_reports) => StateMessages::select(first_reports, &all_reports, &discrete.changes),
         None => StateMessages::default(),
     };
     if !statements.is_empty() || !states.is_empty() {
@@ -170,6 +194,9 @@ async fn commit<'a>(
     let updated = stage_objects(app, caller, objects, reaction_start, states, now_ms, &mut transaction).await?;
     transaction.submit_after_updates(&updated).await?;
 
+    if let Some(first_reports) = first_reports {
+        first_reports.confirm();
+    }
     updated.values().for_each(|device| storage::update_index(app, tenant, device));
     let unwritten = discrete.finish().among(reports);
     app.current_values.feed().offer(&all_reports.iter().map(|(source, report)| {

@@ -17,7 +17,7 @@ use crate::range_counts::CheckedReading;
 
 /// Removes the numbers that are out of range from `objects`, and adds a report for them. Returns all numbers that have
 /// a range, which the caller should count once they are committed.
-pub fn enforce(
+pub(crate) fn enforce(
     app: &App,
     tenant: &Tenant,
     objects: &mut Vec<(u64, ParsedObject)>,
@@ -32,7 +32,7 @@ pub fn enforce(
     objects.retain_mut(|(device, object)| {
         let ParsedObject::Measurement(measurement) = object else { return true };
         let Some(settings) = app.device_settings.of_device(tenant, *device) else { return true };
-        if !settings.values.values().any(has_range) {
+        if !settings.values.values().any(ValueSettings::has_range) {
             return true;
         }
         let NewObject { time_ms, arrival, .. } = *measurement;
@@ -60,19 +60,15 @@ pub fn enforce(
 /// Returns `None` for a value without a range.
 fn check(device: u64, time_ms: i64, value: &NamedValue<'_>, settings: &DeviceSettings) -> Option<CheckedReading> {
     let name = value.name.displayed();
-    let settings = settings.values.get(&*name).filter(|settings| has_range(settings))?;
+    let settings = settings.values.get(&*name).filter(|settings| settings.has_range())?;
     let number = Conversion::between(&value.unit, settings.unit.as_deref().unwrap_or_default()).apply(value.number);
     Some(CheckedReading { device, name: name.into_owned(), number, time_ms, range: (settings.min, settings.max) })
-}
-
-fn has_range(settings: &ValueSettings) -> bool {
-    settings.min.is_some() || settings.max.is_some()
 }
 
 /// A value with a range is a number, so a text such as `error` means that there is none.
 fn replace_texts(report: &mut DiscreteReport, settings: &DeviceSettings) {
     let is_misplaced = |(name, value): &(String, DiscreteValue)| {
-        matches!(value, DiscreteValue::Text(_)) && settings.values.get(name).is_some_and(has_range)
+        matches!(value, DiscreteValue::Text(_)) && settings.values.get(name).is_some_and(ValueSettings::has_range)
     };
     if report.values.iter().any(is_misplaced) {
         let replace = |named: &(String, DiscreteValue)| {

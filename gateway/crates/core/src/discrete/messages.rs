@@ -22,7 +22,7 @@ use super::cache::DiscreteReport;
 use super::device_state::ValueUpdate;
 use crate::api::Api;
 use crate::device_data::object::{Arrival, with_braces};
-use crate::subscriptions::sent_values::SentValues;
+use crate::subscriptions::sent_values::FirstReports;
 
 /// Further values go into another message, because a frame that is too large would fail the whole commit.
 const MAX_VALUE_BYTES: usize = 8 << 10;
@@ -45,7 +45,7 @@ struct PendingStates<'a> {
 impl<'a> StateMessages<'a> {
     /// Chooses the values to send. `changes` are those of `reports` that differ from the value before.
     pub(crate) fn select(
-        sent: &SentValues,
+        first_reports: &mut FirstReports,
         reports: &[&'a (u64, DiscreteReport)],
         changes: &[ValueUpdate<'_>],
     ) -> Self {
@@ -55,7 +55,7 @@ impl<'a> StateMessages<'a> {
         for (device, report) in reports.iter().copied() {
             let is_occurrence = !report.has_objects && !report.arrival.is_retained;
             for (name, value) in report.values.iter() {
-                let is_first = sent.insert(*device, name);
+                let is_first = first_reports.insert(*device, name);
                 let is_change = changes.contains(&(*device, report.time_ms, name.as_str(), value));
                 if is_first || is_change || (is_occurrence && matches!(value, DiscreteValue::Text(_))) {
                     messages.push(*device, report, name, value);
@@ -171,7 +171,7 @@ mod tests {
             report(1, [("probe".to_owned(), DiscreteValue::Unavailable)]),
             report(2, texts),
         ];
-        let mut states = StateMessages::select(&SentValues::default(), &reports.each_ref(), &[]);
+        let mut states = StateMessages::select(&mut FirstReports::new(Arc::default()), &reports.each_ref(), &[]);
         let mut messages = Vec::new();
         states.move_before(&"t".into(), 7, 2, &mut messages);
         assert_eq!(values_of(&messages), [json!({"door": true, "probe": null})]);

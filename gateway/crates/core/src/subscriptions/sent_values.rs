@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
+use std::sync::Arc;
 
 use foldhash::quality::RandomState;
 use parking_lot::Mutex;
@@ -20,15 +21,44 @@ pub(crate) struct SentValues {
 }
 
 impl SentValues {
-    /// Records a report, and returns whether it is the first of its value.
-    pub(crate) fn insert(&self, device: u64, name: &str) -> bool {
-        let hash = self.hasher.hash_one((device, name));
-        let mut hashes = self.hashes.lock();
-        hashes.len() < MAX_VALUES && hashes.insert(hash)
-    }
-
     pub(super) fn clear(&self) {
         self.hashes.lock().clear();
+    }
+}
+
+/// The values that one commit sends for the first time. Unless it is confirmed, they count as unsent again.
+pub(crate) struct FirstReports {
+    sent: Arc<SentValues>,
+    added: Vec<u64>,
+}
+
+impl FirstReports {
+    pub(crate) fn new(sent: Arc<SentValues>) -> Self {
+        Self { sent, added: Vec::new() }
+    }
+
+    /// Records a report, and returns whether it is the first of its value.
+    pub(crate) fn insert(&mut self, device: u64, name: &str) -> bool {
+        let hash = self.sent.hasher.hash_one((device, name));
+        let mut hashes = self.sent.hashes.lock();
+        let is_first = hashes.len() < MAX_VALUES && hashes.insert(hash);
+        if is_first {
+            self.added.push(hash);
+        }
+        is_first
+    }
+
+    /// Call this after the commit.
+    pub(crate) fn confirm(mut self) {
+        self.added.clear();
+    }
+}
+
+impl Drop for FirstReports {
+    fn drop(&mut self) {
+        for hash in &self.added {
+            self.sent.hashes.lock().remove(hash);
+        }
     }
 }
 
@@ -38,10 +68,10 @@ mod tests {
 
     #[test]
     fn values_beyond_the_limit_count_as_sent() {
-        let sent = SentValues::default();
-        assert!((0..MAX_VALUES as u64).all(|device| sent.insert(device, "a")));
-        assert!(!sent.insert(0, "b"));
-        sent.clear();
-        assert_eq!([sent.insert(0, "b"), sent.insert(0, "b")], [true, false]);
+        let mut first = FirstReports::new(Arc::default());
+        assert!((0..MAX_VALUES as u64).all(|device| first.insert(device, "a")));
+        assert!(!first.insert(0, "b"));
+        first.sent.clear();
+        assert_eq!([first.insert(0, "b"), first.insert(0, "b")], [true, false]);
     }
 }

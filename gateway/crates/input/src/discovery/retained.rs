@@ -13,7 +13,6 @@ use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{ParsedObject, store_objects};
-use tidegate_core::ranges;
 use tidegate_core::reported::Arrival;
 use tidegate_engine::stateful_calls::call_stateful;
 use tidegate_engine::writer::{Change, WriteError};
@@ -166,9 +165,8 @@ pub(super) async fn store_values(input: &BatchCommitter, decoded: &[DecodedMessa
             reports.push((device, DiscreteReport { time_ms: reported.time_ms, values, has_objects: false, arrival }));
         }
     }
-    ranges::enforce(app, &input.queue.tenant, &mut objects, &mut reports);
     if !objects.is_empty() || !reports.is_empty() {
-        store_objects(app, &input.caller, objects, &reports, Change::default(), app.clock.now_ms()).await?;
+        store_objects(app, &input.caller, objects, &mut reports, Change::default(), app.clock.now_ms()).await?;
     }
     Ok(())
 }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_objects;
-use tidegate_core::ranges;
 use tidegate_engine::writer::{Change, LateRows, WriteError};
 use tidegate_server::http::caller::Caller;
 use tidegate_store::WriteEffect;
@@ -52,7 +51,7 @@ impl BatchCommitter {
         sources_with_state: usize,
         delay: &CancellationToken,
     ) -> Result<Vec<Disposition>, ApiError> {
-        let DecodedResults { batch, dispositions, mut objects, mut reports, missing_device, outcomes, .. } = results;
+        let DecodedResults { batch, dispositions, objects, mut reports, missing_device, outcomes, .. } = results;
         let (app, queue) = (&self.context.app, &self.queue);
         let now_ms = app.clock.now_ms();
         if batch.kind != BatchKind::New && self.finish_unchanged_retry(&batch, &dispositions, now_ms) {
@@ -65,11 +64,9 @@ impl BatchCommitter {
         self.when_ready(&seqs, |state, _| state.in_pipeline_since_ms = Some(app.clock.monotonic_ms())).await?;
         fault_points::async_point("input-decoded").await;
 
-        let checked = ranges::enforce(app, &queue.tenant, &mut objects, &mut reports);
         queue.notices.check_retention(&objects, app, now_ms);
-        let object_count = objects.len() as u64;
         // Without objects, stored messages only move or disappear, which must also work in a full store.
-        change.effect = if objects.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
+        change.effect = WriteEffect::Bookkeeping;
         let unsaved_devices = self.served.take_unsaved(queue.id, &mut change.statements);
         let (late_rows, request) = oneshot::channel();
         change.late_rows = Some(late_rows);
@@ -88,13 +85,13 @@ impl BatchCommitter {
                 app.pipeline.expedite(&queue.tenant).await;
             }
         };
-        let mut storing = pin!(store_objects(app, &self.caller, objects, &reports, change, now_ms));
+        let mut storing = pin!(store_objects(app, &self.caller, objects, &mut reports, change, now_ms));
         let stored = tokio::select! {
             stored = &mut storing => stored,
             () = sealing => storing.await,
         };
-        let unwritten = match stored {
-            Ok(unwritten) => unwritten,
+        let stored = match stored {
+            Ok(stored) => stored,
             Err(error) => {
                 self.roll_back(sealed);
                 self.served.restore_unsaved(queue.id, unsaved_devices);
@@ -102,12 +99,13 @@ impl BatchCommitter {
             }
         };
         fault_points::async_point("input-committed").await;
-        queue.notices.record_unwritten(&unwritten, missing_device.as_deref(), now_ms);
+        queue.notices.record_unwritten(&stored.unwritten, missing_device.as_deref(), now_ms);
         queue.notices.record_decoded(&outcomes, now_ms);
         queue.budget.value_writers.record(&queue.tenant, &queue.name, &outcomes, now_ms);
-        out_of_range::record(app, &queue.tenant, &queue.notices, &checked, now_ms);
+        out_of_range::record(app, &queue.tenant, &queue.notices, &stored.checked, now_ms);
         queue.update_statistics(|statistics| statistics.sources_with_state = sources_with_state);
-        self.finish(sealed.expect("invariant: a committed change has its late rows"), object_count, now_ms);
+        let sealed = sealed.expect("invariant: a committed change has its late rows");
+        self.finish(sealed, stored.object_count as u64, now_ms);
         Ok(dispositions)
     }
 

@@ -59,14 +59,15 @@ pub(super) async fn report_outage(
         PlannedDevice::Existing(id) => Some(id),
         PlannedDevice::New(index) => first_device.map(|first| first + index as u64),
     };
-    let reports: Vec<_> = planned.into_iter().filter_map(|(device, report)| Some((id_of(device)?, report))).collect();
+    let mut reports: Vec<_> =
+        planned.into_iter().filter_map(|(device, report)| Some((id_of(device)?, report))).collect();
     if !can_store {
         // Control does not depend on the disk. The next failed poll tries to store the reports.
-        show_unstored(app, &queue.tenant, &[], &reports).await;
+        show_unstored(app, &queue.tenant, Vec::new(), reports).await;
         return Ok(());
     }
     if !reports.is_empty() {
-        store_objects(app, caller, Vec::new(), &reports, Change::default(), now_ms).await?;
+        store_objects(app, caller, Vec::new(), &mut reports, Change::default(), now_ms).await?;
     }
     queue.failed_polls.mark_reported();
     Ok(())

@@ -10,7 +10,6 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, show_unstored};
-use tidegate_core::ranges;
 use tidegate_core::reported::Arrival;
 use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
 use tidegate_engine::stateful_calls::call_and_parse;
@@ -104,7 +103,6 @@ impl UnstoredDecoder {
             outcomes.push((message, outcome));
         }
         DeclarationRecorder { app, served, queue, active }.record_decoded(&outcomes);
-        ranges::enforce(app, &queue.tenant, &mut objects, &mut reports);
-        show_unstored(app, &queue.tenant, &objects, &reports).await;
+        show_unstored(app, &queue.tenant, objects, reports).await;
     }
 }

@@ -43,7 +43,7 @@ impl ValueRanges {
     pub(crate) fn new<'a>(all: impl IntoIterator<Item = (&'a str, &'a DeviceSettings)>) -> Self {
         let mut ranges = HashMap::<_, BTreeMap<_, _>>::new();
         for (address, settings) in all {
-            for (name, value) in settings.values.iter().filter(|(_, value)| value.min.or(value.max).is_some()) {
+            for (name, value) in settings.values.iter().filter(|(_, value)| value.has_range()) {
                 let range = ValueRange { min: value.min, max: value.max };
                 ranges.entry(name.clone()).or_default().insert(address.to_owned(), range);
             }

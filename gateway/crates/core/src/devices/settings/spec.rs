@@ -93,6 +93,11 @@ impl DeviceSettings {
 }
 
 impl ValueSettings {
+    /// Whether it has `min` or `max`.
+    pub fn has_range(&self) -> bool {
+        self.min.is_some() || self.max.is_some()
+    }
+
     fn validate(&mut self) -> Result<(), InvalidInput> {
         check_text("unit", self.unit.as_deref())?;
         check_text("label", self.label.as_deref())?;

@@ -36,11 +36,11 @@ pub(super) async fn mark_devices_offline(context: &InputContext, queue: &InputQu
         return Ok(());
     }
     let now_ms = app.clock.now_ms();
-    let reports: Vec<_> = devices.into_iter().map(|device| (device, offline_report(now_ms))).collect();
+    let mut reports: Vec<_> = devices.into_iter().map(|device| (device, offline_report(now_ms))).collect();
     let caller = Caller::internal(&queue.tenant, &context.base_url);
     // The commit must run to completion.
     let commit = tokio::spawn(async move {
-        store_objects(&app, &caller, Vec::new(), &reports, Change::default(), now_ms).await.map(drop)
+        store_objects(&app, &caller, Vec::new(), &mut reports, Change::default(), now_ms).await.map(drop)
     });
     commit.await.map_err(|_| WriteError::Stopping)?
 }
