@@ -126,7 +126,7 @@ impl Commands {
     /// arrived at the gateway.
     pub fn observe(&self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
         let has_finished = self.outbox.update_quietly(|outbox| {
-            let ended = outbox.observe(device, name, value, received_ms);
+            let ended = outbox.observe(device, name, value, received_ms, self.app.clock.now_ms());
             ended.is_some_and(|(id, outcome)| outbox.finish(id, outcome))
         });
         if has_finished {

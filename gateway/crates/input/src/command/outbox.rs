@@ -312,12 +312,13 @@ impl Outbox {
         name: &str,
         value: &DeviceValue,
         received_ms: i64,
+        now_ms: i64,
     ) -> Option<(u64, CommandOutcome)> {
         if let Some(is_online) = value.as_on_off().filter(|_| name == ONLINE) {
-            self.update_lifecycles(device, |lifecycle| lifecycle.observe_availability(is_online, received_ms));
+            self.update_lifecycles(device, |lifecycle| lifecycle.observe_availability(is_online, received_ms, now_ms));
         }
         let id = *self.by_target.get(&device)?.get(name)?;
-        let outcome = self.get_mut(id)?.progress().observe(value, received_ms)?;
+        let outcome = self.get_mut(id)?.progress().observe(value, received_ms, now_ms)?;
         Some((id, outcome))
     }
 

@@ -43,6 +43,8 @@ const STEADY_RESEND_DELAY: Duration = Duration::from_secs(5);
 const RESENDS_PER_TIMEOUT: u32 = 20;
 /// A device that is back must be in its safe state within a minute.
 const MAX_SAFE_RESEND_DELAY: Duration = Duration::from_secs(45);
+/// Another thread may send a command just after the caller has read the clock. That is no jump of the clock.
+const CLOCK_MARGIN_MS: i64 = 500;
 
 /// What has become of a command's latest transmission.
 #[derive(Clone, Copy, Debug, Default)]
@@ -188,9 +190,9 @@ impl Lifecycle {
     }
 
     /// Takes a report of the device's availability.
-    pub fn observe_availability(&mut self, is_online: bool, received_ms: i64) {
+    pub fn observe_availability(&mut self, is_online: bool, received_ms: i64, now_ms: i64) {
         self.is_online = Some(is_online);
-        if self.latest.sent_ms.is_none_or(|sent_ms| received_ms < sent_ms) {
+        if self.latest.sent_ms.is_none_or(|sent_ms| is_before(received_ms, sent_ms, now_ms)) {
             self.was_online = Some(is_online);
         }
         if !is_online {
@@ -201,18 +203,18 @@ impl Lifecycle {
 
     /// Takes a report of the value that the command sets, which must not be a replay. Returns the outcome if that ends
     /// the command.
-    pub fn observe(&mut self, value: &DeviceValue, received_ms: i64) -> Option<CommandOutcome> {
+    pub fn observe(&mut self, value: &DeviceValue, received_ms: i64, now_ms: i64) -> Option<CommandOutcome> {
         let is_requested = self.is_requested(value);
-        if is_requested && self.accepts_report(received_ms) {
+        if is_requested && self.accepts_report(received_ms, now_ms) {
             return Some(CommandState::Confirmed.into());
         }
-        if self.known.is_some_and(|known| received_ms < known.time_ms) {
+        if self.known.is_some_and(|known| is_before(received_ms, known.time_ms, now_ms)) {
             return None;
         }
         let previous = self.known.replace(KnownValue { is_requested, time_ms: received_ms, is_replay: false });
         let previous = previous.filter(|previous| previous.is_requested && !is_requested)?;
         let gives_way = !self.policy.is_safe && !self.policy.is_sent_once();
-        let is_manual = self.is_after_sending(received_ms) && !self.history.explains(value, previous.time_ms);
+        let is_manual = self.is_after_sending(received_ms, now_ms) && !self.history.explains(value, previous.time_ms);
         (gives_way && is_manual).then(CommandOutcome::overridden)
     }
 
@@ -283,13 +285,13 @@ impl Lifecycle {
         self.value.as_ref().is_some_and(|value| is_within_step(value, reported, self.step))
     }
 
-    fn is_after_sending(&self, received_ms: i64) -> bool {
-        self.first_sent_ms.is_some_and(|sent_ms| received_ms >= sent_ms)
+    fn is_after_sending(&self, received_ms: i64, now_ms: i64) -> bool {
+        self.first_sent_ms.is_some_and(|sent_ms| !is_before(received_ms, sent_ms, now_ms))
     }
 
     /// Whether a report of the requested value that arrived at this time confirms the command.
-    fn accepts_report(&self, received_ms: i64) -> bool {
-        self.policy.confirmation == Confirmation::Report && self.is_after_sending(received_ms)
+    fn accepts_report(&self, received_ms: i64, now_ms: i64) -> bool {
+        self.policy.confirmation == Confirmation::Report && self.is_after_sending(received_ms, now_ms)
     }
 
     /// Whether the device has the requested value, and no earlier command can still change that.
@@ -365,6 +367,17 @@ impl Lifecycle {
             return "the subscriber of its topic is offline or not reading";
         }
         self.send_error.as_deref().unwrap_or("it has not been sent")
+    }
+}
+
+/// Orders two past events by their wall times. A time that is ahead of the clock was taken before the clock was set
+/// back, so it precedes every time that is not.
+fn is_before(first_ms: i64, second_ms: i64, now_ms: i64) -> bool {
+    let is_ahead = |time_ms| time_ms > now_ms + CLOCK_MARGIN_MS;
+    match (is_ahead(first_ms), is_ahead(second_ms)) {
+        (true, false) => true,
+        (false, true) => false,
+        _ => first_ms < second_ms,
     }
 }
 

@@ -7,6 +7,8 @@ use super::*;
 
 const ON: DeviceValue = DeviceValue::OnOff(true);
 const OFF: DeviceValue = DeviceValue::OnOff(false);
+/// A time after all reports.
+const NOW_MS: i64 = 100_000;
 
 /// What the receiver does during one step.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -164,7 +166,7 @@ fn availability_counts_as_it_was_before_sending() {
     ] {
         let device = DeviceState { is_online, availability_ms: 0, report: None };
         let mut lifecycle = delivered(plain(), device, &ValueHistory::default(), is_direct);
-        lifecycle.observe_availability(false, offline_ms);
+        lifecycle.observe_availability(false, offline_ms, NOW_MS);
         assert_eq!(later_step(&lifecycle), expected, "{is_online:?}, offline at {offline_ms}");
     }
 }
@@ -181,8 +183,8 @@ fn delivery_confirms_only_a_value_that_the_device_surely_has() {
     assert!(!is_confirmed(&lifecycle));
 
     let mut restarted = delivered(plain(), live(), &none, true);
-    restarted.observe_availability(false, 9_500);
-    restarted.observe_availability(true, 10_500);
+    restarted.observe_availability(false, 9_500, NOW_MS);
+    restarted.observe_availability(true, 10_500, NOW_MS);
     for unconfirmed in [
         restarted,
         delivered(plain(), reported_on(9_000, true), &none, true),
@@ -198,7 +200,8 @@ fn delivery_confirms_only_a_value_that_the_device_surely_has() {
 #[test]
 fn command_gives_way_to_a_change_that_no_command_explains() {
     let none = ValueHistory::default();
-    let observe_off = |policy, device, history, at_ms| delivered(policy, device, history, false).observe(&OFF, at_ms);
+    let observe_off =
+        |policy, device, history, at_ms| delivered(policy, device, history, false).observe(&OFF, at_ms, NOW_MS);
     let replayed = || reported_on(9_000, true);
     let off = after_off(plain());
     assert_eq!(observe_off(plain(), replayed(), &none, 11_000), Some(CommandOutcome::overridden()));
@@ -207,6 +210,22 @@ fn command_gives_way_to_a_change_that_no_command_explains() {
     assert_eq!(observe_off(plain(), replayed(), &off, 11_000), None);
     assert_eq!(observe_off(plain(), DeviceState::default(), &none, 11_000), None);
     assert_eq!(observe_off(SendPolicy { is_safe: true, ..plain() }, replayed(), &none, 11_000), None);
+}
+
+#[test]
+fn reports_keep_their_order_when_the_clock_is_set_back_after_sending() {
+    let none = ValueHistory::default();
+    let sent = |device| delivered(plain(), device, &none, false);
+    let confirmed = Some(CommandState::Confirmed.into());
+    assert_eq!(sent(DeviceState::default()).observe(&ON, 2_000, 2_001), confirmed);
+    assert_eq!(sent(DeviceState::default()).observe(&ON, 10_500, 2_001), confirmed);
+    assert_eq!(sent(DeviceState::default()).observe(&ON, 9_500, 2_001), None);
+    assert_eq!(sent(DeviceState::default()).observe(&ON, 9_990, 9_999), None);
+    assert_eq!(sent(reported_on(9_000, true)).observe(&OFF, 2_000, 2_001), Some(CommandOutcome::overridden()));
+
+    let mut restarted = sent(DeviceState { is_online: Some(true), ..DeviceState::default() });
+    restarted.observe_availability(false, 2_000, 2_001);
+    assert_eq!(later_step(&restarted), NextStep::Wait);
 }
 
 #[test]
@@ -264,7 +283,7 @@ proptest! {
         let run = simulate(policy, &script);
         let is_after_sending = run.deliveries.first().is_some_and(|sent_ms| *sent_ms <= at_ms);
         let expected = is_after_sending && policy.confirmation == Confirmation::Report;
-        prop_assert_eq!(run.lifecycle.accepts_report(at_ms), expected);
+        prop_assert_eq!(run.lifecycle.accepts_report(at_ms, NOW_MS), expected);
     }
 
     #[test]

@@ -203,9 +203,9 @@ impl Outbox {
             let Some(pending) = self.pending.iter_mut().find(has_value) else { return };
             pending.lifecycle.note_unreliable_report(self.unreliable_ms[circuit]);
             if &**name == ONLINE {
-                pending.lifecycle.observe_availability(Circuit::is_on(value), now_ms);
+                pending.lifecycle.observe_availability(Circuit::is_on(value), now_ms, now_ms);
             } else if &**name == VALUE
-                && let Some(outcome) = pending.lifecycle.observe(value, now_ms)
+                && let Some(outcome) = pending.lifecycle.observe(value, now_ms, now_ms)
             {
                 let id = pending.command.id;
                 self.finish(world, id, outcome);
