@@ -94,7 +94,7 @@ impl TenantRules {
             return Err(error);
         }
         live.unsaved = None;
-        live.edit(before, after, changed).await?;
+        live.edit(before, after, changed, &steps.outage).await?;
         // This precedes the commit, so that a restart does not find the "on" of a rule that is gone.
         let ended = changed.iter().filter(|name| !live.engine.has_rule(name));
         for rule in ended.filter_map(|name| before.definitions.get(name)?.active()) {

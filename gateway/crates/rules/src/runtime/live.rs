@@ -22,7 +22,7 @@ use super::firings::{ActionOutcome, FiringRecord};
 use super::results::{RefusedTarget, finished_event, refused_event};
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
-use super::store_outage::UnsavedWork;
+use super::store_outage::{StoreOutage, UnsavedWork};
 use super::watched::WatchedValues;
 use super::{current_values, firing_times};
 use crate::logic::{
@@ -81,6 +81,7 @@ impl LiveRules {
         tenant: &Tenant,
         site_id: u64,
         set: &RuleSet,
+        outage: &StoreOutage,
     ) -> Result<Self, ApiError> {
         let app = &context.app;
         let mut states = StateStore::load(&app.store, site_id).await?;
@@ -118,7 +119,7 @@ impl LiveRules {
             }
         }
         let rules: Vec<_> = set.active().collect();
-        live.prepare(&rules).await?;
+        live.prepare(&rules, outage).await?;
         Ok(live)
     }
 
@@ -145,7 +146,7 @@ impl LiveRules {
     }
 
     /// Loads the plugins and current values of rules that have just been inserted.
-    async fn prepare(&mut self, rules: &[&Arc<Rule>]) -> Result<(), ApiError> {
+    async fn prepare(&mut self, rules: &[&Arc<Rule>], outage: &StoreOutage) -> Result<(), ApiError> {
         let app = &self.context.app;
         for rule in rules {
             let plugin = load_plugin(app, &self.tenant, LoadMode::Lenient, rule.plugin.clone().as_mut()).await;
@@ -156,7 +157,9 @@ impl LiveRules {
             self.evaluator.set_plugin(&rule.name, plugin);
         }
         let watched = WatchedValues::new(rules.iter().copied());
-        for report in current_values::load(app, &self.tenant, &watched).await? {
+        let mut stored = current_values::load(app, &self.tenant, &watched).await?;
+        outage.update_stored(&mut stored);
+        for report in stored {
             let report = self.devices.address_report(app, &self.tenant, report, Freshness::Stored).await?;
             self.events.push(Event::Report(report));
         }
@@ -164,7 +167,13 @@ impl LiveRules {
     }
 
     /// Changes from one set to another, which differ only in their settings and the named rules.
-    pub(super) async fn edit(&mut self, before: &RuleSet, after: &RuleSet, names: &[Name]) -> Result<(), ApiError> {
+    pub(super) async fn edit(
+        &mut self,
+        before: &RuleSet,
+        after: &RuleSet,
+        names: &[Name],
+        outage: &StoreOutage,
+    ) -> Result<(), ApiError> {
         let now_ms = self.sync_clock();
         if before.calendar != after.calendar {
             self.engine.set_calendar(after.calendar.clone(), now_ms);
@@ -183,7 +192,7 @@ impl LiveRules {
                 self.states.remove_firings(name);
             }
         }
-        self.prepare(&inserted).await
+        self.prepare(&inserted, outage).await
     }
 
     pub(super) async fn add_reports(&mut self, reports: Vec<ValueReport>) -> Result<(), ApiError> {
@@ -235,7 +244,12 @@ impl LiveRules {
         Ok(addresses.flat_map(|address| self.engine.desired_values(address)).collect())
     }
 
+    /// Waits for the next poll if a person's command is queued. The safe command would replace that one, but the rules
+    /// would take the person's for the later request, and give up the safe state.
     pub(super) fn secure_blind_instances(&mut self) {
+        if !self.manual_sets.is_empty() {
+            return;
+        }
         let now_ms = self.sync_clock();
         self.engine.secure_blind_instances(now_ms);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_core::reported::ValueReport;
+use tidegate_core::reported::{OwnedReading, ValueReport};
 
 use crate::logic::{Effect, StoreCondition};
 use crate::spec::Name;
@@ -25,18 +25,23 @@ pub(crate) struct StoreOutage {
     since_ms: Option<i64>,
     last_refusal_ms: i64,
     next_save_ms: i64,
+    /// The sum of the wall clock's jumps so far.
+    clock_offset_ms: i64,
     /// By device.
-    handled: FastHashMap<u64, HandledArrivals>,
+    handled: FastHashMap<u64, HandledReports>,
 }
 
-/// The arrival times of the reports that rules have acted on without their commit.
-struct HandledArrivals {
+/// The reports of one device that rules have acted on without their commit.
+struct HandledReports {
+    /// When the last one arrived. It follows the clock's jumps.
     last_ms: i64,
-    /// Later than `last_ms` if the clock has been set back in between.
+    /// The highest of their arrival times, which their repetitions keep.
     max_ms: i64,
+    /// The last reading of each value, with its time.
+    readings: FastHashMap<Name, (OwnedReading, i64)>,
 }
 
-impl HandledArrivals {
+impl HandledReports {
     fn contains(&self, received_ms: i64, now_ms: i64) -> bool {
         // After the clock has been set back, a time can belong to an old report or to one that has just arrived.
         let follows_last = received_ms > self.last_ms || self.last_ms > now_ms;
@@ -68,11 +73,43 @@ impl StoreOutage {
         self.next_save_ms = now_ms + MIN_SAVE_INTERVAL_MS.max(SAVE_PAUSE_FACTOR * (now_ms - started_ms));
     }
 
+    /// Call this before each step, with the sum of the wall clock's jumps.
+    pub(crate) fn follow_clock(&mut self, offset_ms: i64) {
+        let jump_ms = offset_ms - std::mem::replace(&mut self.clock_offset_ms, offset_ms);
+        if jump_ms != 0 {
+            self.handled.values_mut().for_each(|handled| handled.last_ms += jump_ms);
+        }
+    }
+
     pub(crate) fn record_handled(&mut self, reports: &[ValueReport]) {
         for report in reports {
-            let last_ms = report.arrival.received_ms;
-            let max_ms = self.handled.get(&report.device).map_or(last_ms, |handled| handled.max_ms.max(last_ms));
-            self.handled.insert(report.device, HandledArrivals { last_ms, max_ms });
+            let received_ms = report.arrival.received_ms;
+            let first = HandledReports { last_ms: received_ms, max_ms: received_ms, readings: FastHashMap::default() };
+            let handled = self.handled.entry(report.device).or_insert(first);
+            handled.last_ms = received_ms;
+            handled.max_ms = handled.max_ms.max(received_ms);
+            // A retained reading can be older than the stored one, whatever its time says.
+            for reading in report.readings.iter().filter(|_| !report.arrival.is_retained) {
+                handled.readings.insert(reading.name.clone(), (reading.clone(), report.time_ms));
+            }
+        }
+    }
+
+    /// Brings the stored values with which rules are loaded up to the readings that they have handled. Otherwise they
+    /// would lose those readings for good, because the repetitions are skipped. Each report is about one value.
+    pub(crate) fn update_stored(&self, stored: &mut [ValueReport]) {
+        for report in stored {
+            let Some(last_good) = report.readings.first_mut() else { continue };
+            let handled = self.handled.get(&report.device).and_then(|handled| handled.readings.get(&last_good.name));
+            let Some((reading, time_ms)) = handled.filter(|(_, time_ms)| *time_ms >= report.time_ms) else { continue };
+            if reading.value.is_none() {
+                report.readings.push(reading.clone());
+                continue;
+            }
+            last_good.value.clone_from(&reading.value);
+            last_good.unit = reading.unit.clone().or(last_good.unit.take());
+            report.readings.truncate(1);
+            report.time_ms = *time_ms;
         }
     }
 
@@ -122,6 +159,7 @@ impl UnsavedWork {
 #[cfg(test)]
 mod tests {
     use tidegate_core::reported::Arrival;
+    use tidegate_plugin::DeviceValue;
 
     use super::StoreCondition::{Failing, LongFailing, Working};
     use super::*;
@@ -155,5 +193,36 @@ mod tests {
             assert!(!is_new(&mut outage, 100, now_s));
         }
         assert!(is_new(&mut outage, 521, 521));
+    }
+
+    #[test]
+    fn a_report_is_new_although_the_clock_shows_the_time_of_the_last_one_again() {
+        let mut outage = StoreOutage::default();
+        outage.update(true, 0);
+        assert!(is_new(&mut outage, 500, 500));
+        outage.follow_clock(-6_000);
+        assert!(is_new(&mut outage, 500, 500));
+        assert!(!is_new(&mut outage, 500, 501));
+    }
+
+    #[test]
+    fn rules_are_loaded_with_the_readings_that_they_have_handled() {
+        let report = |time_ms, number| ValueReport::new(1, time_ms, vec![("t".into(), DeviceValue::Number(number))]);
+        let load = |outage: &StoreOutage, stored| {
+            let mut reports = [stored];
+            outage.update_stored(&mut reports);
+            let [ValueReport { time_ms, readings, .. }] = reports;
+            (time_ms, Vec::from_iter(readings.into_iter().map(|reading| reading.value?.as_number())))
+        };
+        let mut outage = StoreOutage::default();
+        let retained = ValueReport { arrival: Arrival { is_retained: true, ..Arrival::default() }, ..report(30, 5.0) };
+        outage.record_handled(&[report(10, 20.0), report(20, 18.0), retained]);
+        assert_eq!(load(&outage, report(1, 22.0)), (20, vec![Some(18.0)]));
+        assert_eq!(load(&outage, report(21, 22.0)), (21, vec![Some(22.0)]));
+        assert_eq!(load(&outage, ValueReport { device: 2, ..report(1, 22.0) }), (1, vec![Some(22.0)]));
+
+        let readings = vec![OwnedReading::unavailable("t".into())];
+        outage.record_handled(&[ValueReport { readings, ..report(40, 0.0) }]);
+        assert_eq!(load(&outage, report(1, 22.0)), (1, vec![Some(22.0), None]));
     }
 }

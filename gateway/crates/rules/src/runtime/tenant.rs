@@ -160,6 +160,7 @@ impl TenantRules {
             // If a queued step failed later, loading the committed states would lose what is decided from now on.
             self.flush(steps).await?;
         }
+        steps.outage.follow_clock(app.topics.to_wall_ms(0));
         let mut live = self.take_or_load(steps).await?;
         // Loading may have found the store failing since.
         if is_rejecting || (live.unsaved.is_some() && app.writer.is_rejecting()) {
@@ -178,7 +179,9 @@ impl TenantRules {
         }
         self.flush(steps).await?;
         steps.chain = CommitChain::default();
-        let mut live = Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &self.committed()).await?);
+        let set = self.committed();
+        let mut live =
+            Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &set, &steps.outage).await?);
         if mem::take(&mut steps.has_unsaved_commands) {
             live.review_start(PreviousRun::Copy);
         } else if !self.commits.has_succeeded.load(Ordering::Acquire) {
@@ -300,9 +303,9 @@ impl TenantRules {
         steps.wake_ms = i64::MIN;
         let mut live = self.begin_step(&mut steps).await?;
         live.forget_removed_devices().await?;
-        live.secure_blind_instances();
         let notifications = mem::take(&mut *self.inbox.lock());
         deliver(&notifications, &mut live);
+        live.secure_blind_instances();
         let mut request = own_request();
         // Without actions, nobody waits for the step, and a restart would repeat all of it but a manual set.
         request.change.defer_until = live.manual_sets.is_empty().then(|| app.writer.deferred_commit_at());

@@ -33,14 +33,13 @@ impl Source {
     }
 }
 
-fn address(world: &World, id: u64) -> Name {
-    let circuit = &world.circuits[id as usize / 2];
-    if id.is_multiple_of(2) { circuit.device.clone() } else { circuit.sensor.clone() }
-}
-
 fn to_event(world: &World, report: &ValueReport) -> Event {
-    let live = Report::new(address(world, report.device), report.values.clone(), report.time_ms, Freshness::Live);
-    Event::Report(Report { max_delay_ms: report.arrival.max_delay_ms.into(), ..live })
+    let live = Report::new(world.address(report.device), Vec::new(), report.time_ms, Freshness::Live);
+    Event::Report(Report {
+        readings: report.readings.clone(),
+        max_delay_ms: report.arrival.max_delay_ms.into(),
+        ..live
+    })
 }
 
 pub(super) struct Gateway {
@@ -84,6 +83,7 @@ impl Gateway {
     }
 
     fn begin_step(&mut self, world: &mut World) -> Box<SimulatedRules> {
+        self.outage.follow_clock(world.clock.jumps_ms);
         let mut rules = self.rules.take().unwrap_or_else(|| self.load(world));
         if world.store.is_rejecting {
             rules.unsaved.get_or_insert_with(UnsavedWork::default);
@@ -95,7 +95,7 @@ impl Gateway {
     }
 
     fn load(&mut self, world: &World) -> Box<SimulatedRules> {
-        let mut rules = Box::new(SimulatedRules::load(world));
+        let mut rules = Box::new(SimulatedRules::load(world, &self.outage));
         if mem::take(&mut self.has_unsaved_commands) {
             rules.review_start(world, PreviousRun::Copy);
         } else if !self.has_committed {
@@ -175,10 +175,12 @@ impl Gateway {
     /// Runs timers and notifications.
     pub(super) fn run_due(&mut self, world: &mut World) {
         let mut rules = self.begin_step(world);
-        let now_ms = rules.sync_clock(world);
-        rules.engine.secure_blind_instances(now_ms);
         self.outbox.rule_results.iter().for_each(|result| rules.add_result(result));
         rules.manual_sets.extend(self.manual_sets.iter().cloned());
+        if rules.manual_sets.is_empty() {
+            let now_ms = rules.sync_clock(world);
+            rules.engine.secure_blind_instances(now_ms);
+        }
         let handled_results = self.outbox.rule_results.len();
         if !self.finish_step(world, rules, Vec::new(), Vec::new(), Vec::new()) {
             return self.run_due(world);
@@ -211,7 +213,7 @@ impl Gateway {
             }
             self.outbox.observe(world, circuit, &values);
         }
-        let device = address(world, source.id());
+        let device = world.address(source.id());
         let time_ms = arrival.received_ms;
         let to_write = |(name, value)| Write::Reading { device: device.clone(), name, value, time_ms };
         let is_rejecting = world.store.is_rejecting;
@@ -272,7 +274,7 @@ impl Gateway {
             world.record(Some(circuit), observation);
         }
         rules.unsaved = None;
-        rules.edit(world, &edits);
+        rules.edit(world, &edits, &self.outage);
         for (name, _) in edits.iter().filter(|(_, rule)| rule.is_none()) {
             self.outbox.cancel_of_rule(world, name);
         }

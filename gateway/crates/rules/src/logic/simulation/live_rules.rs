@@ -4,6 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use tidegate_core::reported::ValueReport;
 use tidegate_input::command::{CommandAction, RuleResult};
 use tidegate_plugin::{DeviceValue, PluginFault, RuleDecision, RuleSituation};
 use tidegate_store::PreviousRun;
@@ -17,7 +18,7 @@ use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::Row;
 use crate::logic::{Cause, Doubt, Effect, Event, Firing, Freshness, Report, RuleEngine, TimedEvent};
 use crate::runtime::results::{RefusedTarget, finished_event, refused_event, request_for};
-use crate::runtime::store_outage::UnsavedWork;
+use crate::runtime::store_outage::{StoreOutage, UnsavedWork};
 use crate::spec::{Name, Rule};
 
 const MAX_ROUNDS: usize = 4;
@@ -71,7 +72,7 @@ pub(super) fn alarm_write(effect: &Effect) -> Option<Write> {
 }
 
 impl SimulatedRules {
-    pub(super) fn load(world: &World) -> Self {
+    pub(super) fn load(world: &World, outage: &StoreOutage) -> Self {
         let tables = &world.store.tables;
         let clock_jumps_ms = tables.clock_jumps_ms.unwrap_or(world.clock.jumps_ms);
         let start_ms = world.clock.wall_ms() - world.clock.jumps_ms + clock_jumps_ms;
@@ -91,21 +92,30 @@ impl SimulatedRules {
             changes: Vec::from_iter(tables.clock_jumps_ms.is_none().then_some(Write::ClockJumps(clock_jumps_ms))),
             unsaved: None,
         };
-        rules.add_stored_reports(world, tables.rules.values());
+        rules.add_stored_reports(world, tables.rules.values(), outage);
         rules
     }
 
-    fn add_stored_reports<'a>(&mut self, world: &World, rules: impl Iterator<Item = &'a Arc<Rule>>) {
+    fn add_stored_reports<'a>(
+        &mut self,
+        world: &World,
+        rules: impl Iterator<Item = &'a Arc<Rule>>,
+        outage: &StoreOutage,
+    ) {
         let watched: Vec<_> = rules.flat_map(|rule| rule.watches()).collect();
         let mut reports = Vec::new();
         for ((device, name), (value, time_ms)) in &world.store.tables.readings {
             if watched.iter().any(|address| address.device == *device && address.value == *name) {
                 let values = vec![(name.clone(), value.clone())];
-                reports.push(Report::new(device.clone(), values, *time_ms, Freshness::Stored));
+                reports.push(ValueReport::new(world.id_of(device), *time_ms, values));
             }
         }
         reports.sort_by_key(|report| report.time_ms);
-        self.events.extend(reports.into_iter().map(Event::Report));
+        outage.update_stored(&mut reports);
+        for ValueReport { device, time_ms, readings, .. } in reports {
+            let stored = Report::new(world.address(device), Vec::new(), time_ms, Freshness::Stored);
+            self.events.push(Event::Report(Report { readings, ..stored }));
+        }
     }
 
     pub(super) fn review_start(&mut self, world: &World, previous_run: PreviousRun) {
@@ -127,7 +137,7 @@ impl SimulatedRules {
         now_ms
     }
 
-    pub(super) fn edit(&mut self, world: &World, edits: &[(Name, Option<Arc<Rule>>)]) {
+    pub(super) fn edit(&mut self, world: &World, edits: &[(Name, Option<Arc<Rule>>)], outage: &StoreOutage) {
         let now_ms = self.sync_clock(world);
         for (name, rule) in edits {
             match rule {
@@ -135,7 +145,7 @@ impl SimulatedRules {
                 None => self.firings.extend(self.engine.remove_rule(name, now_ms)),
             }
         }
-        self.add_stored_reports(world, edits.iter().filter_map(|(_, rule)| rule.as_ref()));
+        self.add_stored_reports(world, edits.iter().filter_map(|(_, rule)| rule.as_ref()), outage);
     }
 
     pub(super) fn add_result(&mut self, result: &RuleResult) {

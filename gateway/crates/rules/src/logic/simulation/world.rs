@@ -9,6 +9,7 @@ use super::sensor::Sensor;
 use super::store::Store;
 use crate::calendar::Calendar;
 use crate::logic::Limits;
+use crate::spec::Name;
 
 pub(super) const AMPLE_LIMITS: Limits = Limits { instances: 100, timers: 100, firings_per_minute: 600 };
 
@@ -65,6 +66,16 @@ impl World {
 
     pub(super) fn circuit_of_device(&self, address: &str) -> Option<usize> {
         self.circuits.iter().position(|circuit| &*circuit.device == address)
+    }
+
+    /// Each circuit has two ids: an even one for its device, and the next for its sensor.
+    pub(super) fn address(&self, id: u64) -> Name {
+        let circuit = &self.circuits[id as usize / 2];
+        if id.is_multiple_of(2) { circuit.device.clone() } else { circuit.sensor.clone() }
+    }
+
+    pub(super) fn id_of(&self, address: &str) -> u64 {
+        (0..2 * self.circuits.len() as u64).find(|id| &*self.address(*id) == address).unwrap()
     }
 
     pub(super) fn new_command_id(&mut self) -> u64 {
