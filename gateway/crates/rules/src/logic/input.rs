@@ -1,6 +1,7 @@
 //! What the engine reacts to.
 
 use serde::{Deserialize, Serialize};
+use tidegate_core::reported::OwnedReading;
 use tidegate_plugin::DeviceValue;
 
 use super::firing::Effect;
@@ -59,6 +60,8 @@ pub(crate) enum CommandResult {
     NoDevice(CommandFailure),
     /// A person has changed the value at the device.
     Overridden,
+    /// A newer command has taken its place. Only the traits of its target matter.
+    Replaced,
     Cancelled,
     /// Not sent after a restart, because its age is unknown.
     Discarded,
@@ -90,11 +93,8 @@ pub(crate) struct Report {
     pub(crate) device: Name,
     /// Further addresses by which rules know the device, such as `id:42`.
     pub(crate) other_addresses: Vec<Name>,
-    pub(crate) values: Vec<(Name, DeviceValue)>,
-    /// The values of which the source has said that it has none. A stored report also has their last good readings.
-    pub(crate) unavailable: Vec<Name>,
-    /// The name and the unit of each number that has one.
-    pub(crate) units: Vec<(Name, Name)>,
+    /// A stored report has the last good reading of an unavailable value, too.
+    pub(crate) readings: Vec<OwnedReading>,
     /// When the values were measured.
     pub(crate) time_ms: i64,
     pub(crate) origin: Freshness,
@@ -120,9 +120,7 @@ impl Report {
         Self {
             device,
             other_addresses: Vec::new(),
-            values,
-            unavailable: Vec::new(),
-            units: Vec::new(),
+            readings: values.into_iter().map(|(name, value)| OwnedReading::new(name, value)).collect(),
             time_ms,
             origin,
             max_delay_ms: 0,
@@ -143,7 +141,7 @@ impl Report {
     pub(super) fn find_rules(&self, index: &RuleIndex) -> Vec<(Name, bool)> {
         let mut rules = Vec::new();
         for device in self.addresses() {
-            for value in self.values.iter().map(|(name, _)| name).chain(&self.unavailable) {
+            for value in self.readings.iter().map(|reading| &reading.name) {
                 index.get(device, value).for_each(|(rule, is_wildcard)| rules.push((rule.clone(), is_wildcard)));
             }
         }
@@ -167,13 +165,18 @@ impl Report {
         self.origin == Freshness::Live && self.max_delay_ms <= MAX_CURRENT_DELAY_MS
     }
 
+    /// The readings of one value, last first.
+    fn readings_of(&self, name: &str) -> impl Iterator<Item = &OwnedReading> {
+        self.readings.iter().rev().filter(move |reading| &*reading.name == name)
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&DeviceValue> {
-        self.values.iter().rev().find(|(own, _)| &**own == name).map(|(_, value)| value)
+        self.readings_of(name).find_map(|reading| reading.value.as_ref())
     }
 
     /// Empty if the value has none.
     pub(super) fn unit_of(&self, name: &str) -> &str {
-        self.units.iter().rev().find(|(own, _)| &**own == name).map_or("", |(_, unit)| unit)
+        self.readings_of(name).find_map(|reading| reading.unit.as_deref()).unwrap_or_default()
     }
 
     fn is_from(&self, device: &str) -> bool {
@@ -185,14 +188,20 @@ impl Report {
         if self.is_about(address, instance) {
             return self.get(&address.value);
         }
-        let device = if address.is_wildcard() { instance } else { &address.device };
-        let index = self.simultaneous.binary_search_by(|other| (*other.device).cmp(device)).ok()?;
-        self.simultaneous[index].get(&address.value)
+        self.simultaneous_about(address, instance)?.get(&address.value)
     }
 
     /// Whether the report says that the value at `address` is unavailable.
     pub(super) fn lacks(&self, address: &ValueRef, instance: &str) -> bool {
-        self.unavailable.contains(&address.value) && self.is_about(address, instance)
+        let report =
+            if self.is_about(address, instance) { Some(self) } else { self.simultaneous_about(address, instance) };
+        report.is_some_and(|report| report.readings_of(&address.value).any(|reading| reading.value.is_none()))
+    }
+
+    fn simultaneous_about(&self, address: &ValueRef, instance: &str) -> Option<&Self> {
+        let device = if address.is_wildcard() { instance } else { &address.device };
+        let index = self.simultaneous.binary_search_by(|other| (*other.device).cmp(device)).ok()?;
+        Some(&self.simultaneous[index])
     }
 
     fn is_about(&self, address: &ValueRef, instance: &str) -> bool {

@@ -29,11 +29,14 @@ pub(crate) fn request_for(firing: &Firing, command: &Effect, action: CommandActi
     }
 }
 
-/// The event for a command that has ended, unless a newer one has replaced it.
+/// The event for a command that has ended, unless there is nothing to learn from it.
 pub(crate) fn finished_event(finished: &RuleResult) -> Option<Event> {
     let is_repeatable = !finished.at_most_once;
+    let traits = TargetTraits { step: finished.step, enabled_by: finished.enabled_by.clone() };
     let result = match finished.state {
         CommandState::Replaced if finished.was_overridden => CommandResult::Overridden,
+        // If a person's command for the same value has replaced it, the rule may never get another result.
+        CommandState::Replaced if traits != TargetTraits::default() => CommandResult::Replaced,
         CommandState::Pending | CommandState::Replaced => return None,
         CommandState::Confirmed | CommandState::Sent => CommandResult::Confirmed { is_repeatable },
         CommandState::Cancelled => CommandResult::Cancelled,
@@ -67,8 +70,7 @@ pub(crate) fn finished_event(finished: &RuleResult) -> Option<Event> {
     let is_safe = may_be_orphaned && (finished.is_safe || (is_released_format && command.switches_off()));
     command.update_options(|options| options.is_safe = is_safe);
     let owner = InstanceKey { rule: finished.rule.as_str().into(), instance: instance.into() };
-    let traits = Some(TargetTraits { step: finished.step, enabled_by: finished.enabled_by.clone() });
-    Some(Event::CommandFinished(Box::new(FinishedCommand { owner, command, result, traits })))
+    Some(Event::CommandFinished(Box::new(FinishedCommand { owner, command, result, traits: Some(traits) })))
 }
 
 /// What is known about the target of a refused request.

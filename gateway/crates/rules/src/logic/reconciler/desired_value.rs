@@ -120,7 +120,7 @@ pub(in crate::logic) struct DesiredValue {
 pub(super) struct Progress {
     /// Why the value is not set, if that is known.
     pub(super) reason: Option<String>,
-    /// Since when the device reports another value.
+    /// Since when the device reports another value, or has not confirmed the request.
     pub(super) differs_ms: Option<i64>,
     /// The device's last report of the target, unless it may have restarted since.
     pub(super) reported: Option<DeviceValue>,
@@ -248,6 +248,10 @@ impl DesiredValue {
         self.progress.reported.clone_from(&previous.progress.reported);
         self.progress.heard_ms = previous.progress.heard_ms;
         self.progress.is_offline = previous.progress.is_offline;
+        // Asking again must not postpone the problem of an overdue value.
+        if previous.is_unsettled() && self.command.has_same_value(&previous.command) {
+            self.progress.differs_ms = previous.differs_since_ms();
+        }
         if self.owner == previous.owner {
             self.is_failing = previous.is_failing;
             self.progress.reason.clone_from(&previous.progress.reason);

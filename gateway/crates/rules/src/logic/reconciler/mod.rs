@@ -67,6 +67,7 @@ impl Reconciler {
     pub(super) fn request(&mut self, mut desired: DesiredValue, is_stored: bool, now_ms: i64) -> Admission {
         let target = desired.command.target().expect("invariant: only commands are requested");
         let is_topic = matches!(target, Target::Topic(_));
+        desired.progress.differs_ms = Some(desired.requested_ms);
         if let Some(previous) = self.table.get(&target) {
             if desired.requested_ms < previous.requested_ms.min(now_ms) {
                 return Admission::Superseded;
@@ -169,6 +170,7 @@ impl Reconciler {
                 }
                 CommandResult::Failed(failure) => desired.on_failed(failure, true, now_ms),
                 CommandResult::Overridden => desired.on_overridden(now_ms),
+                CommandResult::Replaced => {}
                 CommandResult::Cancelled => desired.end(),
                 CommandResult::Discarded => desired.distrust(now_ms),
             }

@@ -38,7 +38,7 @@ impl DesiredValue {
                     self.note_reported(value, now_ms);
                 }
                 match is_reached {
-                    Some(true) => self.on_matching_report(report.is_current()),
+                    Some(true) => self.on_matching_report(report.is_current(), now_ms),
                     Some(false) => self.on_contrary_report(is_disabled, now_ms),
                     None => {}
                 }
@@ -53,12 +53,14 @@ impl DesiredValue {
     /// A device that reports only changes does not confirm a value that it has. If it leaves that value later, the
     /// command was not lost, and a retry would undo a person's change.
     fn note_reported(&mut self, value: &DeviceValue, now_ms: i64) {
-        let had_value = self.progress.reported.replace(value.clone()).is_some_and(|previous| self.matches(&previous));
+        let previous = self.progress.reported.replace(value.clone());
+        let had_value = previous.as_ref().is_some_and(|previous| self.matches(previous));
+        let may_have_had_value = had_value || (previous.is_none() && self.is_safe());
         let has_expired = self.options().upkeep.lease_ms.is_some_and(|lease_ms| now_ms >= self.after_sending(lease_ms));
-        if !had_value || !matches!(self.phase, Phase::Sent | Phase::Failed) {
+        if !may_have_had_value || !matches!(self.phase, Phase::Sent | Phase::Failed) {
             return;
         }
-        // The device has not refused the earlier commands, so it needs no backoff.
+        // No report has shown that the device refused the earlier commands, so it needs no backoff.
         self.progress.failures = 0;
         if !self.is_safe() && !has_expired {
             self.settle();
@@ -93,11 +95,13 @@ impl DesiredValue {
         true
     }
 
-    fn on_matching_report(&mut self, is_current: bool) {
+    fn on_matching_report(&mut self, is_current: bool, now_ms: i64) {
         self.progress.differs_ms = None;
         self.is_manually_changed = false;
         if is_current {
             self.progress.has_obeyed = true;
+            // A correction that is still planned is dropped, so the value holds from now on.
+            self.progress.corrected_ms = self.progress.corrected_ms.min(now_ms);
             self.end_verification();
             match self.phase {
                 Phase::Ended => self.is_failing = false,

@@ -1,8 +1,12 @@
 //! Short forms of the nights on which the simulation has found a fault.
 
+use tidegate_input::command::{CommandAction, CommandState, RuleResult};
+use tidegate_plugin::DeviceValue;
+
 use super::faults::{CONFIRMED, failure, unconfirmed};
 use super::site::{DAY, Site, ms, report};
 use crate::logic::{Doubt, Effect, Event, Freshness, Report, StoreCondition, TimedEvent};
+use crate::runtime::results::finished_event;
 use crate::spec::tests::fields;
 
 const HEAT: &str = "values.t = 'room/t'; when = 't < 19'
@@ -276,4 +280,67 @@ fn a_failed_lease_is_renewed_soon_after_a_persons_command_for_the_same_value() {
     site.firings.clear();
     site.send(8 * 60 + 3, Event::ManualSet(report(8 * 60 + 3, "plug/POWER", true, Freshness::Live)));
     site.expect(8 * 60 + 4, &["483 plug on"]);
+}
+
+#[test]
+fn a_disabled_limit_is_noticed_although_a_persons_command_has_replaced_the_rules() {
+    let mut site = Site::with("values.x = 'a/x'; when = 'x'; then = [{ set = 'inverter/limit', to = 60 }]");
+    site.read("a/x", &[(0, true)]);
+    let limit = DeviceValue::Number(60.0);
+    let replaced = RuleResult {
+        tenant: "site".into(),
+        id: 1,
+        rule: "rule".to_owned(),
+        tag: r#"["", "inverter", "2"]"#.to_owned(),
+        action: CommandAction::Set { device: 1, name: "limit".to_owned(), value: limit.clone() },
+        at_most_once: false,
+        is_safe: false,
+        is_stored: true,
+        was_received: false,
+        was_overridden: false,
+        needs_read_back: false,
+        step: None,
+        enabled_by: Some("enabled".to_owned()),
+        state: CommandState::Replaced,
+        reason: None,
+    };
+    site.send(0, finished_event(&replaced).unwrap());
+    site.send(0, Event::ManualSet(report(0, "inverter/limit", 60, Freshness::Live)));
+    for (minute, is_enabled) in [(1, true), (2, false)] {
+        let values = vec![("limit".into(), limit.clone()), ("enabled".into(), DeviceValue::OnOff(is_enabled))];
+        site.deliver(minute, Report::new("inverter".into(), values, ms(minute), Freshness::Live));
+    }
+    site.expect(2, &["0 inverter 60", "2 inverter 60"]);
+}
+
+#[test]
+fn neither_a_contrary_report_nor_a_new_rule_postpones_the_problem_of_an_overdue_safe_value() {
+    let mut site = switching_off();
+    site.read("plug/POWER", &[(2, true)]);
+    assert_eq!(site.status(2, "rule")["problem"], "could not set plug/POWER");
+    site.delete(2, "rule");
+    site.put(2, "rule", &fields(&format!("{HEAT}; maxAge = '5m'; onUnknown = 'else'")));
+    site.read("room/t", &[(2, 22)]);
+    site.expect(2, &["2 plug off"]);
+    assert_eq!(site.status(2, "rule")["problem"], "could not set plug/POWER");
+}
+
+#[test]
+fn a_device_that_has_never_reported_gets_its_safe_value_soon_after_it_leaves_it() {
+    let mut site = Site::with(HEAT);
+    site.read("room/t", &[(0, 18), (1, 22)]);
+    let minute = fail_often(&mut site, true);
+    site.read("plug/POWER", &[(minute, true)]);
+    site.finish(minute, "rule", "plug", false, unconfirmed());
+    site.expect(minute + 1, &["481 plug off"]);
+}
+
+#[test]
+fn corrections_that_were_never_sent_do_not_prolong_the_backoff() {
+    let mut site = heating(&HEAT.replace("to = true", "to = true, enforce = true"));
+    for _ in 0..8 {
+        site.read("plug/POWER", &[(1, false), (1, true)]);
+    }
+    site.read("plug/POWER", &[(3, false)]);
+    site.expect(3, &["1 plug on", "1 plug failed", "1 clear rule-command:rule", "3 plug on"]);
 }
