@@ -47,6 +47,8 @@ pub(super) enum Observation {
         value: f64,
         is_backlog: bool,
     },
+    /// A reading that the failing store had refused has been sent again, and is stored.
+    RepetitionStored,
     /// The gateway's clock has passed the time of a daily rule.
     TimeCame {
         is_on: bool,

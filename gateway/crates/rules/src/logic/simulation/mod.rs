@@ -10,17 +10,6 @@
 //! | `SIMULATION_SEED` | The first seed. The default is 0. |
 //! | `SIMULATION_RUNS` | The number of seeds. Use 1 to repeat a failure. |
 //! | `SIMULATION_SECONDS` | Runs for this long instead, and prints its progress if the test has `--nocapture`. |
-//!
-//! About one night in 17,000 still breaks an invariant. These are the known kinds:
-//!
-//! | Seeds | Cause |
-//! |---|---|
-//! | 556304, 565963 | The store fails around a backlog, and its last reading is lost to the rule until the next one. |
-//! | 450412, 606269 | The clock is set back just before a report, which is then taken for an old one. |
-//! | 504203 | An inverter lifts its limit while the gateway is down, across two restarts with a wrong clock. |
-//! | 598115 | A rule that is created again starts the minute until its problem is shown anew. |
-//! | 493379, 555557, 615108 | The backoff delays a safe command beyond a minute, which the oracle does not expect. |
-//! | 490664, 498052, 521509, 600290 | The oracle misreads requests that cross a person's change or a new rule. |
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 
@@ -44,6 +33,10 @@ use std::time::{Duration, Instant};
 use self::journal::Coverage;
 
 const DEFAULT_RUNS: u64 = 60;
+/// Nights that once broke an invariant. A change to the models' use of random numbers makes them other nights.
+const HARD_NIGHTS: [u64; 13] = [
+    450_412, 490_664, 493_379, 498_052, 504_203, 521_509, 555_557, 556_304, 565_963, 598_115, 600_290, 606_269, 615_108,
+];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
 const REQUIRED: [&str; 16] = [
@@ -95,4 +88,11 @@ fn equipment_ends_in_a_safe_state() {
             scenario::fault_names().chain(REQUIRED).filter(|name| !coverage.0.contains_key(name)).collect();
         assert!(missing.is_empty(), "the simulation has not exercised {missing:?}");
     }
+}
+
+#[test]
+fn hard_nights_keep_the_invariants() {
+    let failures = HARD_NIGHTS.map(|seed| scenario::run(seed, &mut Coverage::default()).err());
+    let failures: Vec<_> = failures.into_iter().flatten().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -242,6 +242,9 @@ fn deliver_readings(gateway: &mut Gateway, world: &mut World, circuit: usize) {
         let arrival = Arrival { received_ms, max_delay_ms, ..Arrival::default() };
         if gateway.receive(world, Source::Sensor(circuit), vec![("x".into(), DeviceValue::Number(value))], arrival) {
             world.sensors[circuit].waiting.remove(position);
+            if refused_ms.is_some() {
+                world.record(Some(circuit), Observation::RepetitionStored);
+            }
         } else {
             world.sensors[circuit].waiting[position].refused_ms = Some(received_ms);
         }

@@ -178,8 +178,11 @@ impl ManualChangeCheck {
     fn note_request(&mut self, is_on: bool, situation: &Situation<'_>) {
         // An inverter that has disabled its limit has neither value, so its correction is pending like a decision.
         // So is a repetition for a device whose value the rules do not know.
-        let is_unknown = situation.circuit.purpose == Purpose::ExportLimit || !self.has_reported;
-        let is_correction = is_unknown && self.change.is_none_or(|change| change.is_on == is_on);
+        let is_inverter = situation.circuit.purpose == Purpose::ExportLimit;
+        let is_unknown = is_inverter || !self.has_reported;
+        // Exception: if that correction crosses a change by hand and fails, the next poll looks like its loss.
+        let crosses_change = is_inverter && self.change.is_some_and(|change| !change.is_known);
+        let is_correction = crosses_change || (is_unknown && self.change.is_none_or(|change| change.is_on == is_on));
         let has_occasion = std::mem::take(&mut self.occasions[usize::from(is_on)])
             || (is_on == situation.circuit.safe_value()
                 && situation.true_ms <= std::mem::take(&mut self.second_occasion_until_ms));

@@ -65,6 +65,9 @@ struct RuleMemory {
     is_in_backlog: bool,
     /// Whether a backlog may have taken the rule out of its safe state, which causes no request.
     may_have_left: bool,
+    stored_repetitions: u32,
+    /// The rest of a new rule's first minimum time, if the last safe command of its predecessor is being repeated.
+    inherited_ms: i64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -93,7 +96,13 @@ pub(super) struct SafeStateCheck {
 impl SafeStateCheck {
     pub(super) fn go_back_to(&mut self, stored: &Self, is_restore: bool, situation: &Situation<'_>) {
         let has_forgotten_request = self.rule.unsafe_requests != stored.rule.unsafe_requests;
+        let has_lost_repetition = self.rule.stored_repetitions != stored.rule.stored_repetitions;
         self.rule = stored.rule;
+        // Exception: the disk has lost the only copy of a backlog, which it had acknowledged, before the pause after
+        // which the rule evaluates it.
+        if has_lost_repetition && self.rule.is_in_backlog && !self.is_safe_requested(situation) {
+            self.rule.call = None;
+        }
         self.rule.has_requested |= is_restore;
         // Exception: the gateway respects a request whose end it could not store.
         let stored_excuse = stored.excuse.filter(|excuse| !is_restore || *excuse == Excuse::LaterRule);
@@ -121,6 +130,8 @@ impl SafeStateCheck {
                 self.known_ms = 0;
             }
             Observation::RulesCreated => {
+                let inherits = circuit.has_min_time && self.is_safe_requested(situation) && self.is_on != safe;
+                self.rule.inherited_ms = if inherits { MIN_TIME_MS } else { 0 };
                 self.rule = RuleMemory { exists: true, has_requested: false, last_request: None, ..self.rule };
                 self.silence_ms = 0;
             }
@@ -128,6 +139,7 @@ impl SafeStateCheck {
             Observation::RulesEdited | Observation::Reloaded => self.silence_ms = 0,
             Observation::RulesRemoved => self.end_rule(situation),
             Observation::Reading { value, is_backlog } if self.rule.exists => self.read(value, is_backlog, situation),
+            Observation::RepetitionStored => self.rule.stored_repetitions += 1,
             Observation::TimeCame { is_on: true } if circuit.purpose == Purpose::Schedule => self.rule.call = None,
             Observation::TimeCame { is_on: false } => {
                 self.rule.call = Some(Call { wait_ms: 0, is_held: circuit.declares_safety });
@@ -224,8 +236,9 @@ impl SafeStateCheck {
         }
         let (safe_reading, unsafe_reading) = if circuit.safe_value() { (LOW, HIGH) } else { (HIGH, LOW) };
         let can_call = self.rule.has_requested || circuit.safe_value() || (circuit.has_max_age && !is_backlog);
-        // A change of state that has not happened yet lapses with the readings that have called for it.
-        let has_lapsed = value == MIDDLE && !self.is_safe_requested(situation);
+        // A change of state that has not happened yet lapses with the readings that have called for it. The
+        // repetitions of a predecessor's command do not show that it has happened.
+        let has_lapsed = value == MIDDLE && (!self.is_safe_requested(situation) || self.rule.inherited_ms > 0);
         self.rule.is_in_backlog = is_backlog;
         self.rule.may_have_left |= is_backlog && value == unsafe_reading;
         if value == unsafe_reading || has_lapsed {
@@ -270,6 +283,7 @@ impl SafeStateCheck {
 
     fn advance_call(&mut self, situation: &Situation<'_>) {
         self.silence_ms += SECOND_MS;
+        self.rule.inherited_ms -= SECOND_MS;
         if self.rule.exists && situation.circuit.has_max_age && self.silence_ms > MAX_AGE_MS + 2 * SECOND_MS {
             self.rule.call = Some(Call { wait_ms: 0, is_held: true });
         }
