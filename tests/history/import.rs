@@ -93,6 +93,10 @@ async fn exports_are_matched_mapped_or_created() {
     assert!(report.contains("1 new, 1 already present"), "{report}");
     assert_eq!(first_row("attic/humidity").await, json!([55, "%"]));
 
+    let rooms = format!("time,raum,t\n{time},hall,1\n{},bath,2", time_text(days_ago(4)));
+    let error = import(&gateway, &rooms, &["--map", "t=hall/plug/t"]).unwrap_err();
+    assert!(error.contains("'raum' may tell sensors apart; add --group-by 'raum'"), "{error}");
+
     let misspelled = format!("time,device,t\n{time},cellar,1\n{time},Cellar,2");
     assert!(import(&gateway, &misspelled, &["--create"]).unwrap_err().contains("cellar/t and Cellar/t may be one"));
 

@@ -126,6 +126,42 @@ async fn history_has_the_on_off_and_text_values_of_each_device() {
 }
 
 #[tokio::test]
+async fn an_unavailable_value_takes_the_rule_to_its_safe_state() {
+    let gateway = Gateway::start().await;
+    let settings = json!({"device": "{topic}", "trustTime": true, "time": "/at"});
+    let input = json!({"webhook": {}, "decoder": {"plugin": "json", "settings": settings}});
+    let input = gateway.put("/tidegate/v1/inputs/rooms", &input).await.expect(201).json();
+    for (minute, device, mut message) in [
+        (0, "outside", json!({"limit": 20})),
+        (0, "hall", json!({"t": 15})),
+        (10, "hall", json!({"t": null})),
+        (16, "outside", json!({"limit": 21})),
+        (20, "hall", json!({"t": 16})),
+    ] {
+        message["at"] = time(minute).into();
+        let request = gateway.post(&format!("/tidegate/v1/webhooks/edge/rooms/{device}"), &message);
+        assert!(request.bearer(input["webhook"]["secret"].as_str().unwrap()).await.status < 300);
+    }
+    let rows = [(0, "15,20"), (10, "unavailable,20"), (16, ",21"), (20, "16,")];
+    let csv = format!("time,t,limit\n{}", rows.map(|(minute, cells)| format!("{},{cells}\n", time(minute))).concat());
+    let t = async || gateway.get("/tidegate/v1/devices/hall").await.json()["values"]["t"]["value"].take();
+    eventually("the last message", async || (t().await == 16).then_some(())).await;
+    let rule = json!({
+        "values": {"t": "hall/t", "limit": "outside/limit"}, "when": "t < limit", "safe": "else",
+        "then": [{"set": "heater/on", "to": true}], "else": [{"set": "heater/on", "to": false}],
+    });
+    for csv in [Value::Null, json!(csv)] {
+        let starting_at = async |minute| {
+            let report = trial(&gateway, json!({"rule": rule, "csv": csv, "from": time(minute), "to": time(30)})).await;
+            firings(&report, &["time", "branch"])
+        };
+        assert_eq!(starting_at(0).await, json!([[time(0), "then"], [time(10), "else"], [time(20), "then"]]), "{csv}");
+        // With the last good reading, the new limit would switch the heater on.
+        assert_eq!(starting_at(15).await, json!([[time(16), "else"], [time(20), "then"]]), "{csv}");
+    }
+}
+
+#[tokio::test]
 async fn report_limits_its_charts_and_the_size_of_its_firings() {
     let gateway = Gateway::start().await;
     let columns: Vec<_> = (0..20).map(|number| format!("room{number}/t")).collect();

@@ -30,6 +30,9 @@ pub(super) struct CsvArgs {
     /// How to read a CSV number such as 1.234
     #[arg(long, value_name = "MARK", value_parser = ["point", "comma"])]
     decimal_mark: Option<String>,
+    /// How to read a CSV time that occurs twice when the clocks go back
+    #[arg(long, value_name = "PASS", value_parser = ["first", "second"])]
+    repeated_hour: Option<String>,
 }
 
 impl CsvArgs {
@@ -42,6 +45,7 @@ impl CsvArgs {
             time_zone: self.time_zone.clone(),
             date_order: parse_choice(self.date_order.as_deref())?,
             decimal_mark: parse_choice(self.decimal_mark.as_deref())?,
+            repeated_hour: parse_choice(self.repeated_hour.as_deref())?,
         })
     }
 }

@@ -81,14 +81,16 @@ function csvFormat() {
   const [groupBy, timeColumn, timeZone] = [input("", ""), input("", ""), input("", "")];
   const dateOrder = select("", [["", "Detect"], ["dmy", "dmy"], ["mdy", "mdy"], ["ymd", "ymd"]], "");
   const decimalMark = select("", [["", "Detect"], ["point", "Point"], ["comma", "Comma"]], "");
+  const repeatedHour = select("", [["", "Detect"], ["first", "First"], ["second", "Second"]], "");
   const element = folded("File format", fields(
     field("Map", map, "SERIES=ALIAS on each line."), field("Units of series", units, "SERIES=UNIT on each line."),
     field("Date order", dateOrder), field("Decimal mark", decimalMark), field("Time column", timeColumn),
-    field("Time zone of the file", timeZone), field("Group by", groupBy, "Columns, or a comma for none.")));
+    field("Time zone of the file", timeZone), field("Repeated hour", repeatedHour),
+    field("Group by", groupBy, "Columns, or a comma for none.")));
   const pairs = (/** @type {{value: string}} */ { value }) =>
     Object.fromEntries(linesOf(value).map((line) => line.split(/\s*=\s*(?=[^=]*$)/)));
   const chosen = () =>
-    Object.entries({ timeColumn, timeZone, dateOrder, decimalMark }).filter(([, { value }]) => value);
+    Object.entries({ timeColumn, timeZone, dateOrder, decimalMark, repeatedHour }).filter(([, { value }]) => value);
   const read = () => ({
     map: pairs(map), units: pairs(units), groupBy: groupBy.value ? groupBy.value.split(/\s*,\s*/) : undefined,
     ...Object.fromEntries(chosen().map(([name, { value }]) => [name, value])),

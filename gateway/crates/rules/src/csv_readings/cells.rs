@@ -17,8 +17,6 @@ const NO_VALUE: &[&str] = &[
     "nan",
     "na",
     "n/a",
-    "unavailable",
-    "unknown",
     "undefined",
     "inf",
     "+inf",
@@ -34,6 +32,8 @@ const NO_VALUE: &[&str] = &[
     "#num!",
     "#name?",
 ];
+/// These say that the sensor has no value. The other words may only pad a row, or stand for a failed formula.
+const UNAVAILABLE: &[&str] = &["unavailable", "unknown"];
 /// Excel translates `true` and `false`.
 const ON: &[&str] = &["true", "on", "wahr", "vrai", "verdadero", "vero", "waar"];
 const OFF: &[&str] = &["false", "off", "falsch", "faux", "falso", "onwaar"];
@@ -51,7 +51,7 @@ impl<'a> Cell<'a> {
             Self::Text
         } else if let Some(number) = WrittenNumber::parse(text, |unit| options.units.values().any(|own| own == unit)) {
             Self::Number(number)
-        } else if is_one_of(text, NO_VALUE) {
+        } else if is_one_of(text, NO_VALUE) || is_unavailable(text) {
             Self::NoValue
         } else if is_one_of(text, ON) || is_one_of(text, OFF) {
             Self::OnOff(is_one_of(text, ON))
@@ -59,6 +59,10 @@ impl<'a> Cell<'a> {
             Self::Text
         }
     }
+}
+
+pub(super) fn is_unavailable(text: &str) -> bool {
+    is_one_of(text, UNAVAILABLE)
 }
 
 /// What the first pass learns about a series.

@@ -1,7 +1,7 @@
 //! Decides what each column of a table is: the time, a label, a unit or a value.
 //!
 //! A missed label would merge two sensors. So besides the known names, a column of texts is a label wherever the kind
-//! of file or its rows suggest that, and gets a warning where they do not.
+//! of file or its rows suggest that, and one of the [`PossibleLabels`] where they do not.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -43,11 +43,10 @@ pub(super) struct Annotations {
 
 impl Annotations {
     pub(super) fn add(&mut self, row: &RowReader<'_>) {
-        let cells = row.cells.iter().map(ToString::to_string).collect();
         if row.cell(0).eq_ignore_ascii_case("#group") {
-            self.groups = cells;
+            self.groups = row.owned_cells();
         } else if row.cell(0).eq_ignore_ascii_case("#default") {
-            self.defaults = cells;
+            self.defaults = row.owned_cells();
         }
     }
 
@@ -122,6 +121,14 @@ pub(super) struct LabelColumn {
     pub(super) default: String,
 }
 
+/// The headers of the columns that may be labels, although they are read as values.
+#[derive(Clone)]
+pub(super) struct PossibleLabels {
+    pub(super) columns: Vec<String>,
+    /// Those that are read as labels. `--group-by` must repeat them, or their sensors would be merged.
+    pub(super) certain: Vec<String>,
+}
+
 pub(super) struct Layout {
     pub(super) header: Vec<String>,
     pub(super) time: TimeColumns,
@@ -130,8 +137,7 @@ pub(super) struct Layout {
     pub(super) values: Vec<usize>,
     /// The column with the unit of each row's generic value.
     pub(super) unit: Option<usize>,
-    /// A column that was not taken for a label, although it may be one.
-    pub(super) possible_label: Option<usize>,
+    pub(super) possible_labels: Option<PossibleLabels>,
 }
 
 impl Layout {
@@ -157,7 +163,7 @@ impl Layout {
         let unit = values.iter().copied().find(|index| generic.is_some() && is_one_of(&header[*index], UNIT_COLUMNS));
         values.retain(|index| Some(*index) != unit);
 
-        let mut possible_label = None;
+        let mut possible_columns = Vec::new();
         let mut label_indexes = Vec::new();
         if let Some(names) = &hints.options.group_by {
             for name in names.iter().filter(|name| !name.is_empty()) {
@@ -191,7 +197,7 @@ impl Layout {
                 if is_influx || (is_long && survey.is_complete) || survey.separates_rows {
                     label_indexes.push(survey.index);
                 } else if survey.is_complete && survey.varies {
-                    possible_label.get_or_insert(survey.index);
+                    possible_columns.push(header[survey.index].clone());
                 }
             }
         }
@@ -202,6 +208,10 @@ impl Layout {
         }
         label_indexes.sort_unstable();
         values.retain(|index| label_indexes.binary_search(index).is_err());
+        let possible_labels = (!possible_columns.is_empty()).then(|| PossibleLabels {
+            columns: possible_columns,
+            certain: label_indexes.iter().map(|index| header[*index].clone()).collect(),
+        });
 
         let label_column = |index: usize| {
             let name = labels::canonical(&header[index]);
@@ -210,7 +220,7 @@ impl Layout {
         };
         let mut labels: Vec<_> = label_indexes.into_iter().map(label_column).collect();
         labels.sort_by(|left, right| left.name.cmp(&right.name));
-        Ok(Self { header, time, labels, values, unit, possible_label })
+        Ok(Self { header, time, labels, values, unit, possible_labels })
     }
 }
 

@@ -7,6 +7,9 @@
 //! settles `01/02/26` and `1.234`. The caller chooses series, and [`CsvFile::read`] reads those in a second pass. What
 //! remains ambiguous is an error that names an option. The rows may be in any order, so the samples are kept in memory
 //! and sorted.
+//!
+//! Earlier releases read only files whose headers name the values, ignored their other columns, and took a repeated
+//! local time for the first. Such files must keep working, so for them these two doubts are only warnings.
 
 mod cells;
 mod header;
@@ -25,15 +28,15 @@ mod timeline;
 mod times;
 mod units;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::TimeZone;
 
 pub use self::cells::SeriesFormat;
-use self::cells::{Cell, CellReader, CellSurvey, FileFormat};
-use self::layout::Hints;
+use self::cells::{Cell, CellReader, CellSurvey, FileFormat, is_unavailable};
+use self::layout::{Hints, PossibleLabels};
 use self::numbers::MarkSet;
-pub use self::options::{CsvOptions, DateOrder, DecimalMark};
+pub use self::options::{CsvOptions, DateOrder, DecimalMark, HourPass};
 use self::records::Records;
 use self::repeated_hour::RepeatedHours;
 use self::rows::{RowReader, quote};
@@ -47,6 +50,7 @@ use crate::spec::ValueRef;
 /// The most entries in each of the options that name series. Each is compared with all series.
 const MAX_OPTION_ENTRIES: usize = 1_000;
 const MAX_LISTED_SERIES: usize = 5;
+const NO_VALUES: &str = "the file ends without a value";
 
 /// A file whose series are known.
 pub struct CsvFile<'a> {
@@ -55,7 +59,7 @@ pub struct CsvFile<'a> {
     hints: Hints<'a>,
     series: Vec<Series>,
     dates: DateEvidence,
-    possible_label: Option<String>,
+    possible_labels: Option<PossibleLabels>,
 }
 
 /// Which series to read, and how many values.
@@ -68,6 +72,8 @@ pub struct Selection<'a> {
     pub max_samples: usize,
     /// Tells the user where `max_samples` comes from.
     pub limit_origin: &'static str,
+    /// Whether `unavailable` and `unknown` become samples without a value. Otherwise they are skipped.
+    pub keeps_unavailable: bool,
 }
 
 /// The selected content of a file.
@@ -105,7 +111,7 @@ impl<'a> CsvFile<'a> {
             hints,
             series: Vec::new(),
             dates: DateEvidence::default(),
-            possible_label: None,
+            possible_labels: None,
         };
         let mut records = file.records();
         file.survey(&mut records).map_err(|reason| format!("line {}: {reason}", records.row.line))?;
@@ -126,11 +132,11 @@ impl<'a> CsvFile<'a> {
             }
         }
         if surveys.is_empty() {
-            return Err("the file ends without a value".to_owned());
+            return Err(NO_VALUES.to_owned());
         }
         self.series = std::mem::take(&mut records.series);
         self.series.iter_mut().zip(surveys).for_each(|(series, survey)| series.survey = survey);
-        self.possible_label = records.possible_label.take();
+        self.possible_labels = records.possible_labels.take();
         Ok(())
     }
 
@@ -228,20 +234,52 @@ impl<'a> CsvFile<'a> {
         result.map_err(|reason| format!("line {}: {reason}", records.row.line))?;
 
         let SecondPass { readers, mut samples, repeated_hours, .. } = pass;
-        let mut warnings = Vec::from_iter(repeated_hours.resolve(&mut samples)?);
+        let unsettled_line = repeated_hours.resolve(&mut samples, options.repeated_hour)?;
+        let mut warnings = self.check_doubts(selection.series, unsettled_line)?;
         // A stable sort allocates a buffer even if there is nothing to do.
         if !samples.is_sorted_by_key(|sample| sample.time_ms) {
             samples.sort_by_key(|sample| sample.time_ms);
         }
         let formats = readers.into_iter().map(|reader| reader.finish(&mut warnings)).collect();
-        if let Some(column) = self.possible_label.as_deref().map(quote) {
-            warnings.push(format!(
-                "the rows are read as one sensor; if {column} tells sensors apart, add --group-by {column}"
-            ));
-        }
         let Timeline { example: time_example, uses_default_zone, .. } = timeline;
         Ok(CsvTable { samples, formats, time_example, uses_default_zone, warnings })
     }
+
+    /// Refuses what the file has not settled. Returns warnings instead if the headers name all selected values.
+    fn check_doubts(&self, selected: &[usize], unsettled_line: Option<usize>) -> Result<Vec<String>, String> {
+        let selected = Vec::from_iter(selected.iter().map(|index| &self.series[*index]));
+        let mut doubts = Vec::new();
+        if let Some(doubt) = self.possible_labels.as_ref().and_then(|labels| describe_labels(labels, &selected)) {
+            doubts.push((doubt, "for now, its sensors are not kept apart"));
+        }
+        if let Some(line) = unsettled_line {
+            let doubt = format!(
+                "line {line}: this time occurs twice when the clocks go back; set --repeated-hour to first or second"
+            );
+            doubts.push((doubt, "it is read as the first"));
+        }
+        let are_named = selected.iter().all(|series| (self.hints.is_value)(&series.column));
+        let mut warnings = Vec::new();
+        for (doubt, assumption) in doubts {
+            if !are_named {
+                return Err(doubt);
+            }
+            warnings.push(format!("{doubt}; {assumption}"));
+        }
+        Ok(warnings)
+    }
+}
+
+/// Asks whether the columns tell sensors apart. One that the caller reads is a value.
+fn describe_labels(labels: &PossibleLabels, selected: &[&Series]) -> Option<String> {
+    let read = BTreeSet::from_iter(selected.iter().map(|series| &series.header));
+    let unread = Vec::from_iter(labels.columns.iter().filter(|column| !read.contains(column)).cloned());
+    if unread.is_empty() {
+        return None;
+    }
+    let all = [labels.certain.as_slice(), &unread].concat();
+    let [unread, all, certain] = [&unread, &all, &labels.certain].map(|columns| quote(&columns.join(",")));
+    Some(format!("{unread} may tell sensors apart; add --group-by {all} if so, or --group-by {certain} if not"))
 }
 
 struct SecondPass<'a> {
@@ -258,7 +296,7 @@ impl SecondPass<'_> {
         mut next_time: Option<WrittenTime>,
         records: &mut Records<'_>,
         timeline: &mut Timeline<'_>,
-        &Selection { max_samples, limit_origin, .. }: &Selection<'_>,
+        &Selection { max_samples, limit_origin, keeps_unavailable, .. }: &Selection<'_>,
     ) -> Result<(), String> {
         while let Some(time) = next_time {
             let line = records.row.line;
@@ -266,7 +304,8 @@ impl SecondPass<'_> {
             let row_start = self.samples.len();
             for cell in records.cells() {
                 let Some(series) = self.positions[cell.series] else { continue };
-                if let Some(value) = self.readers[series].read(cell.text, cell.unit, line)? {
+                let value = self.readers[series].read(cell.text, cell.unit, line)?;
+                if value.is_some() || (keeps_unavailable && is_unavailable(cell.text)) {
                     self.samples.push(Sample { time_ms, series, value });
                 }
             }
@@ -277,8 +316,8 @@ impl SecondPass<'_> {
             }
             next_time = records.advance()?;
         }
-        if self.samples.is_empty() {
-            return Err("the file ends without a value".to_owned());
+        if self.samples.iter().all(|sample| sample.value.is_none()) {
+            return Err(NO_VALUES.to_owned());
         }
         Ok(())
     }

@@ -10,8 +10,8 @@ const GROUP_SEPARATORS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\''
 
 /// A cell that is a number with at least one of the decimal marks.
 pub(super) struct WrittenNumber<'a> {
-    pub(super) with_point: Option<f64>,
-    pub(super) with_comma: Option<f64>,
+    with_point: Option<f64>,
+    with_comma: Option<f64>,
     /// The last point or comma.
     pub(super) last_mark: Option<DecimalMark>,
     /// Whether it has a unit or thousands separators in its only valid reading.
@@ -118,7 +118,7 @@ pub(super) struct MarkSet {
 }
 
 impl MarkSet {
-    pub(super) fn insert(&mut self, mark: DecimalMark) {
+    fn insert(&mut self, mark: DecimalMark) {
         match mark {
             DecimalMark::Point => self.has_point = true,
             DecimalMark::Comma => self.has_comma = true,
@@ -129,12 +129,12 @@ impl MarkSet {
         Self { has_point: self.has_point || other.has_point, has_comma: self.has_comma || other.has_comma }
     }
 
-    pub(super) fn is_empty(self) -> bool {
+    fn is_empty(self) -> bool {
         !self.has_point && !self.has_comma
     }
 
     /// The mark, if there is exactly one.
-    pub(super) fn only(self) -> Option<DecimalMark> {
+    fn only(self) -> Option<DecimalMark> {
         match (self.has_point, self.has_comma) {
             (true, false) => Some(DecimalMark::Point),
             (false, true) => Some(DecimalMark::Comma),

@@ -30,6 +30,20 @@ pub struct CsvOptions {
     /// How to read a number such as `1.234`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimal_mark: Option<DecimalMark>,
+    /// How to read a local time that occurs twice, if the order of the rows does not settle it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeated_hour: Option<HourPass>,
+}
+
+/// One of the two passes of the hour that repeats when the clocks go back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum HourPass {
+    /// In daylight saving time.
+    First,
+    /// In standard time.
+    Second,
 }
 
 /// The order of the numbers in a date.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cells::{Cell, MAX_CELL_BYTES};
 use super::header::{has_time, is_annotation, is_header};
 use super::labels::{self, Label};
-use super::layout::{Annotations, Hints, Layout};
+use super::layout::{Annotations, Hints, Layout, PossibleLabels};
 use super::numbers::is_digits;
 use super::rows::{MAX_COLUMNS, RowReader, quote};
 use super::series::Series;
@@ -55,7 +55,7 @@ pub(super) struct Records<'a> {
     pub(super) series: Vec<Series>,
     /// For each cell of the current row that is not empty: its position in `columns`, and its series.
     filled: Vec<(usize, usize)>,
-    pub(super) possible_label: Option<String>,
+    pub(super) possible_labels: Option<PossibleLabels>,
     /// Whether all rows so far have had every column. `None` before the first.
     has_full_rows: Option<bool>,
 }
@@ -77,7 +77,7 @@ impl<'a> Records<'a> {
             series_names: BTreeSet::new(),
             series: Vec::new(),
             filled: Vec::new(),
-            possible_label: None,
+            possible_labels: None,
             has_full_rows: None,
         }
     }
@@ -94,13 +94,12 @@ impl<'a> Records<'a> {
         let mut unit_row = Vec::new();
         while self.row.advance()? {
             let row = &self.row;
-            let cells = || row.cells.iter().map(ToString::to_string).collect();
             if is_annotation(row) {
                 annotations.add(row);
                 continue;
             }
             if row.line == self.header_line {
-                new_header = Some(cells());
+                new_header = Some(row.owned_cells());
                 continue;
             }
             if row.line < self.header_line || (row.cell(0).starts_with("# ") && !has_time(row)) {
@@ -108,11 +107,11 @@ impl<'a> Records<'a> {
             }
             if let Some(header) = new_header.take() {
                 if is_header(row) {
-                    new_header = Some(cells());
+                    new_header = Some(row.owned_cells());
                     continue;
                 }
                 if unit_row.is_empty() && self.is_unit_row() {
-                    unit_row = cells();
+                    unit_row = row.owned_cells();
                     new_header = Some(header);
                     continue;
                 }
@@ -121,7 +120,7 @@ impl<'a> Records<'a> {
             match self.layout().time.read(&self.row, self.hints.options) {
                 Ok(time) => return self.assign_cells().map(|()| Some(time)),
                 Err(_) if is_header(&self.row) || self.row.cells == self.layout().header => {
-                    new_header = Some(self.row.cells.iter().map(ToString::to_string).collect());
+                    new_header = Some(self.row.owned_cells());
                 }
                 Err(reason) => return Err(reason),
             }
@@ -169,8 +168,8 @@ impl<'a> Records<'a> {
         if self.column_ids.len() > MAX_COLUMNS {
             return Err(format!("has more than {MAX_COLUMNS} columns"));
         }
-        if let Some(index) = layout.possible_label {
-            self.possible_label.get_or_insert_with(|| layout.header[index].clone());
+        if self.possible_labels.is_none() {
+            self.possible_labels.clone_from(&layout.possible_labels);
         }
         self.layout = Some(layout);
         Ok(())

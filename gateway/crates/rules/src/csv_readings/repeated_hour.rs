@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use tidegate_base::time::timestamps::DAY_MS;
 
+use super::options::HourPass;
 use super::sample::Sample;
 
 struct RepeatedRow {
@@ -51,25 +52,29 @@ impl RepeatedHours {
         self.rows.len()
     }
 
-    /// Moves the samples of each second pass. Returns a warning if a row may belong to either.
-    pub(super) fn resolve(mut self, samples: &mut [Sample]) -> Result<Option<String>, String> {
+    /// Moves the samples of each second pass. `chosen` is for rows that may belong to either pass. Without it, they stay
+    /// in the first, and the line of one is returned.
+    pub(super) fn resolve(mut self, samples: &mut [Sample], chosen: Option<HourPass>) -> Result<Option<usize>, String> {
         if self.direction < 0 {
             self.rows.reverse();
         }
         let mut unsettled_line = None;
         for run in self.rows.chunk_by(|left, right| left.run == right.run) {
-            let Some(start) = find_second_pass(run, samples)? else {
-                let with_value = run.iter().find(|row| !row.samples.is_empty());
-                unsettled_line = unsettled_line.or(with_value.map(|row| row.line));
-                continue;
+            let start = match (find_second_pass(run, samples)?, chosen) {
+                (Some(start), _) => start,
+                (None, Some(HourPass::First)) => continue,
+                (None, Some(HourPass::Second)) => 0,
+                (None, None) => {
+                    let with_value = run.iter().find(|row| !row.samples.is_empty());
+                    unsettled_line = unsettled_line.or(with_value.map(|row| row.line));
+                    continue;
+                }
             };
             for row in &run[start..] {
                 samples[row.samples.clone()].iter_mut().for_each(|sample| sample.time_ms = row.second_ms);
             }
         }
-        Ok(unsettled_line.map(|line| {
-            format!("line {line}: this time occurs twice when the clocks go back, and is read as the first of the two")
-        }))
+        Ok(unsettled_line)
     }
 }
 

@@ -45,6 +45,10 @@ impl<'a> RowReader<'a> {
         self.cells.get(index).map_or("", |cell| cell)
     }
 
+    pub(super) fn owned_cells(&self) -> Vec<String> {
+        self.cells.iter().map(ToString::to_string).collect()
+    }
+
     fn read_row(&mut self) -> Result<(), String> {
         self.cells.clear();
         while self.cells.len() < MAX_COLUMNS {

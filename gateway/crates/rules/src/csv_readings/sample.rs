@@ -9,6 +9,6 @@ pub struct Sample {
     pub time_ms: i64,
     /// An index into the list of series that comes with the samples.
     pub series: usize,
-    /// The parsed content of the cell.
-    pub value: DeviceValue,
+    /// `None` if the source has said that the value is unavailable.
+    pub value: Option<DeviceValue>,
 }

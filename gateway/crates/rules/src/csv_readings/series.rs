@@ -14,9 +14,9 @@ const DEFAULT_RESULT: &str = "_result";
 pub struct Series {
     /// Unique in the file: the labels, and the header unless that is a word such as `value`.
     pub name: String,
-    header: String,
+    pub(super) header: String,
     /// The header without a unit or labels.
-    column: String,
+    pub(super) column: String,
     labels: Vec<Label>,
     /// From the header, or from a row of units below it.
     pub(super) unit: String,
@@ -58,9 +58,14 @@ impl Series {
         [&self.header, &self.column]
     }
 
-    /// How many of its cells are numbers, and how many are on, off or a text.
-    pub fn counts(&self) -> (usize, usize) {
-        (self.survey.number_count, self.survey.on_off_count + self.survey.text_count)
+    /// How many of its cells are numbers.
+    pub fn number_count(&self) -> usize {
+        self.survey.number_count
+    }
+
+    /// How many of its cells are numbers, on, off or a text.
+    pub fn value_count(&self) -> usize {
+        self.survey.number_count + self.survey.on_off_count + self.survey.text_count
     }
 
     /// Whether the file has a row for each reading, and may have other sensors in the same column.

@@ -8,14 +8,24 @@ use super::*;
 
 /// Reads all series of a file from Berlin. Each sample becomes its time in UTC, its series, its value and its unit.
 fn read_with(text: &str, options: &Value) -> Result<(Vec<String>, Vec<String>), String> {
+    read_some(text, options, |_| true)
+}
+
+fn read_some(text: &str, options: &Value, is_read: fn(&Series) -> bool) -> Result<(Vec<String>, Vec<String>), String> {
     let options = serde_json::from_value(options.clone()).unwrap();
     let file = CsvFile::open(text, &options, &|name| name.contains('/'))?;
-    let all = Vec::from_iter(0..file.series().len());
+    let selected = Vec::from_iter((0..file.series().len()).filter(|index| is_read(&file.series()[*index])));
     let zone = time_zones::find("Europe/Berlin").unwrap();
-    let table = file.read(&Selection { series: &all, default_zone: &zone, max_samples: 20, limit_origin: "test" })?;
+    let table = file.read(&Selection {
+        series: &selected,
+        default_zone: &zone,
+        max_samples: 20,
+        limit_origin: "test",
+        keeps_unavailable: false,
+    })?;
     let describe = |Sample { time_ms, series, value }: &Sample| {
         let time = format_ms(*time_ms);
-        let name = &file.series()[*series].name;
+        let name = &file.series()[selected[*series]].name;
         format!("{} {name}: {}{}", &time[..16], json!(value), table.formats[*series].unit)
     };
     Ok((table.samples.iter().map(describe).collect(), table.warnings))
@@ -147,11 +157,18 @@ fn units_are_read_from_the_header_a_row_or_a_column() {
 }
 
 #[test]
-fn a_column_of_texts_separates_sensors_or_gets_a_warning() {
+fn a_column_of_texts_separates_sensors_or_is_refused() {
     assert_eq!(values("time,raum,wert\n2026-12-05,hall,1\n2026-12-06,bath,2"), ["hall: 1", "bath: 2"]);
     assert_eq!(values("time,raum,t\n2026-12-05,hall,1\n2026-12-05,bath,2"), ["hall t: 1", "bath t: 2"]);
     let unclear = "time,raum,t\n2026-12-05,hall,1\n2026-12-06,bath,2";
-    assert!(read_with(unclear, &json!({})).unwrap().1[0].ends_with("add --group-by 'raum'"));
+    let read_numbers = |text: &str| read_some(text, &json!({}), |series| series.number_count() > 0);
+    let error = read_numbers(unclear).unwrap_err();
+    assert_eq!(error, "'raum' may tell sensors apart; add --group-by 'raum' if so, or --group-by '' if not");
+    let error = read_numbers("time,device,raum,t\n2026-12-05,pi,hall,1\n2026-12-06,pi,bath,2").unwrap_err();
+    assert!(error.ends_with("add --group-by 'device,raum' if so, or --group-by 'device' if not"), "{error}");
+    assert_eq!(values(unclear)[..2], ["raum: \"hall\"", "t: 1"]);
+    let (_, warnings) = read_numbers(&unclear.replace(",t\n", ",hall/t\n")).unwrap();
+    assert!(warnings[0].starts_with("'raum' may tell sensors apart"), "{warnings:?}");
     let (grouped, warnings) = read_with(unclear, &json!({"groupBy": ["Raum"]})).unwrap();
     assert!(grouped[1].ends_with("bath t: 2") && warnings.is_empty(), "{grouped:?}");
     let (joined, _) = read_with("time,host,t\n2026-12-05,pi,1", &json!({"groupBy": [""]})).unwrap();
@@ -298,7 +315,13 @@ fn the_repeated_hour_is_read_in_either_order() {
             }
         }
     }
-    let (_, warnings) = read_with("time,v\n2026-10-25 02:30,1", &json!({})).unwrap();
+    let lone = "time,v\n2026-10-25 02:30,1";
+    assert_refused(lone, "line 2: this time occurs twice when the clocks go back; set --repeated-hour");
+    for (pass, expected) in [("first", "2026-10-25T00:30 v: 1"), ("second", "2026-10-25T01:30 v: 1")] {
+        assert_eq!(read_with(lone, &json!({"repeatedHour": pass})), Ok((vec![expected.to_owned()], Vec::new())));
+    }
+    let (samples, warnings) = read_with("time,a/v\n2026-10-25 02:30,1", &json!({})).unwrap();
+    assert_eq!(samples, ["2026-10-25T00:30 a/v: 1"]);
     assert!(warnings[0].starts_with("line 2: this time occurs twice"), "{warnings:?}");
     let shuffled = ["02:30", "02:00", "02:45", "02:15", "02:50"].map(|time| format!("2026-10-25 {time},1"));
     assert_refused(&format!("time,v\n{}", shuffled.join("\n")), "line 5: this hour occurs twice");

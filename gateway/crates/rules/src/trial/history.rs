@@ -95,9 +95,10 @@ impl SampleReader {
         while batch.len() < READ_AHEAD_SAMPLES && self.reader.fill(snapshot, deadline)? {
             let Some((entry, _)) = self.reader.pop() else { return Ok(false) };
             let value = match entry.data {
-                EntryData::Number { number, .. } => DeviceValue::Number(number),
-                EntryData::Change(DiscreteValue::OnOff(is_on)) => DeviceValue::OnOff(is_on),
-                EntryData::Change(DiscreteValue::Text(text)) => DeviceValue::Text(text.into()),
+                EntryData::Number { number, .. } => Some(DeviceValue::Number(number)),
+                EntryData::Change(DiscreteValue::OnOff(is_on)) => Some(DeviceValue::OnOff(is_on)),
+                EntryData::Change(DiscreteValue::Text(text)) => Some(DeviceValue::Text(text.into())),
+                EntryData::Change(DiscreteValue::Unavailable) => None,
                 _ => continue,
             };
             batch.push(Ok(Sample {

@@ -87,6 +87,7 @@ impl RuleTrialReport {
     }
 
     pub(super) fn add_sample(&mut self, name: &ValueRef, Sample { time_ms, series, value }: &Sample) {
+        let Some(value) = value else { return };
         self.value_count += u64::from(*time_ms >= self.period.from_ms);
         if !self.has_values[*series] && self.read_series.len() < MAX_READ_SERIES {
             self.read_series.insert(*series, ChartSeries::new(name.to_string(), value, false));

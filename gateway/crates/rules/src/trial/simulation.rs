@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_core::error::ApiError;
+use tidegate_core::reported::OwnedReading;
 use tidegate_server::http::problem::Problem;
 use tidegate_store::StoreError;
 
@@ -67,14 +68,16 @@ impl Simulation {
         Ok(simulation)
     }
 
-    /// The rule starts as a new one does: with the latest value of each series.
+    /// The rule starts as a new one does: with the last good value of each series, which may be unavailable by now.
     fn add_initial_values(&mut self) -> Result<(), StoreError> {
-        let mut latest = BTreeMap::new();
+        let mut latest: BTreeMap<usize, Vec<Sample>> = BTreeMap::new();
         while let Some(sample) = self.take_sample_until(self.source.period.from_ms - 1)? {
-            latest.insert(sample.series, sample);
+            let row = latest.entry(sample.series).or_default();
+            row.retain(|earlier| earlier.value.is_some() && sample.value.is_none());
+            row.push(sample);
         }
-        for sample in latest.into_values() {
-            self.add_row(vec![sample], Freshness::Stored);
+        for row in latest.into_values() {
+            self.add_row(row, Freshness::Stored);
         }
         Ok(())
     }
@@ -152,10 +155,13 @@ impl Simulation {
         for sample in row {
             let name = &names[sample.series];
             self.report.add_sample(name, &sample);
-            let value = (name.value.clone(), sample.value);
+            let reading = OwnedReading { name: name.value.clone(), value: sample.value, unit: None };
             match reports.last_mut().filter(|last| last.device == name.device) {
-                Some(last) => last.values.push(value),
-                None => reports.push(Report::new(name.device.clone(), vec![value], sample.time_ms, origin)),
+                Some(last) => last.readings.push(reading),
+                None => {
+                    let empty = Report::new(name.device.clone(), Vec::new(), sample.time_ms, origin);
+                    reports.push(Report { readings: vec![reading], ..empty });
+                }
             }
             if self.is_named[sample.series] {
                 named_device = Some(reports.len() - 1);

@@ -119,34 +119,22 @@ async fn prepare(
         targets::check_new(&file, &targets)?;
     }
     let mut chosen: BTreeMap<usize, (&ValueRef, Option<&str>)> = BTreeMap::new();
-    let mut refusal = None;
     for (index, target) in targets.iter().enumerate() {
-        match target {
-            Target::Existing { value, unit } => {
-                chosen.insert(index, (value, Some(unit)));
-            }
-            Target::Missing { value, .. } if options.create => {
-                chosen.insert(index, (value, None));
-            }
-            Target::Missing { value, refusal: Some(reason) } => {
-                refusal.get_or_insert(format!("{value} does not exist; add --create, or correct the name. {reason}"));
-            }
-            _ => {}
-        }
+        let value_and_unit = match target {
+            Target::Existing { value, unit } => (value, Some(unit.as_str())),
+            Target::Missing { value, .. } if options.create => (value, None),
+            _ => continue,
+        };
+        chosen.insert(index, value_and_unit);
     }
     let left_out = report::left_out(&file, &targets, options.create);
-    if chosen.is_empty() && refusal.is_none() {
-        refusal = Some(if left_out.is_empty() {
-            "--map leaves out every series".to_owned()
-        } else {
-            format!("the file has only {}", left_out.join("; and "))
-        });
-    }
     file.check_distinct(chosen.iter().map(|(index, (value, _))| (*index, *value))).map_err(in_file)?;
-    if let Some(reason) = refusal {
+    let missing = targets.iter().find_map(Target::refusal).filter(|_| !options.create);
+    if let Some(reason) = missing.or_else(|| chosen.is_empty().then(|| report::explain_empty_import(&left_out))) {
         if options.dry_run {
             // This is when the user most needs to see the series.
-            let with_numbers = Vec::from_iter((0..targets.len()).filter(|index| file.series()[*index].counts().0 > 0));
+            let with_numbers =
+                Vec::from_iter((0..targets.len()).filter(|index| file.series()[*index].number_count() > 0));
             match read(client, &file, &with_numbers, path).await {
                 Ok(content) => print(&report::describe(&file, &targets, &with_numbers, &content))?,
                 Err(error) => eprint(&format!("warning: {error}")),
@@ -173,12 +161,12 @@ async fn prepare(
     }
     let cell_count = samples.len();
     samples.retain_mut(|sample| {
-        let DeviceValue::Number(number) = &mut sample.value else { return false };
+        let Some(DeviceValue::Number(number)) = &mut sample.value else { return false };
         *number = destinations[sample.series].conversion.apply(*number);
         true
     });
     let other_series = file.series().iter().zip(&targets).filter(|(_, target)| matches!(target, Target::NoNumber));
-    let other_count: usize = other_series.map(|(series, _)| series.counts().0 + series.counts().1).sum();
+    let other_count: usize = other_series.map(|(series, _)| series.value_count()).sum();
     let left_out_count = cell_count - samples.len() + other_count;
     Ok((destinations, samples, left_out_count))
 }
@@ -187,7 +175,13 @@ async fn read(client: &GatewayClient, file: &CsvFile<'_>, series: &[usize], path
     let site: SiteTimeZone = decode(&client.get(SITE_SETTINGS_PATH).await?)?;
     let zone_name = site.time_zone.as_deref();
     let zone = time_zones::find(zone_name.unwrap_or("UTC")).map_err(anyhow::Error::msg)?;
-    let selection = Selection { series, default_zone: &zone, max_samples: MAX_READINGS, limit_origin: "per file" };
+    let selection = Selection {
+        series,
+        default_zone: &zone,
+        max_samples: MAX_READINGS,
+        limit_origin: "per file",
+        keeps_unavailable: false,
+    };
     let content = file.read(&selection).map_err(|reason| anyhow!("{}: {reason}", path.display()))?;
     ensure!(
         zone_name.is_some() || !content.uses_default_zone,

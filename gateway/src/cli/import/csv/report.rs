@@ -10,7 +10,7 @@ use crate::cli::terminal::{optional_cell, table};
 /// The table of `--dry-run`. `selected` has the indexes of the series in `content`.
 pub(super) fn describe(file: &CsvFile<'_>, targets: &[Target], selected: &[usize], content: &CsvTable) -> Vec<String> {
     let mut periods: Vec<Option<(i64, i64)>> = vec![None; selected.len()];
-    for sample in content.samples.iter().filter(|sample| matches!(sample.value, DeviceValue::Number(_))) {
+    for sample in content.samples.iter().filter(|sample| matches!(sample.value, Some(DeviceValue::Number(_)))) {
         periods[sample.series].get_or_insert((sample.time_ms, sample.time_ms)).1 = sample.time_ms;
     }
     let rows = file.series().iter().zip(targets).enumerate().map(|(index, (series, target))| {
@@ -31,7 +31,7 @@ pub(super) fn describe(file: &CsvFile<'_>, targets: &[Target], selected: &[usize
             optional_cell(example.map(|(text, number)| format!("'{text}' is {number}"))),
             optional_cell(period.map(|(first_ms, _)| format_ms(first_ms))),
             optional_cell(period.map(|(_, last_ms)| format_ms(last_ms))),
-            series.counts().0.to_string(),
+            series.number_count().to_string(),
         ]
     });
     let mut lines = table(&["SERIES", "VALUE", "UNIT", "NUMBERS", "FIRST", "LAST", "READINGS"], 6, rows);
@@ -46,6 +46,14 @@ fn describe_target(target: &Target) -> String {
         Target::NoNumber => "left out: no number".to_owned(),
         Target::Unmapped | Target::Excluded => "left out".to_owned(),
     }
+}
+
+/// Says why no series is imported, from the result of [`left_out`].
+pub(super) fn explain_empty_import(left_out: &[String]) -> String {
+    if left_out.is_empty() {
+        return "--map leaves out every series".to_owned();
+    }
+    format!("the file has only {}", left_out.join("; and "))
 }
 
 /// Names each kind of series that is left out without the user's choice, and says how to import it.

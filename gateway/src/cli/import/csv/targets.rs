@@ -35,6 +35,14 @@ pub(super) enum Target {
     Excluded,
 }
 
+impl Target {
+    /// Explains that a value which the user has named does not exist.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let Self::Missing { value, refusal: Some(reason) } = self else { return None };
+        Some(format!("{value} does not exist; add --create, or correct the name. {reason}"))
+    }
+}
+
 /// Returns a target for each series. With `takes_all`, named targets do not keep the other series from being imported.
 pub(super) async fn find(
     client: &GatewayClient,
@@ -60,10 +68,10 @@ pub(super) async fn find(
     let mut targets = Vec::new();
     for (index, (series, names)) in file.series().iter().zip(names).enumerate() {
         let is_mapped = mapped.contains_key(&index);
-        let (number_count, other_count) = series.counts();
+        let number_count = series.number_count();
         let target = if is_mapped && names.is_empty() {
             Target::Excluded
-        } else if number_count == 0 && other_count > 0 && (proposes || !names.is_empty()) {
+        } else if number_count == 0 && series.value_count() > 0 && (proposes || !names.is_empty()) {
             Target::NoNumber
         } else if !names.is_empty() && (is_mapped || !mapped_values.contains(&names[0])) {
             look_up_first(client, names).await?

@@ -43,7 +43,13 @@ pub(super) fn parse(
     let file = CsvFile::open(text, options, &is_value)?;
     let mapped = file.mapped()?;
     let (series, indexes): (Vec<_>, Vec<_>) = choose(&file, &mapped, rule)?.into_iter().unzip();
-    let selection = Selection { series: &indexes, default_zone: zone, max_samples, limit_origin: "limits.bulk_bytes" };
+    let selection = Selection {
+        series: &indexes,
+        default_zone: zone,
+        max_samples,
+        limit_origin: "limits.bulk_bytes",
+        keeps_unavailable: true,
+    };
     let CsvTable { samples, formats, mut warnings, .. } = file.read(&selection)?;
     for (index, format) in indexes.iter().zip(formats).filter(|(_, format)| format.is_unit_inferred) {
         let name = &file.series()[*index].name;
@@ -51,7 +57,7 @@ pub(super) fn parse(
     }
     let is_unused = |index: &usize| {
         let series = &file.series()[*index];
-        series.has_labels() && series.counts().0 > 0 && !indexes.contains(index) && !mapped.contains_key(index)
+        series.has_labels() && series.number_count() > 0 && !indexes.contains(index) && !mapped.contains_key(index)
     };
     let unused = file.list((0..file.series().len()).filter(is_unused));
     if !unused.is_empty() {
@@ -160,7 +166,7 @@ fn without_wildcard(value: ValueRef, series: &Series) -> ValueRef {
 /// Returns a series that has different numbers at one time.
 fn find_conflict(samples: &[Sample], series_count: usize) -> Option<usize> {
     let mut previous: Vec<Option<&Sample>> = vec![None; series_count];
-    let mut numbers = samples.iter().filter(|sample| matches!(sample.value, DeviceValue::Number(_)));
+    let mut numbers = samples.iter().filter(|sample| matches!(sample.value, Some(DeviceValue::Number(_))));
     let conflict = numbers.find(|sample| {
         let previous = previous[sample.series].replace(sample);
         previous.is_some_and(|previous| previous.time_ms == sample.time_ms && previous.value != sample.value)

@@ -67,7 +67,7 @@ fn the_column_state_does_not_make_each_entity_the_value_state() {
         let text = format!("Entity Id,State,Last Changed\nsensor.t,18,1782900000\n{second}");
         parse(&text, &CsvOptions::default(), &rule, &TimeZone::UTC, 4).map(|values| values.samples[0].value.clone())
     };
-    assert_eq!(read("binary_sensor.door,on,1782900001"), Ok(DeviceValue::OnOff(true)));
+    assert_eq!(read("binary_sensor.door,on,1782900001"), Ok(Some(DeviceValue::OnOff(true))));
     assert!(read("sensor.rh,55,1782900001").unwrap_err().contains("--map"));
 }
 
@@ -77,7 +77,7 @@ fn two_sensors_are_never_read_as_one_value() {
     assert!(read(text).err().unwrap().contains("'sensor.a t' and 'sensor.b t'; choose one with --map 'sensor.a t="));
     for map in [("sensor.b t", "inside/temperature"), ("sensor.b", "t"), ("sensor.a", "")] {
         let samples = read_mapped(text, &[map]).unwrap().samples;
-        assert_eq!(Vec::from_iter(samples.into_iter().map(|sample| sample.value)), [DeviceValue::Number(55.0)]);
+        assert_eq!(Vec::from_iter(samples.into_iter().filter_map(|sample| sample.value)), [DeviceValue::Number(55.0)]);
     }
     assert!(read_mapped(text, &[("sensor.a", "t"), ("sensor.b", "t")]).err().unwrap().contains("has two series"));
     assert!(read_mapped(text, &[("sensor.a", "x")]).err().unwrap().contains("the rule does not read 'x'"));
