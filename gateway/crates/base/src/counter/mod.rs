@@ -177,11 +177,11 @@ pub struct Counter {
     /// The zeros since the level.
     zeros: u8,
     falls: u8,
-    /// Times are not stored, so that a counter that stands still causes no writes.
+    /// It is not stored, so that a counter that stands still causes no writes.
     #[serde(skip)]
     latest_ms: Option<i64>,
     /// The time before the newest reading, and before its predecessor. 0 is unknown.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     intervals_ms: [i64; 2],
 }
 
@@ -241,7 +241,7 @@ impl Counter {
             if may_be_reset { CounterVerdict::unconfirmed(jump.level, jump.reading) } else { CounterVerdict::WRONG };
         self.pending = None;
         self.latest_ms = Some(successor.time_ms);
-        self.intervals_ms = [interval_ms, self.intervals_ms[0]];
+        self.remember_interval(interval_ms);
         verdict
     }
 
@@ -267,7 +267,7 @@ impl Counter {
         let interval_ms = self.latest_ms.replace(time_ms).map_or(0, |latest_ms| time_ms.saturating_sub(latest_ms));
         let mut verdict = self.classify(Some(number), interval_ms);
         self.settle(&verdict);
-        self.intervals_ms = [interval_ms, self.intervals_ms[0]];
+        self.remember_interval(interval_ms);
         self.new_unit_readings = self.new_unit_readings.saturating_sub(1);
         if self.level == Some(number) && self.zeros == 0 {
             self.is_confirmed = true;
@@ -283,6 +283,12 @@ impl Counter {
             }
         }
         verdict
+    }
+
+    /// Short intervals all have the same effect. Remembering them as one saves a write for each reading.
+    fn remember_interval(&mut self, interval_ms: i64) {
+        let interval_ms = if interval_ms > 0 { interval_ms.max(MIN_INTERVAL_MS) } else { 0 };
+        self.intervals_ms = [interval_ms, self.intervals_ms[0]];
     }
 
     /// The verdicts on the open readings, until another one arrives.

@@ -147,4 +147,25 @@ fn the_stored_form_is_stable_and_does_not_change_while_the_counter_stands_still(
     let mut counter: Counter = serde_json::from_str(stored).expect("valid");
     counter.add(MINUTE_MS, 5.0);
     assert_eq!(serde_json::to_string(&counter).expect("serializable"), stored);
+
+    let mut forms = Vec::new();
+    for reading in 2..7 {
+        counter.add(reading * MINUTE_MS + reading * reading, 5.0);
+        forms.push(serde_json::to_string(&counter).expect("serializable"));
+    }
+    assert!(forms[1..].iter().all(|form| *form == forms[1]), "{forms:?}");
+}
+
+#[test]
+fn a_restart_changes_no_verdict() {
+    let mut running = Counter::default();
+    running.add(0, 73.0);
+    running.add(MINUTE_MS, 65.0);
+    let stored = serde_json::to_string(&running).expect("serializable");
+    let mut restarted: Counter = serde_json::from_str(&stored).expect("valid");
+    restarted.resume_at(MINUTE_MS);
+    for (minute, number) in [(33, 62.0), (64, 63.0)] {
+        assert_eq!(restarted.add(minute * MINUTE_MS, number), running.add(minute * MINUTE_MS, number));
+        assert_eq!(restarted.provisional(), running.provisional());
+    }
 }
