@@ -169,7 +169,7 @@ pub fn current_values<'a>(app: &'a App, devices: &'a [u64]) -> BoxFuture<'a, Res
 }
 
 /// Like [`current_values`], for a caller that cannot wait for a long search. Numbers are only read for the devices in
-/// `wanted` whose named value is not an on/off value, and may be missing.
+/// `wanted` whose named value is a number, and may be missing.
 pub fn recent_values<'a>(
     app: &'a App,
     devices: &'a [u64],
@@ -178,14 +178,12 @@ pub fn recent_values<'a>(
     Box::pin(async move {
         let mut all_discrete = app.current_values.discrete.read_committed(app, devices).await?;
         let mut all_retained = retained_values::load(&app.store, devices).await?;
-        let mut searched = BTreeSet::new();
-        for (device, name) in wanted {
+        let is_on_off = |(device, name): &(u64, &str)| {
             let discrete = all_discrete.get(device).and_then(|state| state.get(name));
-            if !discrete.is_some_and(|state| matches!(state.value, DiscreteValue::OnOff(_))) {
-                searched.insert(*device);
-            }
-        }
-        let searched = Vec::from_iter(searched);
+            discrete.is_some_and(|state| matches!(state.value, DiscreteValue::OnOff(_)))
+        };
+        let others: Vec<_> = wanted.iter().copied().filter(|value| !is_on_off(value)).collect();
+        let searched = value_names::having_number(&app.store, &others).await?;
         let mut all_values = BTreeMap::new();
         if !searched.is_empty() {
             let search = app.current_values.read_within(app, &searched, MAX_RECENT_ROWS);

@@ -26,6 +26,14 @@ pub async fn devices_with(store: impl SqliteExecutor<'_>, names: &[&str]) -> sql
     sqlx::query_scalar(sql).bind(serde_json::json!(names).to_string()).fetch_all(store).await
 }
 
+/// The devices that have stored a number under the name that they are listed with.
+pub(super) async fn having_number(store: impl SqliteExecutor<'_>, values: &[(u64, &str)]) -> sqlx::Result<Vec<u64>> {
+    let sql = "SELECT DISTINCT source FROM json_each(?) AS wanted
+               CROSS JOIN measurement_series ON source = wanted.value ->> 0
+               WHERE iif(fragment = name, name, fragment || '.' || name) = wanted.value ->> 1";
+    sqlx::query_scalar(sql).bind(serde_json::json!(values).to_string()).fetch_all(store).await
+}
+
 /// The on/off values that devices have announced. Their numbers, 1 and 0, are only copies for outputs.
 pub async fn announced_on_off(
     store: impl SqliteExecutor<'_>,
