@@ -47,6 +47,7 @@ pub use self::command::routes::CommandRoute;
 use self::command::routes::{CommandMessage, CommandToEncode};
 pub use self::context::InputContext;
 pub use self::discovery::catalog::DiscoveryCounts;
+pub use self::discovery::device_details::AnnouncedDetails;
 pub use self::discovery::entry::{CatalogEntry, EntryState};
 pub use self::discovery::format::DiscoveryFormat;
 pub use self::discovery::shared::Discovery;

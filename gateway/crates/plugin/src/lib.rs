@@ -58,7 +58,8 @@ pub use self::loading::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
 use self::manager::configure_error;
 pub use self::manager::{MAX_SCRIPT_BYTES, PluginSource, Plugins};
 pub use self::model::announcement::{
-    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, TopicBinding,
+    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AvailabilityMode, Binding,
+    EntityAvailability, TopicBinding, UnusableEntity,
 };
 pub use self::model::device_value::DeviceValue;
 pub use self::model::exchange::{ExchangeEntry, ExchangeLine};

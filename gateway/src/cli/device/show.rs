@@ -43,6 +43,10 @@ fn describe(device: &Device) -> Vec<String> {
     if !hardware.is_empty() {
         lines.push(format!("model:      {}", hardware.join(" ")));
     }
+    let shown = |name: &str, latest: &LatestValue| match state_label(device, name, latest) {
+        Some(word) => format!("{} ({word})", value_with_unit(latest)),
+        None => value_with_unit(latest),
+    };
     let is_diagnostic = |name: &str| device.descriptions.get(name).is_some_and(|description| description.is_diagnostic);
     let values = named_values(device.values.as_ref(), &device.ambiguous_values);
     let (diagnostic, main): (Vec<_>, Vec<_>) = values.into_iter().partition(|(name, _)| is_diagnostic(name));
@@ -51,7 +55,7 @@ fn describe(device: &Device) -> Vec<String> {
             let label = |name: &str| device.descriptions.get(name).and_then(|description| description.label.clone());
             let label_heading = if values.iter().any(|(name, _)| label(name).is_some()) { "LABEL" } else { "" };
             let rows = values.iter().map(|(name, value)| {
-                vec![name.clone(), value_with_unit(value), time_of(value), label(name).unwrap_or_default()]
+                vec![name.clone(), shown(name, value), time_of(value), label(name).unwrap_or_default()]
             });
             lines.push(String::new());
             lines.extend(table(&[heading, "VALUE", "TIME", label_heading], 4, rows));
@@ -75,7 +79,19 @@ fn describe(device: &Device) -> Vec<String> {
         lines.push(String::new());
         lines.extend(table(&["DESIRED", "VALUE", "BY", "SINCE", "STATE"], 5, rows));
     }
+    if !device.unusable.is_empty() {
+        let rows = device.unusable.iter().map(|entity| vec![entity.name.clone(), entity.reason.clone()]);
+        lines.push(String::new());
+        lines.extend(table(&["UNUSABLE", "REASON"], 2, rows));
+    }
     lines
+}
+
+/// The announced word for an on/off value, such as "Closed".
+fn state_label<'a>(device: &'a Device, name: &str, latest: &LatestValue) -> Option<&'a str> {
+    let description = device.descriptions.get(name)?;
+    let is_on = json!(latest.value).as_bool()?;
+    if is_on { description.on_label.as_deref() } else { description.off_label.as_deref() }
 }
 
 fn desired_row(name: &str, desired: &DesiredValue, is_offline: bool) -> Vec<String> {

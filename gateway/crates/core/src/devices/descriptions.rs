@@ -41,6 +41,15 @@ pub struct ValueDescription {
     /// How many digits to show after the decimal point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimals: Option<u8>,
+    /// The word for an on/off value that is on, such as `Open`.
+    #[serde(rename = "onLabel", skip_serializing_if = "Option::is_none")]
+    pub on_label: Option<String>,
+    /// The word for off, such as `Closed`.
+    #[serde(rename = "offLabel", skip_serializing_if = "Option::is_none")]
+    pub off_label: Option<String>,
+    /// Present if the value is a colour, as a text such as `#ff8800`.
+    #[serde(rename = "color", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_color: bool,
     /// What kind of quantity the value is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<ValueClass>,
@@ -84,6 +93,8 @@ pub struct DeviceDescription {
     pub manufacturer: Option<String>,
     /// Where the device is.
     pub area: Option<String>,
+    /// Whether the user has hidden the device from the console's first page.
+    pub is_hidden: bool,
     /// By the displayed name of the value.
     pub values: BTreeMap<String, ValueDescription>,
 }
@@ -119,6 +130,7 @@ pub async fn load(app: &App, tenant: &Tenant, devices: &[u64]) -> Result<BTreeMa
         let Some(settings) = app.device_settings.of_device(tenant, *device) else { continue };
         let description = described.entry(*device).or_default();
         description.area.clone_from(&settings.area);
+        description.is_hidden = settings.is_hidden == Some(true);
         for (name, value) in &settings.values {
             let unannounced = || ValueDescription { is_unannounced: true, ..ValueDescription::default() };
             description.values.entry(name.clone()).or_insert_with(unannounced).apply(value);

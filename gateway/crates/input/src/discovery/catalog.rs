@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 use tidegate_core::devices::object_shares::is_within_share;
 use tidegate_plugin::{Announcement, Binding};
+use tidegate_server::mqtt::topics::{TopicTree, estimated_bytes, filters_overlap};
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::budget::CatalogBytes;
-use super::entry::{CatalogEntry, EntryState};
+use super::entry::{CatalogEntry, EntryState, Rank, has_wildcard};
 use crate::queue::rows::InputRows;
 
 /// The memory of a name in an index, beyond its characters: a slot of the map, and the first node of its set.
@@ -67,13 +68,61 @@ impl KeyIndex {
     }
 }
 
+/// The keys of the entries that read a topic. A lookup costs as much as the topic has levels, however many there are.
+#[derive(Default)]
+struct StateTopicIndex {
+    /// By the topic as it is announced, with or without wildcards.
+    announced: KeyIndex,
+    /// Those with wildcards. A tree takes several times the memory, so the others are not in it.
+    filters: TopicTree<Box<str>>,
+    filter_bytes: usize,
+}
+
+impl StateTopicIndex {
+    fn add(&mut self, entry: &CatalogEntry, key: &Arc<str>) {
+        self.announced.add(entry.state_topics(), key);
+        for filter in entry.state_topics().filter(|topic| has_wildcard(topic)) {
+            if self.filters.entry(filter).replace(filter.into()).is_none() {
+                self.filter_bytes += estimated_bytes(filter);
+            }
+        }
+    }
+
+    fn remove(&mut self, entry: &CatalogEntry) {
+        self.announced.remove(entry.state_topics(), entry.key());
+        let is_unused = |topic: &&str| has_wildcard(topic) && !self.announced.keys.contains_key(*topic);
+        for filter in entry.state_topics().filter(is_unused) {
+            self.filters.update(filter, |slot| {
+                if slot.take().is_some() {
+                    self.filter_bytes -= estimated_bytes(filter);
+                }
+            });
+        }
+    }
+
+    /// Visits the keys of each announced topic that matches.
+    fn for_each_match<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a BTreeSet<Arc<str>>)) {
+        if let Some(keys) = self.announced.keys.get(topic) {
+            visit(keys);
+        }
+        self.filters.for_each_match(topic, &mut |filter| visit(&self.announced.keys[filter]));
+    }
+
+    fn bytes(&self) -> usize {
+        self.announced.bytes + self.filter_bytes
+    }
+}
+
 /// The memory of an entry that shares no topic and no device with another.
 fn max_bytes_of(state: EntryState, entry: &CatalogEntry) -> usize {
-    let mut names: BTreeSet<_> = entry.identity().into_iter().collect();
+    let mut names: BTreeSet<_> = entry.identity().or(entry.announcement.unusable_of.as_deref()).into_iter().collect();
+    let mut filters = BTreeSet::new();
     if state == EntryState::Active {
         names.extend(entry.state_topics().chain(entry.granted_topics()));
+        filters.extend(entry.state_topics().filter(|topic| has_wildcard(topic)));
     }
-    entry.memory_bytes() + names.iter().map(|name| INDEXED_NAME_BYTES + name.len()).sum::<usize>()
+    let filter_bytes: usize = filters.into_iter().map(estimated_bytes).sum();
+    entry.memory_bytes() + filter_bytes + names.iter().map(|name| INDEXED_NAME_BYTES + name.len()).sum::<usize>()
 }
 
 /// The entries in one state.
@@ -81,8 +130,10 @@ fn max_bytes_of(state: EntryState, entry: &CatalogEntry) -> usize {
 struct EntryTable {
     by_key: BTreeMap<Arc<str>, Arc<CatalogEntry>>,
     by_identity: KeyIndex,
+    /// The entries without a device, by the id of the one that their unusable entities belong to.
+    by_unusable_of: KeyIndex,
     /// Only active entries are indexed by topic.
-    by_state_topic: KeyIndex,
+    by_state_topic: StateTopicIndex,
     by_command_topic: KeyIndex,
     listed: usize,
     unusable: usize,
@@ -97,7 +148,8 @@ impl EntryTable {
     }
 
     fn bytes(&self) -> usize {
-        self.entry_bytes + self.by_identity.bytes + self.by_state_topic.bytes + self.by_command_topic.bytes
+        let device_bytes = self.by_identity.bytes + self.by_unusable_of.bytes;
+        self.entry_bytes + device_bytes + self.by_state_topic.bytes() + self.by_command_topic.bytes
     }
 
     fn bytes_of_user(&self, user: &str) -> usize {
@@ -202,6 +254,19 @@ impl Catalog {
         table.find(&table.by_identity, identity).cloned().collect()
     }
 
+    /// The active entries that have nothing but unusable entities of this device.
+    pub(super) fn unusable_of_device(&self, identity: &str) -> impl Iterator<Item = &Arc<CatalogEntry>> + use<'_> {
+        let table = self.table(EntryState::Active);
+        table.find(&table.by_unusable_of, identity)
+    }
+
+    /// The lowest rank among the active entities that have this name on the entry's device. No rank is the lowest.
+    pub(super) fn lowest_rank(&self, entry: &CatalogEntry, name: &str) -> Option<Rank> {
+        let table = self.table(EntryState::Active);
+        let entities = table.find(&table.by_identity, entry.identity()?).flat_map(|sibling| sibling.entities());
+        entities.filter(|(other, _)| *other == name).map(|(_, entity)| entity.rank).min()
+    }
+
     /// One active entry of each device.
     pub(super) fn one_per_device(&self) -> Vec<Arc<CatalogEntry>> {
         let table = self.table(EntryState::Active);
@@ -209,14 +274,24 @@ impl Catalog {
     }
 
     pub(super) fn has_state_topic(&self, topic: &str) -> bool {
-        self.table(EntryState::Active).by_state_topic.keys.contains_key(topic)
+        let mut is_read = false;
+        self.table(EntryState::Active).by_state_topic.for_each_match(topic, |_| is_read = true);
+        is_read
+    }
+
+    /// The active entries that read the topic. An entry comes once for each of its topics that matches.
+    pub(super) fn with_state_topic(&self, topic: &str) -> impl Iterator<Item = &Arc<CatalogEntry>> + use<'_> {
+        let table = self.table(EntryState::Active);
+        let mut matches = Vec::new();
+        table.by_state_topic.for_each_match(topic, |keys| matches.push(keys));
+        matches.into_iter().flatten().map(|key| &table.by_key[key])
     }
 
     /// Whether the topic is read, but has the state of no entity.
-    pub(super) fn is_only_for_whole_devices(&self, topic: &str) -> bool {
-        let table = self.table(EntryState::Active);
-        let entities = table.find(&table.by_state_topic, topic).flat_map(|entry| &entry.announcement.entities);
-        self.has_state_topic(topic) && entities.flat_map(|entity| &entity.reads).all(|read| read.topic != topic)
+    pub(super) fn is_only_for_availability(&self, topic: &str) -> bool {
+        let entities = self.with_state_topic(topic).flat_map(|entry| &entry.announcement.entities);
+        let mut reads = entities.flat_map(|entity| &entity.reads);
+        self.has_state_topic(topic) && !reads.any(|read| filters_overlap(&read.topic, topic))
     }
 
     pub(super) fn has_command_topic(&self, topic: &str) -> bool {
@@ -225,8 +300,17 @@ impl Catalog {
 
     /// A set, because all entities of a device usually name the same availability topic.
     pub(super) fn bindings(&self, topic: &str) -> BTreeSet<Binding> {
-        let table = self.table(EntryState::Active);
-        table.find(&table.by_state_topic, topic).flat_map(|entry| entry.bindings(topic)).collect()
+        let mut bindings = BTreeSet::new();
+        // A remote control can have dozens of triggers with one name.
+        let mut lowest_ranks = HashMap::new();
+        for entry in self.with_state_topic(topic) {
+            let is_read = |name, rank: Rank| {
+                let lowest = || self.lowest_rank(entry, name);
+                rank.is_none() || *lowest_ranks.entry((entry.identity(), name)).or_insert_with(lowest) == Some(rank)
+            };
+            bindings.extend(entry.bindings(topic, is_read));
+        }
+        bindings
     }
 
     /// Returns the entry that it replaces.
@@ -235,8 +319,9 @@ impl Catalog {
         let table = &mut self.tables[state as usize];
         let key = Arc::from(entry.key());
         table.by_identity.add(entry.identity(), &key);
+        table.by_unusable_of.add(entry.announcement.unusable_of.as_deref(), &key);
         if state == EntryState::Active {
-            table.by_state_topic.add(entry.state_topics(), &key);
+            table.by_state_topic.add(&entry, &key);
             table.by_command_topic.add(entry.granted_topics(), &key);
         }
         table.listed += entry.listed_count(state);
@@ -255,7 +340,8 @@ impl Catalog {
         let table = &mut self.tables[state as usize];
         let entry = table.by_key.remove(key)?;
         table.by_identity.remove(entry.identity(), key);
-        table.by_state_topic.remove(entry.state_topics(), key);
+        table.by_unusable_of.remove(entry.announcement.unusable_of.as_deref(), key);
+        table.by_state_topic.remove(&entry);
         table.by_command_topic.remove(entry.granted_topics(), key);
         table.listed -= entry.listed_count(state);
         table.unusable -= entry.announcement.unusable.len();

@@ -11,14 +11,14 @@ use tidegate_core::App;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::error::ApiError;
-use tidegate_plugin::Announcement;
+use tidegate_plugin::{AnnouncedEntity, Announcement};
 use tidegate_store::{Statement, StoreError};
 
 use super::authorization::{Objection, authorize};
 use super::budget::CatalogBytes;
 use super::command_topics::{Candidate, CommandTopics, active_claims};
 use super::devices::{DeviceChanges, unique_name};
-use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState};
+use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState, Rank};
 use super::shared::Discovery;
 use crate::queue::InputQueue;
 use crate::worker::commit::BatchCommitter;
@@ -302,12 +302,18 @@ impl<'a> CatalogEdit<'a> {
 
     fn forget_values(&self, entry: &CatalogEntry) -> Vec<Statement> {
         let Some(device) = self.device_of(entry) else { return Vec::new() };
-        entry.names.iter().map(|name| forget_statement(device, name)).collect()
+        let catalog = self.discovery.catalog.read();
+        let is_still_used = |name, rank: Rank| rank.is_some() && catalog.lowest_rank(entry, name).is_some();
+        let unused = entry.entities().filter(|(name, entity)| !is_still_used(name, entity.rank));
+        unused.map(|(name, _)| forget_statement(device, name)).collect()
     }
 
     fn describe_values(&self, entry: &CatalogEntry) -> Vec<Statement> {
         let Some(device) = self.device_of(entry) else { return Vec::new() };
-        entry.entities().map(|(name, entity)| describe(device, name, &entity.value)).collect()
+        let catalog = self.discovery.catalog.read();
+        let is_read = |name, rank: Rank| rank.is_none() || catalog.lowest_rank(entry, name) == Some(rank);
+        let read = entry.entities().filter(|(name, entity)| is_read(name, entity.rank));
+        read.map(|(name, entity)| describe(device, name, &entity.value)).collect()
     }
 }
 
@@ -324,19 +330,24 @@ impl Drop for CatalogEdit<'_> {
 }
 
 /// Names that are unique among the device's active entries. An entity keeps its name, because rules refer to it.
+/// One with a rank shares the name that it proposes, and takes it from no other.
 pub(super) fn value_names(entry: &CatalogEntry, siblings: &[Arc<CatalogEntry>]) -> Result<Vec<String>, Objection> {
     let (replaced, others): (Vec<_>, Vec<_>) = siblings.iter().partition(|sibling| sibling.key() == entry.key());
     let count: usize = others.iter().map(|other| other.listed_count(EntryState::Active)).sum();
     if count + entry.listed_count(EntryState::Active) > MAX_DESCRIBED_VALUES {
         return Err(Objection::Refusal(format!("a device can have at most {MAX_DESCRIBED_VALUES} entities")));
     }
-    let previous = replaced.iter().flat_map(|replaced| replaced.entities());
+    let owns_name = |(_, entity): &(&str, &AnnouncedEntity)| entity.rank.is_none();
+    let previous = replaced.iter().flat_map(|replaced| replaced.entities()).filter(owns_name);
     let kept: HashMap<_, _> = previous.map(|(name, entity)| (&entity.value.name, name)).collect();
-    let taken: HashSet<&str> = siblings.iter().flat_map(|sibling| &sibling.names).map(String::as_str).collect();
+    let owners = siblings.iter().flat_map(|sibling| sibling.entities()).filter(owns_name);
+    let taken: HashSet<&str> = owners.map(|(name, _)| name).collect();
     let mut names: Vec<String> = Vec::new();
     for entity in &entry.announcement.entities {
-        let is_taken = |name: &str| taken.contains(name) || names.iter().any(|earlier| earlier == name);
+        let earlier = || names.iter().map(String::as_str).zip(&entry.announcement.entities).filter(owns_name);
+        let is_taken = |name: &str| taken.contains(name) || earlier().any(|(earlier, _)| earlier == name);
         let name = match kept.get(&entity.value.name) {
+            _ if entity.rank.is_some() => entity.value.name.clone(),
             Some(name) => (*name).to_owned(),
             None => unique_name(&entity.value.name, is_taken),
         };

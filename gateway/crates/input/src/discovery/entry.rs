@@ -1,13 +1,19 @@
 //! One announcement in the catalog.
 
+use std::num::NonZeroU8;
+
 use serde::{Deserialize, Serialize};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, SettableKind, TopicBinding};
+use tidegate_server::mqtt::topics::filters_overlap;
 
 /// The memory of an entry's nodes in the catalog's maps.
 const NODE_BYTES: usize = 200;
 /// The memory of a text beyond its characters and its name in JSON: the `String`, and the allocator's overhead.
 const TEXT_BYTES: usize = 40;
+
+/// See [`AnnouncedEntity::rank`].
+pub(super) type Rank = Option<NonZeroU8>;
 
 /// What has become of an announcement. A key can have an entry in each state, so that a change which is not accepted
 /// leaves the active entry alone.
@@ -128,19 +134,27 @@ impl CatalogEntry {
         self.names.len().max(usize::from(state != EntryState::Active || self.identity().is_some()))
     }
 
-    /// Each state or availability topic with the name of its value, which is empty for those of the whole device.
-    fn reads(&self) -> impl Iterator<Item = (&str, &TopicBinding)> {
-        let of_entities = self.entities().flat_map(|(name, entity)| entity.reads.iter().map(move |read| (name, read)));
-        of_entities.chain(self.announcement.reads.iter().map(|read| ("", read)))
+    /// Each state or availability topic with the rank and the name of its value, which is empty for availability.
+    fn reads(&self) -> impl Iterator<Item = (&str, Rank, &TopicBinding)> {
+        let of_entities =
+            self.entities().flat_map(|(name, entity)| entity.reads.iter().map(move |read| (name, entity.rank, read)));
+        let availability = self.announcement.availability.iter().flat_map(|entity| &entity.reads);
+        of_entities.chain(self.announcement.reads.iter().chain(availability).map(|read| ("", None, read)))
     }
 
+    /// They include the availability topics, and can have wildcards.
     pub(super) fn state_topics(&self) -> impl Iterator<Item = &str> {
-        self.reads().map(|(_, read)| read.topic.as_str())
+        self.reads().map(|(_, _, read)| read.topic.as_str())
     }
 
-    /// What the decoder needs in order to read a message on this topic.
-    pub(super) fn bindings(&self, topic: &str) -> impl Iterator<Item = Binding> {
-        self.reads().filter(move |(_, read)| read.topic == topic).filter_map(|(name, read)| {
+    /// What the decoder needs in order to read a message on this topic, for the values that `is_read` selects.
+    pub(super) fn bindings<'a>(
+        &'a self,
+        topic: &str,
+        mut is_read: impl FnMut(&'a str, Rank) -> bool,
+    ) -> impl Iterator<Item = Binding> {
+        let reads = self.reads().filter(move |(_, _, read)| filters_overlap(&read.topic, topic));
+        reads.filter(move |(name, rank, _)| is_read(name, *rank)).filter_map(|(name, _, read)| {
             Some(Binding { device: self.external_id.clone()?, name: name.to_owned(), data: read.data.clone() })
         })
     }
@@ -185,7 +199,7 @@ impl CatalogEntry {
 
     /// An estimate, without the catalog's indexes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let Announcement { key, entities, requests, unusable, .. } = &self.announcement;
+        let Announcement { key, entities, availability, requests, unusable, .. } = &self.announcement;
         let count_choices = |command: &AnnouncedCommand| match &command.settable.kind {
             SettableKind::Choice { choices } => choices.len(),
             _ => 0,
@@ -193,10 +207,15 @@ impl CatalogEntry {
         let choices: usize = announced_commands(&self.announcement).map(count_choices).sum();
         let pairs = self.reads().count() + requests.len() + unusable.len();
         let texts = 2 * pairs + choices + self.names.len() + self.timer_topics().count();
-        let structures = size_of::<Self>() + size_of_val(entities.as_slice()) + NODE_BYTES;
+        let structures =
+            size_of::<Self>() + size_of_val(entities.as_slice()) + size_of_val(availability.as_slice()) + NODE_BYTES;
         // The catalog has a copy of the key.
         self.to_row().len() + key.len() + structures + TEXT_BYTES * texts
     }
+}
+
+pub(super) fn has_wildcard(topic: &str) -> bool {
+    topic.contains(['+', '#'])
 }
 
 fn announced_commands(announcement: &Announcement) -> impl Iterator<Item = &AnnouncedCommand> {

@@ -2,7 +2,7 @@
 //!
 //! The decoder understands the formats, and returns announcements. The host decides whether to accept them
 //! (`authorization.rs`, `command_topics.rs`), keeps them (`catalog.rs`), remembers their publishers (`claims.rs`), and
-//! gives the decoder their bindings with each state message.
+//! gives the decoder their bindings with each state message. It also combines availability topics (`availability.rs`).
 //!
 //! # Invariants
 //!
@@ -14,15 +14,18 @@
 //! - The broker reads the catalog under its own lock, so never call the broker while the catalog is locked.
 
 mod authorization;
+pub(crate) mod availability;
 pub(super) mod budget;
 pub(crate) mod catalog;
 mod claims;
 mod command_topics;
 pub(crate) mod declared_topics;
+pub(crate) mod device_details;
 mod devices;
 mod edit;
 pub(crate) mod entry;
 pub(crate) mod format;
+pub(crate) mod requests;
 mod retained;
 pub(super) mod shared;
 #[cfg(test)]

@@ -3,29 +3,34 @@
 //! They bypass the input's queue. The broker has already stored them, each start reads them again, and in the queue one
 //! could end up behind a newer message of its topic.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tidegate_base::raw_message::RawMessage;
-use tidegate_broker::RetainedSummary;
+use tidegate_broker::{OWN_CLIENT_ID, RetainedSummary};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{ParsedObject, store_objects};
 use tidegate_core::reported::Arrival;
+use tidegate_engine::plugin_state::{StateChanges, StateTable};
 use tidegate_engine::stateful_calls::call_stateful;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_plugin::{Binding, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
 use tidegate_server::mqtt::topics::TopicFilter;
 
-use super::entry::EntryState;
+use super::availability::AvailabilityTracker;
+use super::entry::{EntryState, has_wildcard};
 use super::shared::Discovery;
 use crate::worker::commit::BatchCommitter;
 use crate::worker::devices::parse_objects;
 
 /// A page takes a few commits, during which new messages wait.
 pub(super) const PAGE_SIZE: usize = 1_000;
+/// Of the retained states that a topic with wildcards matches, only the newest are read.
+const MAX_STATES_PER_FILTER: usize = 16;
 
 pub(crate) type DecodedMessage = (Arc<RawMessage>, Arc<StatefulOutcome>);
 type BoundMessage = (Arc<RawMessage>, Arc<[Binding]>);
@@ -68,28 +73,48 @@ impl RetainedScan {
 
     /// Binds only the unread entries, because thousands of others may share their availability topic.
     fn next_states(&mut self, input: &BatchCommitter, discovery: &Discovery) -> Vec<BoundMessage> {
-        let mut by_topic = BTreeMap::<String, BTreeSet<Binding>>::new();
+        let mut by_filter = BTreeMap::<String, Vec<_>>::new();
         for key in std::iter::from_fn(|| self.unread_entries.pop_first()).take(PAGE_SIZE) {
             let Some(entry) = discovery.catalog.read().get(EntryState::Active, &key).cloned() else { continue };
-            for topic in entry.state_topics().collect::<BTreeSet<_>>() {
-                by_topic.entry(topic.to_owned()).or_default().extend(entry.bindings(topic));
+            for filter in entry.state_topics().collect::<BTreeSet<_>>() {
+                by_filter.entry(filter.to_owned()).or_default().push(entry.clone());
             }
         }
-        let mut page: Vec<BoundMessage> = Vec::new();
-        for (topic, bindings) in by_topic {
-            let (mut messages, _) = read(input, &topic, None);
-            page.extend(messages.pop().map(|message| (message, bindings.into_iter().collect())));
+        let mut by_topic = BTreeMap::new();
+        for (filter, entries) in by_filter {
+            for message in read_states(input, &filter) {
+                let (_, bindings) = by_topic.entry(message.topic.clone()).or_insert((message.clone(), BTreeSet::new()));
+                // The values with a rank are presses, and a retained press is long over.
+                bindings
+                    .extend(entries.iter().flat_map(|entry| entry.bindings(&message.topic, |_, rank| rank.is_none())));
+            }
         }
+        let mut page: Vec<BoundMessage> =
+            by_topic.into_values().map(|(message, bindings)| (message, bindings.into_iter().collect())).collect();
         // If several topics have the same value, the newest must come last.
         page.sort_by_key(|(message, _)| message.time_ms);
         page
     }
 }
 
+fn read_states(input: &BatchCommitter, filter: &str) -> Vec<Arc<RawMessage>> {
+    let (mut messages, _) = read(input, filter, None);
+    // The input does not get these when they are published either.
+    messages.retain(|message| !(has_wildcard(filter) && message.topic.starts_with('$')));
+    messages.sort_by_key(|message| Reverse(message.time_ms));
+    messages.truncate(MAX_STATES_PER_FILTER);
+    messages
+}
+
 /// Returns a page of retained messages, and the `after` of the next one.
 fn read(input: &BatchCommitter, filter: &str, after: Option<&str>) -> (Vec<Arc<RawMessage>>, Option<String>) {
     let Ok(filter) = TopicFilter::parse(filter) else { return (Vec::new(), None) };
-    let (page, next) = input.context.app.broker.retained(&input.queue.tenant, &filter, after, PAGE_SIZE);
+    let (mut page, next) = input.context.app.broker.retained(&input.queue.tenant, &filter, after, PAGE_SIZE);
+    // Inputs do not receive what the gateway itself publishes.
+    page.retain(|retained| {
+        let is_own = retained.publisher.as_ref().is_some_and(|publisher| *publisher.user == *OWN_CLIENT_ID);
+        !is_own && !input.queue.is_own_topic(&retained.message.topic)
+    });
     let to_raw = |RetainedSummary { message, time_ms, publisher }| RawMessage {
         topic: message.topic.clone(),
         client_id: publisher.as_ref().map(|publisher| publisher.client_id.to_string()).unwrap_or_default(),
@@ -144,11 +169,18 @@ fn report_fault(input: &BatchCommitter, message: &RawMessage, fault: &PluginFaul
 }
 
 /// Stores current values without history. A retained state creates no device, because it may have outlived its own.
-pub(super) async fn store_values(input: &BatchCommitter, decoded: &[DecodedMessage]) -> Result<(), ApiError> {
+///
+/// What availability topics have said joins the input's next commit. Until then, the broker has it on disk.
+pub(super) async fn store_values(
+    input: &BatchCommitter,
+    states: &mut StateTable,
+    decoded: &[DecodedMessage],
+) -> Result<(), ApiError> {
     let app = &input.context.app;
     let find = |kind: &str, value: &str| app.inventory.find_external_id(&input.queue.tenant, kind, value);
     let mut objects = Vec::new();
     let mut reports = Vec::new();
+    let mut changes = StateChanges::default();
     for (message, outcome) in decoded {
         let arrival =
             Arrival { received_ms: message.time_ms, is_retained: true, skips_history: true, ..Arrival::default() };
@@ -158,13 +190,16 @@ pub(super) async fn store_values(input: &BatchCommitter, decoded: &[DecodedMessa
                 objects.push((device, object.with_arrival(arrival)));
             }
         }
-        for reported in &outcome.values {
+        let tracker = AvailabilityTracker { app, queue: &input.queue, states };
+        let availability = tracker.track(&mut changes, message, outcome, true);
+        for reported in outcome.values.iter().chain(&availability) {
             let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
             let Some(device) = find(kind, &reported.external_id) else { continue };
             let values = reported.values.clone();
             reports.push((device, DiscreteReport { time_ms: reported.time_ms, values, has_objects: false, arrival }));
         }
     }
+    states.add_uncommitted(changes);
     if !objects.is_empty() || !reports.is_empty() {
         store_objects(app, &input.caller, objects, &mut reports, Change::default(), app.clock.now_ms()).await?;
     }

@@ -1,11 +1,17 @@
 use std::sync::Arc;
 
+use tidegate_base::reading::DiscreteValue;
 use tidegate_core::devices::descriptions::MAX_DESCRIBED_VALUES;
-use tidegate_plugin::{AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, TopicBinding};
+use tidegate_plugin::{
+    AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AvailabilityMode, EntityAvailability, TopicBinding,
+    UnusableEntity,
+};
 
 use super::authorization::{Objection, TopicRights, authorize};
+use super::availability::{Device, SourceReports};
 use super::budget::{CatalogBudget, CatalogBytes};
 use super::catalog::{Catalog, DiscoveryCounts};
+use super::device_details::AnnouncedDetails;
 use super::edit::value_names;
 use super::entry::EntryState::{Active, Refused, Waiting};
 use super::entry::{Announcer, CatalogEntry, CommandGrant};
@@ -28,8 +34,10 @@ fn removal(user: &str, key: &str) -> CatalogEntry {
         device: None,
         entities: Vec::new(),
         reads: Vec::new(),
+        availability: Vec::new(),
         requests: Vec::new(),
         unusable: Vec::new(),
+        unusable_of: None,
     };
     CatalogEntry::new(announcement, (user != "?").then(|| Announcer { user: user.into(), client_id: user.into() }))
 }
@@ -43,11 +51,13 @@ fn sensor(user: &str, key: &str, device: &str, topic: &str) -> CatalogEntry {
         manufacturer: None,
         model: None,
         firmware: None,
+        area: None,
     });
     announcement.entities.push(AnnouncedEntity {
         value: AnnouncedValue { name: "level".into(), ..AnnouncedValue::default() },
         reads: vec![TopicBinding { topic: topic.to_owned(), data: String::new() }],
         command: None,
+        rank: None,
     });
     CatalogEntry { grant: CommandGrant::Publisher, ..CatalogEntry::new(announcement, publisher) }
 }
@@ -60,6 +70,9 @@ fn change_needs_the_rights_of_the_whole_device_or_an_approval() {
     catalog.insert(Active, sensor("bob", "own", "barrel", "bob/1").into());
     catalog.insert(Waiting, sensor("?", "waiting", "pond", "ann/3").into());
     catalog.insert(Waiting, sensor("?", "foreign", "tank", "bob/2").into());
+    catalog.insert(Active, sensor("ann", "beacon", "tag", "+/tag").into());
+    let mut other_client = sensor("ann", "new", "tag", "+/tag");
+    other_client.publisher.as_mut().unwrap().client_id = "attic".to_owned();
     let mut with_unit = sensor("?", "approved", "well", "ann/2");
     with_unit.announcement.entities[0].value.unit = Some("m".to_owned());
     let cases = [
@@ -81,6 +94,12 @@ fn change_needs_the_rights_of_the_whole_device_or_an_approval() {
         (sensor("?", "approved", "tank", "ann/2"), "waits"),
         (sensor("?", "new", "new", "ann/5"), "waits"),
         (sensor("?", "new", "new", "s/us"), "reserved"),
+        (sensor("ann", "new", "new", "s/#"), "reserved"),
+        (sensor("ann", "new", "new", "ann/+"), "accepted"),
+        (sensor("ann", "new", "new", "+/tag"), "waits"),
+        (sensor("ann", "beacon", "tag", "#"), "waits"),
+        (other_client, "accepted"),
+        (sensor("bob", "new", "tag", "+/tag"), "'bob' may not publish to '+/tag'"),
     ];
     for (index, (entry, expected)) in cases.iter().enumerate() {
         let decision = match authorize(&catalog, entry, entry.publisher.as_ref(), None) {
@@ -106,6 +125,103 @@ fn topic_is_read_until_its_last_entity_is_gone() {
 }
 
 #[test]
+fn topic_with_wildcards_is_read_and_counted_until_its_last_entity_is_gone() {
+    let mut catalog = Catalog::default();
+    for (key, topic) in [("a", "+/+/ble/1"), ("b", "+/+/ble/1"), ("c", "home/#"), ("d", "home/hall/ble/1")] {
+        catalog.insert(Active, sensor("ann", key, key, topic).into());
+    }
+    let readers = |catalog: &Catalog, topic| -> String {
+        catalog.bindings(topic).into_iter().map(|binding| binding.device).collect()
+    };
+    assert_eq!(readers(&catalog, "home/hall/ble/1"), "abcd");
+    assert_eq!(readers(&catalog, "shed/roof/ble/1"), "ab");
+    assert!(!catalog.has_state_topic("shed/roof/ble/2"));
+    catalog.remove(Active, "a");
+    assert_eq!(readers(&catalog, "shed/roof/ble/1"), "b");
+    for key in ["b", "c", "d"] {
+        catalog.remove(Active, key);
+    }
+    assert!(!catalog.has_state_topic("home/hall/ble/1"));
+    assert_eq!(catalog.bytes(), CatalogBytes::default());
+
+    let max_bytes = CatalogBytes { stored: 20_000, refused: 0 };
+    let fits =
+        |level: &str| catalog.has_capacity_for(Active, &sensor("ann", "a", "a", &[level; 100].join("/")), max_bytes);
+    assert_eq!((fits("x"), fits("+")), (true, false));
+}
+
+/// Plays steps such as `-hub => offline` for a device whose entities have these availability topics and are named after
+/// their index. A time after `@` marks a retained message. The state topic is `state`.
+#[track_caller]
+fn assert_availability(mode: AvailabilityMode, entities: &[&[&str]], steps: &[&str]) {
+    let mut entries = Vec::new();
+    for (index, topics) in entities.iter().enumerate() {
+        let mut entry = CatalogEntry { names: vec![index.to_string()], ..sensor("ann", "key", "tank", "state") };
+        let reads = topics.iter().map(|topic| TopicBinding { topic: (*topic).to_owned(), data: String::new() });
+        entry.announcement.availability.push(EntityAvailability { values: vec![0], mode, reads: reads.collect() });
+        entries.push(Arc::new(entry));
+    }
+    let device = Device::of(&entries);
+    let mut reports = SourceReports::new();
+    for step in steps {
+        let (message, expected) = step.split_once(" => ").unwrap();
+        let (topic, retained_ms) =
+            message[1..].split_once('@').map_or((&message[1..], None), |(topic, time)| (topic, time.parse().ok()));
+        let report_of = |read: &TopicBinding| (read.topic == topic).then_some(message.starts_with('+'));
+        // The clock stands still, so only the order of live messages tells which is the latest.
+        let time_ms = retained_ms.unwrap_or(100);
+        device.record(&mut reports, report_of, time_ms, retained_ms.is_some());
+        assert!(!device.record(&mut reports, report_of, time_ms, retained_ms.is_some()), "{step} is written twice");
+        let to_text = |(name, value): (String, DiscreteValue)| match value {
+            DiscreteValue::OnOff(false) => "offline".to_owned(),
+            _ => name,
+        };
+        assert_eq!(device.values(&reports).into_iter().map(to_text).collect::<Vec<_>>().join(" "), expected, "{step}");
+    }
+}
+
+#[test]
+fn shared_availability_topics_are_combined_in_their_mode() {
+    let both: &[&[&str]] = &[&["a", "b"], &["a", "b"]];
+    let steps = ["+a => online", "+b => online", "-a => offline", "+b => offline", "+a => online", "-b => offline"];
+    assert_availability(AvailabilityMode::All, both, &steps);
+    assert_availability(AvailabilityMode::All, &both[..1], &steps);
+    assert_availability(
+        AvailabilityMode::Any,
+        both,
+        &["-a => offline", "+b => online", "-a => online", "-b => offline"],
+    );
+    assert_availability(
+        AvailabilityMode::Latest,
+        both,
+        &["+a => online", "-b => offline", "+a => online", "-b => offline"],
+    );
+}
+
+#[test]
+fn retained_availability_counts_only_if_it_is_newer() {
+    let steps = ["-a => offline", "+a@50 => offline", "+a@150 => online", "-b@10 => offline"];
+    assert_availability(AvailabilityMode::All, &[&["a", "b"]], &steps);
+}
+
+#[test]
+fn own_availability_topic_concerns_only_its_entity() {
+    let steps = [
+        "+hub => online",
+        "-a => online 0",
+        "-b => online 0 1",
+        "-hub => offline",
+        "+hub => online 0 1",
+        "+a => online 1",
+    ];
+    assert_availability(AvailabilityMode::All, &[&["hub", "a"], &["hub", "b"]], &steps);
+    assert_availability(AvailabilityMode::Any, &[&["hub", "a"], &["hub"]], &["-hub => offline", "+a => online 1"]);
+    assert_availability(AvailabilityMode::Latest, &[&["a"], &["b"]], &["-a => 0", "+b => online 0", "-b => 0 1"]);
+    assert_availability(AvailabilityMode::All, &[&["state"]], &["-state => 0", "+state => online"]);
+    assert_availability(AvailabilityMode::All, &[&["state"], &["state"]], &["-state => offline"]);
+}
+
+#[test]
 fn value_names_are_unique_stable_and_limited() {
     let first = Arc::new(sensor("ann", "a", "tank", "t"));
     let second = sensor("ann", "b", "tank", "t");
@@ -115,6 +231,51 @@ fn value_names_are_unique_stable_and_limited() {
     assert_eq!(value_names(&second, &[stored]), Ok(names));
     let refusal = Objection::Refusal("a device can have at most 1000 entities".to_owned());
     assert_eq!(value_names(&second, &vec![first; MAX_DESCRIBED_VALUES]), Err(refusal));
+}
+
+#[test]
+fn entities_with_a_rank_share_a_name_and_only_the_lowest_is_read() {
+    let ranks = [("trigger", 2), ("other trigger", 2), ("event", 1), ("sensor", 0)];
+    let read_topics = |catalog: &Catalog| -> Vec<_> {
+        ranks.iter().map(|(key, _)| *key).filter(|topic| !catalog.bindings(topic).is_empty()).collect()
+    };
+    let mut catalog = Catalog::default();
+    let expected: [&[&str]; 4] = [&["trigger"], &["trigger", "other trigger"], &["event"], &["sensor"]];
+    for ((key, rank), expected) in ranks.into_iter().zip(expected) {
+        let mut entry = sensor("ann", key, "button", key);
+        entry.announcement.entities[0].rank = std::num::NonZeroU8::new(rank);
+        assert_eq!(value_names(&entry, &catalog.of_device(Active, "button")), Ok(vec!["level".to_owned()]));
+        catalog.insert(Active, entry.into());
+        assert_eq!(read_topics(&catalog), expected);
+    }
+    catalog.remove(Active, "sensor");
+    assert_eq!(read_topics(&catalog), ["event"]);
+}
+
+#[test]
+fn unusable_entities_are_shown_only_from_the_devices_publisher_and_are_limited() {
+    let unusable = |user: &str, key: &str| {
+        let mut entry = removal(user, key);
+        entry.announcement.unusable.push(UnusableEntity { name: key.to_owned(), reason: "unknown kind".to_owned() });
+        entry.announcement.unusable_of = Some("tank".to_owned());
+        Arc::new(entry)
+    };
+    let shown = |catalog: &Catalog| -> Vec<_> {
+        let mut details = AnnouncedDetails::default();
+        details.add(catalog, "tank");
+        details.unusable.into_iter().map(|entity| entity.name).collect()
+    };
+    let mut catalog = Catalog::default();
+    catalog.insert(Active, sensor("ann", "level", "tank", "t").into());
+    for (user, key) in [("ann", "siren"), ("bob", "foreign"), ("ann", "outdated")] {
+        catalog.insert(Active, unusable(user, key));
+    }
+    catalog.insert(Waiting, sensor("?", "outdated", "tank", "t").into());
+    assert_eq!(shown(&catalog), ["siren"]);
+    for index in 0..30 {
+        catalog.insert(Active, unusable("ann", &index.to_string()));
+    }
+    assert_eq!(shown(&catalog).len(), 20);
 }
 
 #[test]

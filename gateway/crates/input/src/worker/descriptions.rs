@@ -55,14 +55,16 @@ impl StoredDescriptions {
 }
 
 pub(crate) fn describe(device: u64, name: &str, value: &AnnouncedValue) -> Statement {
-    let AnnouncedValue { name: _, label, unit, is_diagnostic, decimals, class, max_age_seconds } = value.clone();
     let description = ValueDescription {
-        label,
-        unit,
-        is_diagnostic,
-        decimals,
-        class,
-        max_age_seconds,
+        label: value.label.clone(),
+        unit: value.unit.clone(),
+        is_diagnostic: value.is_diagnostic,
+        decimals: value.decimals,
+        on_label: value.on_label.clone(),
+        off_label: value.off_label.clone(),
+        is_color: value.is_color,
+        class: value.class,
+        max_age_seconds: value.max_age_seconds,
         ..ValueDescription::default()
     };
     describe_statement(device, name, &description)

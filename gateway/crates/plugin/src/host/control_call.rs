@@ -1,16 +1,19 @@
-//! What the interface `control` passes to and from a plugin during one call.
+//! What the interface `control` and `discovery.add-details` pass to and from a plugin during one call.
 
 use std::collections::HashMap;
 
 use crate::TimerRequest;
 use crate::model::settable::{Settable, SettableKind};
 use crate::sandbox::bindings::discovery::tidegate::plugin::control as guest;
+use crate::sandbox::bindings::discovery::tidegate::plugin::discovery::AnnouncementDetails;
 
 /// What a plugin gets and reports through `control` during one call.
 #[derive(Default)]
 pub(crate) struct ControlCall {
     /// They wait for the next declaration or announcement.
     pub(crate) traits: TraitsByName,
+    /// They wait for the next announcement.
+    pub(crate) details: Option<AnnouncementDetails>,
     /// Set during `encode`.
     pub(crate) timer: Option<TimerRequest>,
     pub(crate) is_timer_read: bool,

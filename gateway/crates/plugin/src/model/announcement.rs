@@ -1,9 +1,11 @@
 //! What devices announce about themselves, in a form that is the same for every format. See `discovery` in
 //! `wit/plugin.wit`. Inputs store these types as JSON, so their fields must keep their names.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::num::NonZeroU8;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use tidegate_base::reading::ValueClass;
 
@@ -25,14 +27,20 @@ pub struct Announcement {
     pub key: String,
     /// `None` if nothing is usable.
     pub device: Option<AnnouncedDevice>,
-    /// Their names are unique.
+    /// The names of those without a rank are unique.
     pub entities: Vec<AnnouncedEntity>,
     /// Topics that concern the whole device, such as its availability.
     pub reads: Vec<TopicBinding>,
+    /// Of each entity that has availability topics.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub availability: Vec<EntityAvailability>,
     /// What to publish once the topics are subscribed to.
     pub requests: Vec<StateRequest>,
     /// What was announced but cannot be used.
     pub unusable: Vec<UnusableEntity>,
+    /// Without `device`, the id of the device that `unusable` belongs to.
+    #[serde(rename = "unusableOf", default, skip_serializing_if = "Option::is_none")]
+    pub unusable_of: Option<String>,
 }
 
 /// A device. Fields that are `None` keep what another announcement has said.
@@ -51,6 +59,9 @@ pub struct AnnouncedDevice {
     pub model: Option<String>,
     /// The version of the firmware.
     pub firmware: Option<String>,
+    /// Where it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub area: Option<String>,
 }
 
 /// A value that can be read, set or both.
@@ -62,6 +73,9 @@ pub struct AnnouncedEntity {
     pub reads: Vec<TopicBinding>,
     /// `None` if it cannot be set.
     pub command: Option<AnnouncedCommand>,
+    /// With a rank, it shares its name, and is read only if no entity of that name has a lower rank or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank: Option<NonZeroU8>,
 }
 
 /// How to show a value.
@@ -84,6 +98,15 @@ pub struct AnnouncedValue {
     /// It is stale after this long without a reading.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
+    /// The word for on, such as "Open".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_label: Option<String>,
+    /// The word for off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub off_label: Option<String>,
+    /// Whether it is a text such as `#ff8800`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_color: bool,
 }
 
 /// What the interface `quality` adds to an [`AnnouncedValue`].
@@ -96,10 +119,33 @@ pub(crate) struct ValueFacts {
 /// A topic to subscribe to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TopicBinding {
-    /// It has no wildcards.
+    /// It can have wildcards.
     pub topic: String,
     /// What the decoder needs in order to read the topic.
     pub data: String,
+}
+
+/// The topics that say whether one entity works.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EntityAvailability {
+    /// Its values, as indexes into [`Announcement::entities`].
+    pub values: Vec<usize>,
+    /// How its topics are combined.
+    pub mode: AvailabilityMode,
+    /// Its availability topics.
+    pub reads: Vec<TopicBinding>,
+}
+
+/// Which topics must say that an entity is available.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum AvailabilityMode {
+    /// Every one.
+    All,
+    /// At least one.
+    Any,
+    /// The one with the latest message.
+    Latest,
 }
 
 /// How to set a value.
@@ -117,7 +163,7 @@ pub struct AnnouncedCommand {
     pub data: String,
 }
 
-/// A message that makes a device report its state.
+/// A message that makes devices report their state, or announce themselves.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StateRequest {
     /// It has no wildcards.
@@ -127,7 +173,8 @@ pub struct StateRequest {
 }
 
 /// Something that was announced but cannot be used.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct UnusableEntity {
     /// What the announcement calls it.
     pub name: String,
@@ -154,6 +201,19 @@ pub(crate) struct DiscoveryCall {
     pub(crate) descriptions: Vec<(String, AnnouncedValue)>,
     /// By the name of the value. They wait for the next announcement or description.
     pub(crate) facts: HashMap<String, ValueFacts>,
+    /// It waits for the next announcement.
+    pub(crate) availability: Vec<EntityAvailability>,
+    /// By the index of the binding.
+    pub(crate) availability_reports: BTreeMap<usize, bool>,
+}
+
+impl DiscoveryCall {
+    /// Each binding with whether the message says that its entities are available.
+    pub(crate) fn reported_availability(&self) -> Vec<(Binding, bool)> {
+        let bindings = self.bindings.as_deref().unwrap_or_default();
+        let reports = self.availability_reports.iter();
+        reports.map(|(index, is_available)| (bindings[*index].clone(), *is_available)).collect()
+    }
 }
 
 impl Announcement {
@@ -171,48 +231,68 @@ impl Announcement {
         }
         let had_entities = !self.entities.is_empty();
         let mut names = HashSet::new();
-        for entity in std::mem::take(&mut self.entities) {
+        let mut kept = Vec::new();
+        for (index, entity) in std::mem::take(&mut self.entities).into_iter().enumerate() {
             let name = &entity.value.name;
             match entity.check() {
-                Ok(()) if names.insert(name.clone()) => self.entities.push(entity),
+                Ok(()) if entity.rank.is_some() || names.insert(name.clone()) => {
+                    kept.push(index);
+                    self.entities.push(entity);
+                }
                 Ok(()) => self.unusable.push(UnusableEntity::new(name, "another entity has the same name")),
                 Err(reason) => self.unusable.push(UnusableEntity::new(name, &reason)),
             }
         }
         if had_entities && self.entities.is_empty() {
-            return Self { key: self.key, unusable: self.unusable, ..Self::default() };
+            let unusable_of = self.device.map(|device| device.id);
+            return Self { key: self.key, unusable: self.unusable, unusable_of, ..Self::default() };
         }
+        self.validate_availability(&kept);
         self
     }
 
+    /// `kept` has the index that each entity had before the invalid ones were removed.
+    fn validate_availability(&mut self, kept: &[usize]) {
+        if let Some(reason) = self.availability.iter().find_map(|entity| check_reads(&entity.reads).err()) {
+            self.availability.clear();
+            self.unusable.push(UnusableEntity::new("availability", &reason));
+        }
+        for entity in &mut self.availability {
+            entity.values = (0..kept.len()).filter(|index| entity.values.contains(&kept[*index])).collect();
+        }
+    }
+
     fn check_device(&self) -> Result<(), String> {
-        if self.entities.len().max(self.unusable.len()) > MAX_ENTITIES {
+        if self.entities.len().max(self.unusable.len()).max(self.availability.len()) > MAX_ENTITIES {
             return Err(format!("it has more than {MAX_ENTITIES} entities"));
         }
+        check_texts(self.unusable_of.iter())?;
         match &self.device {
             Some(device) => check_texts(device.texts())?,
             None if self.entities.is_empty() && self.reads.is_empty() && self.requests.is_empty() => {}
             None => return Err("it names no device".to_owned()),
         }
-        check_topics(self.reads.iter().map(TopicBinding::texts))?;
+        check_reads(&self.reads)?;
         check_topics(self.requests.iter().map(|request| [&request.topic, &request.payload]))
     }
 
     /// An estimate of the memory in use.
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
-        let device = self.device.iter().flat_map(AnnouncedDevice::texts);
+        let device = self.device.iter().flat_map(AnnouncedDevice::texts).chain(&self.unusable_of);
         let reads = self.reads.iter().flat_map(TopicBinding::texts);
         let requests = self.requests.iter().flat_map(|request| [&request.topic, &request.payload]);
         let unusable = self.unusable.iter().flat_map(|entity| [&entity.name, &entity.reason]);
         let entity_bytes: usize = self.entities.iter().map(AnnouncedEntity::bytes).sum();
-        self.key.len() + entity_bytes + text_bytes(device.chain(reads).chain(requests).chain(unusable))
+        let availability = self.availability.iter().flat_map(|entity| &entity.reads).flat_map(TopicBinding::texts);
+        let texts = device.chain(reads).chain(availability).chain(requests).chain(unusable);
+        self.key.len() + entity_bytes + text_bytes(texts)
     }
 }
 
 impl AnnouncedDevice {
     fn texts(&self) -> impl Iterator<Item = &String> {
-        let details = [&self.name, &self.manufacturer, &self.model, &self.firmware];
+        let details = [&self.name, &self.manufacturer, &self.model, &self.firmware, &self.area];
         details.into_iter().flatten().chain([&self.id, &self.external_id])
     }
 }
@@ -220,7 +300,7 @@ impl AnnouncedDevice {
 impl AnnouncedEntity {
     fn check(&self) -> Result<(), String> {
         check_texts(self.value.texts())?;
-        check_topics(self.reads.iter().map(TopicBinding::texts))?;
+        check_reads(&self.reads)?;
         let Some(command) = &self.command else { return Ok(()) };
         check_topic([&command.topic, &command.data])?;
         check_topics(command.timer_topics.iter().map(|topic| [topic, &command.data]))?;
@@ -249,11 +329,17 @@ fn deserialize_announced<'de, D: Deserializer<'de>>(deserializer: D) -> Result<S
 
 impl AnnouncedValue {
     pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
-        self.label.iter().chain(&self.unit).chain([&self.name])
+        [&self.label, &self.unit, &self.on_label, &self.off_label].into_iter().flatten().chain([&self.name])
     }
 
     pub(crate) fn bytes(&self) -> usize {
         text_bytes(self.texts())
+    }
+}
+
+impl StateRequest {
+    pub(crate) fn check(&self) -> Result<(), String> {
+        check_topic([&self.topic, &self.payload])
     }
 }
 
@@ -277,19 +363,39 @@ pub(crate) fn check_texts<'a>(mut texts: impl Iterator<Item = &'a String>) -> Re
     Ok(())
 }
 
+fn check_reads(reads: &[TopicBinding]) -> Result<(), String> {
+    check_count(reads.len())?;
+    reads.iter().map(TopicBinding::texts).try_for_each(check_filter)
+}
+
 fn check_topics<'a>(mut topics: impl ExactSizeIterator<Item = [&'a String; 2]>) -> Result<(), String> {
-    if topics.len() > MAX_TOPICS {
-        return Err(format!("it has more than {MAX_TOPICS} topics"));
-    }
+    check_count(topics.len())?;
     topics.try_for_each(check_topic)
 }
 
+fn check_count(topics: usize) -> Result<(), String> {
+    if topics > MAX_TOPICS {
+        return Err(format!("it has more than {MAX_TOPICS} topics"));
+    }
+    Ok(())
+}
+
+/// Checks a topic that the gateway publishes to.
 fn check_topic([topic, data]: [&String; 2]) -> Result<(), String> {
+    if topic.contains(['+', '#']) {
+        return Err(format!("a command topic has a wildcard: {topic:?}"));
+    }
+    check_filter([topic, data])
+}
+
+fn check_filter([topic, data]: [&String; 2]) -> Result<(), String> {
     if topic.is_empty() || topic.len() > MAX_TOPIC_BYTES {
         return Err(format!("a topic is empty or has more than {MAX_TOPIC_BYTES} bytes"));
     }
-    if topic.contains(['+', '#']) || topic.contains(char::is_control) {
-        return Err(format!("a topic has a wildcard or a control character: {topic:?}"));
+    let is_valid = |level: &str| level == "+" || !level.contains(['+', '#']);
+    let mut levels = topic.strip_suffix("/#").unwrap_or(topic).split('/');
+    if !(topic == "#" || levels.all(is_valid)) || topic.contains(char::is_control) {
+        return Err(format!("a topic has a misplaced wildcard or a control character: {topic:?}"));
     }
     if data.len() > MAX_DATA_BYTES {
         return Err(format!("the templates and payloads of a topic have more than {MAX_DATA_BYTES} bytes"));

@@ -38,6 +38,9 @@ pub struct Settable {
     /// Whether the device does not report this on/off value, so that "on" may start an action.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_optimistic: bool,
+    /// Whether "on" must not be sent again or late, as for unlocking a door.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_at_most_once: bool,
     /// Whether numbers between the steps are accepted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_step_advisory: bool,
@@ -99,6 +102,8 @@ pub(crate) struct CommandSupport {
     pub(crate) topics: Vec<String>,
     pub(crate) defaults: Vec<Settable>,
     pub(crate) announcement_filters: Vec<String>,
+    /// Its topic and payload.
+    pub(crate) birth_message: Option<(String, String)>,
 }
 
 /// What one device can set.
@@ -149,6 +154,7 @@ impl Settable {
             requires: None,
             has_timer: false,
             is_optimistic: false,
+            is_on_at_most_once: false,
             is_step_advisory: false,
             enabled_by: None,
         }
@@ -157,7 +163,8 @@ impl Settable {
     /// Whether a command for `value` must not be sent again. A button's command has no value.
     #[must_use]
     pub fn is_at_most_once_for(&self, value: Option<&DeviceValue>) -> bool {
-        self.at_most_once || (self.is_optimistic && matches!(value, Some(DeviceValue::OnOff(true))))
+        let is_on = matches!(value, Some(DeviceValue::OnOff(true)));
+        self.at_most_once || (is_on && (self.is_optimistic || self.is_on_at_most_once))
     }
 
     pub(crate) fn has_step(&self) -> bool {

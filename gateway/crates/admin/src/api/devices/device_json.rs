@@ -10,8 +10,8 @@ use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::status::DeviceStatus;
 use tidegate_core::measurements::value_search::{CurrentValue, ValueData};
 use tidegate_core::range_counts::RangeCount;
-use tidegate_input::CommandRoute;
-use tidegate_plugin::{DeviceValue, SettableKind};
+use tidegate_input::{AnnouncedDetails, CommandRoute};
+use tidegate_plugin::{DeviceValue, SettableKind, UnusableEntity};
 use tidegate_server::http::open_enum::OpenEnum;
 
 use super::desired_values::DesiredValue;
@@ -26,9 +26,13 @@ pub struct Device {
     pub object_id: String,
     /// What users call the device. It is not unique.
     pub name: Option<String>,
-    /// Where the device is, from its settings.
+    /// Where the device is, from its settings or its announcement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub area: Option<String>,
+    /// Present if its settings hide it from the console's first page.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub hidden: bool,
     /// True while a Cumulocity MQTT client that has acted as the device is connected. Otherwise its reported or
     /// monitored availability, or null if it has neither.
     pub online: Option<bool>,
@@ -69,6 +73,9 @@ pub struct Device {
     /// How to show the values, by name. What the device has announced, with the user's settings laid over it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub descriptions: BTreeMap<String, ValueDescription>,
+    /// Up to 20 entities that the device has announced, but that cannot be used. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unusable: Vec<UnusableEntity>,
 }
 
 /// The values that a device has reported together.
@@ -177,13 +184,14 @@ pub enum SettableValueKind {
 }
 
 impl Device {
-    pub(super) fn new(status: DeviceStatus, routes: &[CommandRoute]) -> Self {
+    pub(super) fn new(status: DeviceStatus, routes: &[CommandRoute], announced: AnnouncedDetails) -> Self {
         let (values, ambiguous_values) = status.values.as_ref().map(|found| group_by_name(&found.values)).unzip();
         Self {
             id: status.address,
             object_id: status.id.to_string(),
             name: status.name,
-            area: status.description.area,
+            area: status.description.area.or(announced.area),
+            hidden: status.description.is_hidden,
             online: status.online,
             last_seen: status.last_seen_ms.map(format_ms),
             values,
@@ -196,6 +204,7 @@ impl Device {
             model: status.description.model,
             manufacturer: status.description.manufacturer,
             descriptions: status.description.values,
+            unusable: announced.unusable,
         }
     }
 }

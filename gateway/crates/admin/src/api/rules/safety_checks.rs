@@ -46,6 +46,7 @@ fn at_most_once_reason(action: &Action, settable: &Settable) -> Option<String> {
     let name = &settable.name;
     Some(match settable.kind {
         SettableKind::Button => format!("the button '{name}' is pressed at most once"),
+        _ if settable.is_on_at_most_once => format!("the value '{name}' gets \"on\" at most once"),
         _ if !settable.at_most_once => format!("the optimistic switch '{name}' gets \"on\" at most once"),
         _ => {
             format!("the value '{name}' is sent at most once (it has `atMostOnce`, or is a driver's and not absolute)")
@@ -55,7 +56,8 @@ fn at_most_once_reason(action: &Action, settable: &Settable) -> Option<String> {
 
 /// The warning for a rule that has no safe action, but switches something. `buttons` are the paths of its presses.
 pub(super) fn missing_safe_state(rule: &Rule, buttons: &[&str]) -> Option<String> {
-    if rule.declares_safety() || rule.safe_state().is_some_and(|state| !state.actions.is_empty()) {
+    let has_safe_action = rule.safe_state().is_some_and(|state| !state.actions.is_empty());
+    if rule.declares_safety() || has_safe_action || rule.is_scene() {
         return None;
     }
     let switches = |action: &Action| match action.set_target() {
