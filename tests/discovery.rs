@@ -1,5 +1,7 @@
 //! Inputs with `discovery`. See `docs/reference/discovery.md`. The plugin's own tests cover the formats in detail.
 
+mod hubs;
+mod kinds;
 mod ownership;
 
 use std::fs;
@@ -214,27 +216,6 @@ async fn bridged_announcements_wait_for_one_approval() {
     bridge.publish("tank/level", 1, "8").await;
     wait_for_device(&gateway, "tank", json!({"values": {"level": {"value": 8, "unit": "mm"}}})).await;
     wait_for_counts(&gateway, json!({"active": 2, "waiting": 1})).await;
-}
-
-#[tokio::test]
-async fn device_is_online_again_after_its_hub_has_reconnected() {
-    let gateway = Gateway::start().await;
-    create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
-    let availability = json!([{"t": "hub/state"}, {"t": "tank/state"}]);
-    let level = json!({"stat_t": "tank/level", "avty": availability, "avty_mode": "all", "dev": device("tank")});
-    let mut hub = connect(&gateway, USER).await;
-    hub.retain(LEVEL, level.to_string()).await;
-    // The second message shows the broker that this client stays connected, so the third counts as a repetition.
-    hub.retain("tank/state", "online").await;
-    hub.retain("tank/state", "online").await;
-    hub.retain("hub/state", "offline").await;
-    wait_for_counts(&gateway, json!({"active": 1})).await;
-    wait_for_device(&gateway, "tank", json!({"online": false})).await;
-
-    let mut hub = connect(&gateway, USER).await;
-    hub.retain("hub/state", "online").await;
-    hub.retain("tank/state", "online").await;
-    wait_for_device(&gateway, "tank", json!({"online": true})).await;
 }
 
 #[tokio::test]

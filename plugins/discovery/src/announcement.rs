@@ -3,7 +3,7 @@
 use readings::document::{Document, Kind, Value};
 use readings::text;
 
-use crate::wit::{AnnouncedDevice, AnnouncedValue, Announcement, UnusableEntity};
+use crate::wit::{AnnouncedDevice, AnnouncedValue, Announcement, AnnouncementDetails, UnusableEntity};
 
 const MAX_ANNOUNCEMENT_BYTES: usize = 256 << 10;
 /// The gateway's limits.
@@ -54,6 +54,13 @@ impl Announcement {
 
     pub(crate) fn list_unusable(&mut self, name: &str, reason: &str) {
         self.unusable.push(UnusableEntity { name: name.to_owned(), reason: reason.to_owned() });
+    }
+}
+
+#[allow(clippy::derivable_impls, reason = "the type is generated")]
+impl Default for AnnouncementDetails {
+    fn default() -> Self {
+        Self { area: None, device_id: None, entities: Vec::new() }
     }
 }
 

@@ -4,6 +4,8 @@ use readings::document::Kind;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::color::ColorSpace;
+use crate::scale::Scale;
 use crate::tasmota;
 use crate::template::{Datum, Template};
 use crate::wit::{
@@ -27,6 +29,10 @@ pub(crate) enum CommandWriter {
     TimedRelay { on: String, off: String, prefix: String, number: usize },
     /// A template for a number or a text.
     Template(String),
+    /// A template for a number to convert.
+    Scaled(String, Scale),
+    /// A template for a colour. Its `value` is the coordinates with commas between them.
+    Color(String, ColorSpace),
     /// A JSON-RPC request to a Shelly, which replies on `SOURCE/rpc`.
     Rpc { source: String, method: String, channel: u16, parameter: String },
 }
@@ -36,7 +42,16 @@ impl CommandWriter {
     fn switch_payloads(&self) -> Option<(&str, &str)> {
         match self {
             Self::OnOff(on, off) | Self::Optimistic(on, off) | Self::TimedRelay { on, off, .. } => Some((on, off)),
-            Self::Fixed(_) | Self::Template(_) | Self::Rpc { .. } => None,
+            Self::Fixed(_) | Self::Template(_) | Self::Scaled(..) | Self::Color(..) | Self::Rpc { .. } => None,
+        }
+    }
+
+    /// Whether a device that obeys reports the very value that was set. A light shows the nearest colour that it has.
+    fn can_be_confirmed(&self) -> bool {
+        match self {
+            Self::Optimistic(..) | Self::Color(..) => false,
+            Self::Scaled(_, scale) => scale.is_exact(),
+            _ => true,
         }
     }
 
@@ -56,7 +71,7 @@ impl AnnouncedEntity {
 
     pub(crate) fn with_command(self, topic: String, kind: SettableKind, writer: &CommandWriter) -> Self {
         let is_toggle = writer.switch_payloads().is_some_and(|(on, off)| on == off);
-        let is_reported = !self.reads.is_empty() && !matches!(writer, CommandWriter::Optimistic(..));
+        let is_reported = !self.reads.is_empty() && writer.can_be_confirmed();
         let settable = Settable {
             name: self.value.name.clone(),
             kind,
@@ -116,6 +131,7 @@ pub fn encode(
     value: Option<&DeviceValue>,
     timer: Option<TimerRequest>,
 ) -> Result<(String, String), String> {
+    crate::template::start_message();
     let (topic, writer) = parse_data(data)?;
     if matches!(timer, Some(TimerRequest::Start(_))) && !writer.has_timer() {
         return Err("the device has not announced a timer for this value".to_owned());
@@ -133,6 +149,12 @@ pub fn encode(
         }
         (CommandWriter::Template(source), Some(DeviceValue::Text(text))) => {
             Template::parse(&source)?.write(&Datum::new(Kind::String, text))?
+        }
+        (CommandWriter::Scaled(source, scale), Some(DeviceValue::Number(number))) => scale.render(&source, *number)?,
+        (CommandWriter::Color(source, space), Some(DeviceValue::Text(color))) => {
+            let variables = space.variables(color)?;
+            let coordinates: Vec<_> = variables.iter().map(|(_, coordinate)| coordinate.text.as_str()).collect();
+            Template::parse(&source)?.write_with(&Datum::new(Kind::String, &coordinates.join(",")), &variables)?
         }
         (CommandWriter::Rpc { source, method, channel, parameter }, Some(value)) => {
             let mut params = json!({"id": channel, parameter: to_parameter(value)});

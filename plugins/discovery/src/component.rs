@@ -20,6 +20,9 @@ impl decoding::Guest for Component {
         for filter in plugin.filters() {
             discovery::watch(&filter);
         }
+        if let Some(message) = plugin.birth_message() {
+            discovery::set_birth_message(&message);
+        }
         PLUGIN.set(Some(plugin));
         Ok(Interest { source_key: None })
     }
@@ -34,7 +37,14 @@ impl decoding::Guest for Component {
             if !outcome.facts.is_empty() {
                 quality::add_facts(&outcome.facts);
             }
+            if !outcome.availability.is_empty() {
+                discovery::add_availability(&outcome.availability);
+            }
+            discovery::add_details(&outcome.details);
             discovery::announce(announcement);
+        }
+        for (binding, is_available) in &outcome.availability_reports {
+            discovery::report_availability(*binding, *is_available);
         }
         for (subject, text) in &outcome.notices {
             notices::report(subject, text);

@@ -1,10 +1,11 @@
 //! A codec for devices that announce themselves. `docs/reference/discovery.md#formats` describes the formats.
 //!
-//! The plugin keeps nothing between calls. An announcement becomes a `StateReader` for each state topic and a
+//! The plugin keeps only compiled templates between calls. An announcement becomes a `StateReader` for each state topic and a
 //! `CommandWriter` for each command, which the gateway stores and passes back. No message is a fault: an announcement
 //! that cannot be used is listed with the reason, and a state that cannot be read gives a notice.
 
 mod announcement;
+mod color;
 mod command;
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -12,6 +13,7 @@ mod homeassistant;
 mod names;
 mod outcome;
 mod quantities;
+mod scale;
 mod shelly;
 mod state;
 mod tasmota;
@@ -25,7 +27,7 @@ use readings::text;
 pub use crate::command::{encode, traits};
 pub use crate::outcome::{DeviceValues, Outcome, Reply};
 use crate::state::StateReader;
-use crate::wit::{Announcement, Binding, ValueFacts};
+use crate::wit::{Announcement, Binding, StateRequest};
 
 /// Each entity of a topic searches the payload, so this bounds the time of a call.
 const MAX_STATE_BYTES: usize = 64 << 10;
@@ -69,11 +71,20 @@ impl Discovery {
         }
     }
 
+    /// Returns the message on which hubs repeat the announcements that they do not retain. There is no matching
+    /// "offline", which would tell them that a Home Assistant at the same broker has stopped.
+    #[must_use]
+    pub fn birth_message(&self) -> Option<StateRequest> {
+        let Self::HomeAssistant(prefix) = self else { return None };
+        Some(StateRequest { topic: format!("{prefix}status"), payload: "online".to_owned() })
+    }
+
     /// Decodes an announcement or a state.
     #[must_use]
     pub fn decode(&self, topic: &str, payload: &[u8], bindings: &[Binding]) -> Outcome {
+        template::start_message();
         let mut outcome = Outcome::default();
-        if let Some(announcement) = self.read_announcement(topic, payload, &mut outcome.facts) {
+        if let Some(announcement) = self.read_announcement(topic, payload, &mut outcome) {
             outcome.announcements.push(announcement);
             return outcome;
         }
@@ -87,7 +98,8 @@ impl Discovery {
             shelly::decode(topic, document.root(), !bindings.is_empty(), &mut outcome);
             return outcome;
         }
-        // All devices behind a hub read its availability in the same way, so it is evaluated once.
+        let bindings = homeassistant::availability::decode(topic, (&text, document.root()), bindings, &mut outcome);
+        // Devices that read a topic in the same way share one evaluation.
         for alike in bindings.chunk_by(|left, right| left.data == right.data) {
             if let Err(reason) = read_state(alike, &text, document.root(), &mut outcome) {
                 let Binding { device, name, .. } = &alike[0];
@@ -98,12 +110,12 @@ impl Discovery {
         outcome
     }
 
-    fn read_announcement(&self, topic: &str, payload: &[u8], facts: &mut Vec<ValueFacts>) -> Option<Announcement> {
+    fn read_announcement(&self, topic: &str, payload: &[u8], outcome: &mut Outcome) -> Option<Announcement> {
         let path = topic.strip_suffix("/config")?;
         match self {
             Self::HomeAssistant(prefix) => {
                 let address = homeassistant::Address::parse(path.strip_prefix(prefix)?)?;
-                let convert = |root: Value<'_>| homeassistant::announce(address, root, facts);
+                let convert = |root: Value<'_>| homeassistant::announce(address, root, outcome);
                 Some(Announcement::read(topic, address.object, payload, convert))
             }
             Self::Tasmota(prefix) => {
@@ -126,19 +138,19 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 /// The bindings have the same `data`.
 fn read_state(bindings: &[Binding], text: &str, root: Value<'_>, outcome: &mut Outcome) -> Result<(), String> {
     let reader = serde_json::from_str(&bindings[0].data).map_err(|_| "another plugin has read its announcement")?;
-    let (kind, datum) = match reader {
-        StateReader::Template(source, kind) => (kind, template::Template::parse(&source)?.read(text, root)?),
-        StateReader::Field(keys, kind) => (kind, state::find_field(&keys, root)),
+    let (reading, unit) = match &reader {
+        StateReader::Template(source, kind) => (kind.read(source, text, root)?, kind.unit()),
+        StateReader::Field(keys, kind) => (kind.read_field(keys, root)?, kind.unit()),
+        StateReader::FirstOf(readers) => (state::read_first(readers, text, root)?, None),
         StateReader::TasmotaSensors => {
             return bindings.iter().try_for_each(|binding| tasmota::read_sensors(&binding.device, root, outcome));
         }
     };
-    let Some(datum) = datum else { return Ok(()) };
-    let Some(reading) = kind.interpret(&datum)? else { return Ok(()) };
+    let Some(reading) = reading else { return Ok(()) };
     for binding in bindings {
         let name = if binding.name.is_empty() { names::AVAILABILITY } else { &binding.name };
-        let reading = reading.clone().checked(name, kind.unit(), None, false);
-        outcome.add(&binding.device, name, reading, kind.unit())?;
+        let reading = reading.clone().checked(name, unit, None, false);
+        outcome.add(&binding.device, name, reading, unit)?;
     }
     Ok(())
 }

@@ -8,7 +8,10 @@ use readings::no_value::is_momentary;
 
 use crate::names::AVAILABILITY;
 use crate::state::Reading;
-use crate::wit::{AnnouncedValue, Announcement, DiscreteValue, NamedValue, ValueClass, ValueFacts};
+use crate::wit::{
+    AnnouncedValue, Announcement, AnnouncementDetails, DiscreteValue, EntityAvailability, NamedValue, ValueClass,
+    ValueFacts,
+};
 
 /// The gateway's limit for one message.
 const MAX_NOTICES: usize = 16;
@@ -23,6 +26,12 @@ pub struct Outcome {
     pub announcements: Vec<Announcement>,
     /// The classes and expiries of the announced values.
     pub facts: Vec<ValueFacts>,
+    /// What else is known about the announced device and its values.
+    pub details: AnnouncementDetails,
+    /// The availability topics of the announced entities.
+    pub availability: Vec<EntityAvailability>,
+    /// The index of each binding of an availability topic, with whether the message says "available".
+    pub availability_reports: Vec<(u32, bool)>,
     /// Its values, by the external id of their device.
     pub devices: BTreeMap<String, DeviceValues>,
     /// The subject and the text of each notice.

@@ -1,6 +1,6 @@
 //! How the messages of a state topic are read. The gateway stores readers as JSON, so that form must stay readable.
 
-use readings::document::{Kind, Value, is_number};
+use readings::document::{Document, Kind, Value, is_number};
 use readings::family::{Family, shelly_conditions};
 use readings::measurement::MAX_NAME_BYTES;
 use readings::no_value::{NamedNumber, is_marked_invalid};
@@ -8,8 +8,10 @@ use readings::number::{self, DecimalSeparator};
 use readings::text::{boolean, excerpt};
 use serde::{Deserialize, Serialize};
 
+use crate::color::ColorSpace;
 use crate::quantities::quantity;
-use crate::template::Datum;
+use crate::scale::Scale;
+use crate::template::{Datum, Template};
 use crate::wit::TopicBinding;
 
 /// Where in a payload the value is.
@@ -19,6 +21,8 @@ pub(crate) enum StateReader {
     /// The first of these fields that exists, or the whole payload if it is not an object.
     Field(Vec<String>, ValueKind),
     TasmotaSensors,
+    /// The first of these templates that gives a value.
+    FirstOf(Vec<(String, ValueKind)>),
 }
 
 /// What the text of a value means.
@@ -35,6 +39,22 @@ pub(crate) enum ValueKind {
     OnlyOff(String),
     /// This text means on, and others mean nothing.
     OnlyOn(String),
+    /// The texts for on and those for off. Others mean nothing.
+    Words(Vec<String>, Vec<String>),
+    /// A number to convert.
+    Scaled(Scale),
+    /// On, unless this position is 0 %.
+    IsOpen(Scale),
+    Color(ColorSpace),
+    /// The text of a button's press. Having none is no failure.
+    Event,
+    /// A press with this text, if the message has the payload.
+    Trigger {
+        payload: Option<String>,
+        text: String,
+    },
+    /// If the text is a JSON object, the value is in this field.
+    InField(String, Box<Self>),
 }
 
 /// A value of a device.
@@ -57,8 +77,36 @@ impl StateReader {
 }
 
 impl ValueKind {
+    pub(crate) fn in_field(self, key: &str) -> Self {
+        Self::InField(key.to_owned(), Box::new(self))
+    }
+
     pub(crate) fn unit(&self) -> Option<&str> {
-        if let Self::Number(unit) = self { unit.as_deref() } else { None }
+        match self {
+            Self::Number(unit) => unit.as_deref(),
+            Self::Scaled(scale) => scale.unit(),
+            Self::InField(_, kind) => kind.unit(),
+            _ => None,
+        }
+    }
+
+    fn variables(&self) -> Vec<(&'static str, Datum)> {
+        match self {
+            Self::Scaled(scale) | Self::IsOpen(scale) => scale.variables(None),
+            Self::InField(_, kind) => kind.variables(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Reads a message with the template `source`.
+    pub(crate) fn read(&self, source: &str, text: &str, root: Value<'_>) -> Result<Option<Reading>, String> {
+        let datum = Template::parse(source)?.read_with(text, root, &self.variables())?;
+        datum.map_or(Ok(None), |datum| self.interpret(&datum))
+    }
+
+    /// See [`StateReader::Field`].
+    pub(crate) fn read_field(&self, keys: &[String], root: Value<'_>) -> Result<Option<Reading>, String> {
+        find_field(keys, root).map_or(Ok(None), |datum| self.interpret(&datum))
     }
 
     /// Returns `None` if the text says nothing about the value.
@@ -69,10 +117,31 @@ impl ValueKind {
             Self::OnOff(on, _) | Self::OnlyOn(on) if text == on => Some(Reading::OnOff(true)),
             Self::OnOff(_, off) | Self::OnlyOff(off) if text == off => Some(Reading::OnOff(false)),
             Self::OnlyOff(_) | Self::OnlyOn(_) => None,
+            Self::InField(key, kind) if text.starts_with('{') => {
+                let document = Document::parse_tolerantly(text).map_err(|error| error.to_string())?;
+                kind.read_field(std::slice::from_ref(key), document.root())?
+            }
+            Self::InField(_, kind) => kind.interpret(datum)?,
             Self::Number(_) if datum.is_no_value() => Some(Reading::Unavailable),
             // This only clears a retained state, or an action.
             _ if text.is_empty() => None,
-            Self::OnOff(..) if datum.is_no_value() => Some(Reading::Unavailable),
+            Self::Words(on, _) if on.iter().any(|word| word == text) => Some(Reading::OnOff(true)),
+            Self::Words(_, off) if off.iter().any(|word| word == text) => Some(Reading::OnOff(false)),
+            Self::OnOff(..) | Self::Words(..) | Self::Scaled(_) | Self::IsOpen(_) if datum.is_no_value() => {
+                Some(Reading::Unavailable)
+            }
+            Self::Words(..) => None,
+            // A valve has its states on the topic of its position.
+            Self::Scaled(_) | Self::IsOpen(_) if matches!(text, "open" | "opening" | "closed" | "closing") => None,
+            Self::Scaled(scale) => {
+                read_scaled(*scale, datum)?.map(|number| Reading::Number(Datum::number(number).text))
+            }
+            Self::IsOpen(scale) => read_scaled(*scale, datum)?.map(|percent| Reading::OnOff(percent > 0.0)),
+            Self::Color(_) | Self::Event if datum.kind == Kind::Null || text == "None" => None,
+            Self::Color(space) => space.read(text)?.map(Reading::Text),
+            Self::Event => Some(Reading::Text(text.to_owned())),
+            Self::Trigger { payload: Some(payload), .. } if text != payload => None,
+            Self::Trigger { text, .. } => Some(Reading::Text(text.clone())),
             Self::OnOff(on, off) => {
                 return Err(format!("{} is neither {} nor {}", excerpt(text), excerpt(on), excerpt(off)));
             }
@@ -120,8 +189,29 @@ fn read_number(text: &str) -> Result<Reading, String> {
     }
 }
 
-/// See [`StateReader::Field`].
-pub(crate) fn find_field(keys: &[String], root: Value<'_>) -> Option<Datum> {
+fn read_scaled(scale: Scale, datum: &Datum) -> Result<Option<f64>, String> {
+    let number = datum.to_number().ok_or_else(|| format!("{} is not a number", excerpt(&datum.text)))?;
+    Ok(scale.read(number))
+}
+
+/// See [`StateReader::FirstOf`]. The value is unavailable only if none has it.
+pub(crate) fn read_first(
+    readers: &[(String, ValueKind)],
+    text: &str,
+    root: Value<'_>,
+) -> Result<Option<Reading>, String> {
+    let mut result = None;
+    for (source, kind) in readers {
+        match kind.read(source, text, root)? {
+            None => {}
+            Some(Reading::Unavailable) => result = Some(Reading::Unavailable),
+            reading => return Ok(reading),
+        }
+    }
+    Ok(result)
+}
+
+fn find_field(keys: &[String], root: Value<'_>) -> Option<Datum> {
     if root.kind() != Kind::Object {
         return Some(Datum::new(Kind::Unquoted, root.raw()));
     }

@@ -8,8 +8,8 @@ pub use self::tidegate::plugin::commands::{Confirmation, NumberRange, Settable, 
 pub use self::tidegate::plugin::control::{TimerRequest, ValueTraits};
 pub use self::tidegate::plugin::device_types::DeviceValue;
 pub use self::tidegate::plugin::discovery::{
-    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, Binding, StateRequest,
-    TopicBinding, UnusableEntity,
+    AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AnnouncementDetails,
+    AvailabilityMode, Binding, EntityAvailability, EntityDetails, StateRequest, TopicBinding, UnusableEntity,
 };
 pub use self::tidegate::plugin::quality::{ValueClass, ValueFacts};
 pub use self::tidegate::plugin::values::{DiscreteValue, NamedValue};

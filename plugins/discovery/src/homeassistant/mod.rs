@@ -1,6 +1,7 @@
 //! Home Assistant's MQTT discovery: one entity on `COMPONENT/[NODE/]OBJECT/config`, or all entities of a device on
 //! `device/[NODE/]OBJECT/config`.
 
+pub(crate) mod availability;
 mod entities;
 mod options;
 
@@ -10,12 +11,11 @@ use readings::text::fold;
 use self::options::Options;
 use crate::announcement::display_text;
 use crate::names::value_name;
-use crate::state::{StateReader, ValueKind};
-use crate::wit::{AnnouncedDevice, Announcement, TopicBinding, ValueFacts};
+use crate::outcome::Outcome;
+use crate::wit::{AnnouncedDevice, Announcement};
 
-/// The gateway's limits.
+/// The gateway's limit.
 const MAX_COMPONENTS: usize = 512;
-const MAX_AVAILABILITY_TOPICS: usize = 16;
 
 /// The levels of an announcement's topic between the prefix and `config`.
 #[derive(Clone, Copy)]
@@ -35,12 +35,8 @@ impl<'a> Address<'a> {
     }
 }
 
-/// Adds the facts of the announced values to `facts`.
-pub(crate) fn announce(
-    address: Address<'_>,
-    root: Value<'_>,
-    facts: &mut Vec<ValueFacts>,
-) -> Result<Announcement, String> {
+/// Adds the facts and the availability of the announced values to `outcome`.
+pub(crate) fn announce(address: Address<'_>, root: Value<'_>, outcome: &mut Outcome) -> Result<Announcement, String> {
     let options = Options::new(Some(root))?;
     let mut announcement = Announcement::new(None);
     // The entity is about to be announced on another topic, and should find its name free.
@@ -48,14 +44,13 @@ pub(crate) fn announce(
         return Ok(announcement);
     }
     let device = read_device(address, &options)?;
-    add_availability(&options, &mut announcement);
+    outcome.details.device_id = Some(device.id.clone());
+    outcome.details.area = display_text(Options::new(options.get("device"))?.get("suggested_area"));
     if address.component == "device" {
-        add_components(&device, &options, &mut announcement, facts)?;
+        add_components(&device, &options, &mut announcement, outcome)?;
     } else {
         let id = if address.node.is_some() { address.object } else { without_device(address.object, &device) };
-        let name = value_name(&[id]);
-        announcement.entities = entities::read(address.component, &name, &options)?;
-        facts.extend(entities::facts(address.component, &name, &options));
+        add_entity(address.component, &value_name(&[id]), &options, &mut announcement, outcome)?;
     }
     if announcement.entities.is_empty() && !announcement.unusable.is_empty() {
         return Ok(Announcement { unusable: announcement.unusable, ..Announcement::new(None) });
@@ -67,7 +62,7 @@ fn add_components(
     device: &AnnouncedDevice,
     shared: &Options<'_>,
     announcement: &mut Announcement,
-    facts: &mut Vec<ValueFacts>,
+    outcome: &mut Outcome,
 ) -> Result<(), String> {
     let components: Vec<_> = shared.get("components").into_iter().flat_map(Value::fields).collect();
     if !(1..=MAX_COMPONENTS).contains(&components.len()) {
@@ -75,7 +70,7 @@ fn add_components(
     }
     for (id, component) in components {
         let name = value_name(&[without_device(&id, device)]);
-        if let Err(reason) = add_component(&name, component, shared, announcement, facts) {
+        if let Err(reason) = add_component(&name, component, shared, announcement, outcome) {
             announcement.list_unusable(&name, &reason);
         }
     }
@@ -87,7 +82,7 @@ fn add_component(
     component: Value<'_>,
     shared: &Options<'_>,
     announcement: &mut Announcement,
-    facts: &mut Vec<ValueFacts>,
+    outcome: &mut Outcome,
 ) -> Result<(), String> {
     let options = shared.nested(component)?;
     let platform = options.text("platform")?.ok_or("it has no `platform`")?;
@@ -95,11 +90,20 @@ fn add_component(
     if is_removed {
         return Ok(());
     }
-    announcement.entities.extend(entities::read(&platform, name, &options)?);
-    facts.extend(entities::facts(&platform, name, &options));
-    if announcement.reads.is_empty() {
-        add_availability(&options, announcement);
-    }
+    add_entity(&platform, name, &options, announcement, outcome)
+}
+
+fn add_entity(
+    platform: &str,
+    name: &str,
+    options: &Options<'_>,
+    announcement: &mut Announcement,
+    outcome: &mut Outcome,
+) -> Result<(), String> {
+    let first = announcement.entities.len();
+    entities::add(platform, name, options, announcement, &mut outcome.details.entities)?;
+    outcome.facts.extend(entities::facts(platform, name, options));
+    availability::add(options, announcement, first, &mut outcome.availability);
     Ok(())
 }
 
@@ -111,7 +115,8 @@ fn read_device(address: Address<'_>, options: &Options<'_>) -> Result<AnnouncedD
     let id = display_text(identifier.or(connection));
     let id = id.as_deref().or(address.node).unwrap_or(address.object);
     // ESPHome's node is the short name that its topics begin with. Zigbee2MQTT's is a hardware address.
-    let topic = options.topic("state_topic")?.or(options.topic("command_topic")?).unwrap_or_default();
+    let topic = options.topic("state_topic")?.or(options.topic("command_topic")?);
+    let topic = topic.or(options.topic("mode_command_topic")?).unwrap_or_default();
     let is_esphome =
         |node: &&str| topic.starts_with(&format!("{node}/{}/", address.component)) || topic == format!("{node}/status");
     let node = address.node.filter(is_esphome);
@@ -132,38 +137,4 @@ fn without_device<'a>(object: &'a str, device: &AnnouncedDevice) -> &'a str {
     let Some((start, rest)) = object.split_at_checked(device.id.len()) else { return object };
     let rest = rest.strip_prefix(['_', '-']).filter(|rest| !rest.is_empty());
     rest.filter(|_| fold(start).eq(fold(&device.id))).unwrap_or(object)
-}
-
-fn add_availability(options: &Options<'_>, announcement: &mut Announcement) {
-    match read_availability(options) {
-        Ok(reads) => announcement.reads = reads,
-        Err(reason) => announcement.list_unusable("availability", &reason),
-    }
-}
-
-/// Each message is read on its own. So where all topics must agree, any can take the device offline, but only the
-/// last can bring it back: a hub lists its own topic first, and repeats those of its devices when it returns.
-fn read_availability(options: &Options<'_>) -> Result<Vec<TopicBinding>, String> {
-    if let Some(topic) = options.topic("availability_topic")? {
-        return Ok(vec![availability_reader(options, "availability_template", true)?.bind(topic)]);
-    }
-    let entries = options.list("availability");
-    if entries.len() > MAX_AVAILABILITY_TOPICS {
-        return Err(format!("it has more than {MAX_AVAILABILITY_TOPICS} topics"));
-    }
-    let mut reads = Vec::new();
-    for (index, entry) in entries.iter().enumerate() {
-        let entry = options.nested(*entry)?;
-        let proves_online = index + 1 == entries.len() || !options.is("availability_mode", "all");
-        let reader = availability_reader(&entry, "value_template", proves_online)?;
-        reads.push(reader.bind(entry.required_topic("topic")?));
-    }
-    Ok(reads)
-}
-
-fn availability_reader(options: &Options<'_>, template: &str, proves_online: bool) -> Result<StateReader, String> {
-    let online = options.text_or("payload_available", "online")?;
-    let offline = options.text_or("payload_not_available", "offline")?;
-    let kind = if proves_online { ValueKind::OnOff(online, offline) } else { ValueKind::OnlyOff(offline) };
-    Ok(StateReader::Template(options.template(template)?, kind))
 }

@@ -14,17 +14,18 @@ fn announce_zigbee(site: &mut Site, kind: &str, object: &str, mut options: Value
 }
 
 #[test]
-fn label_of_a_binary_sensor_says_what_on_means() {
+fn binary_sensor_has_words_for_its_states() {
     let cases = [
-        (json!({"device_class": "door"}), "Door open"),
-        (json!({"dev_cla": "lock", "name": "Gate"}), "Gate unlocked"),
-        (json!({"device_class": "battery", "name": "Low battery"}), "Low battery"),
-        (json!({"device_class": "other"}), "Contact"),
+        (json!({"device_class": "door"}), "Door", Some(("Open", "Closed"))),
+        (json!({"dev_cla": "lock", "name": "Gate"}), "Gate", Some(("Unlocked", "Locked"))),
+        (json!({"device_class": "other"}), "Contact", None),
     ];
-    for (options, label) in cases {
+    for (options, label, words) in cases {
         let mut site = Site::new("homeassistant");
         announce_zigbee(&mut site, "binary_sensor", "contact", options);
         assert_eq!(site.description("contact").0, label);
+        let EntityDetails { on_label, off_label, .. } = &site.details["contact"];
+        assert_eq!(on_label.as_deref().zip(off_label.as_deref()), words);
     }
 }
 
@@ -54,15 +55,6 @@ fn zigbee_entities_share_one_state() {
     assert_eq!(site.description("time_"), ("Run time", false));
     assert_eq!(site.set("time_", &FIFTY), "z/inside/set 50");
     assert_eq!(site.set("mode", &Some(DeviceValue::Text("off".into()))), "z/inside/set off");
-}
-
-#[test]
-fn hub_takes_a_device_offline_but_does_not_bring_it_back() {
-    let mut site = Site::new("homeassistant");
-    announce_zigbee(&mut site, "sensor", "action", json!({}));
-    assert_eq!(site.publish("z/bridge/state", json!({"state": "offline"})), json!({"inside/online": false}));
-    assert_eq!(site.publish("z/bridge/state", json!({"state": "online"})), json!({}));
-    assert_eq!(site.publish("z/inside/availability", json!({"state": "online"})), json!({"inside/online": true}));
 }
 
 #[test]
@@ -97,7 +89,7 @@ fn esphome_node_names_the_device() {
     );
     assert_eq!(site.publish(state, "41.5"), json!({"bed/soil": [41.5, "%"]}));
     assert_eq!(site.publish(state, "nan"), json!({"bed/soil": null}));
-    assert_eq!(site.publish("bed/status", "offline"), json!({"bed/online": false}));
+    assert_eq!(site.publish("bed/status", "offline"), json!({"available bed": false}));
     let device = site.announcements[topic].device.as_ref().unwrap();
     assert_eq!((&*device.id, device.model.as_deref()), ("a4cf12", Some("esp32dev")));
     for removal in ["", r#"{"migrate_discovery":true}"#] {
@@ -132,7 +124,11 @@ fn components_share_topics_and_fail_alone() {
 fn unusable_announcement_gives_its_reason() {
     let fields = |count: u32| Value::from_iter((0..count).map(|index| (index.to_string(), 1)));
     let cases = [
-        ("climate", json!({}), "kind `climate`"),
+        ("vacuum", json!({}), "kind `vacuum`"),
+        ("climate", json!({}), "no topic to read or set"),
+        ("cover", json!({"pos_open": 0}), "must differ"),
+        ("device_automation", json!({"t": "t"}), "no `type`"),
+        ("light", json!({"cmd_t": "a", "schema": "json", "color_temp": true, "min_k": 9000}), "9000 to 6535 K"),
         ("sensor", json!([]), "not a JSON object"),
         ("sensor", json!({}), "no `state_topic`"),
         ("sensor", json!({"stat_t": ["t"]}), "must be a text"),
@@ -147,7 +143,7 @@ fn unusable_announcement_gives_its_reason() {
         ("binary_sensor", json!({"off_dly": 5}), "`off_delay`"),
         ("text", json!({"mode": "password"}), "is a password"),
         ("light", json!({"schema": "template"}), "schema `template`"),
-        ("light", json!({"on_cmd_type": "brightness"}), "`on_command_type`"),
+        ("light", json!({"on_cmd_type": "brightness", "cmd_t": "a", "bri_cmd_t": "b"}), "must be the same"),
     ];
     let mut site = Site::new("homeassistant");
     for (kind, options, reason) in cases {

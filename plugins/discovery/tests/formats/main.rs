@@ -1,7 +1,9 @@
 //! Dialogues with the devices of each format, through a stand-in for the gateway's catalog.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod availability;
 mod homeassistant;
+mod kinds;
 mod shelly;
 mod tasmota;
 mod templates;
@@ -10,8 +12,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use discovery::wit::{
-    AnnouncedEntity, AnnouncedValue, Announcement, Binding, DeviceValue, DiscreteValue, TimerRequest, ValueClass,
-    ValueFacts, ValueTraits,
+    AnnouncedEntity, AnnouncedValue, Announcement, Binding, DeviceValue, DiscreteValue, EntityAvailability,
+    EntityDetails, TimerRequest, ValueClass, ValueFacts, ValueTraits,
 };
 use discovery::{DeviceValues, Discovery};
 use readings::measurement::selector;
@@ -28,25 +30,42 @@ struct Site {
     announcements: BTreeMap<String, Announcement>,
     descriptions: BTreeMap<String, AnnouncedValue>,
     facts: BTreeMap<String, ValueFacts>,
+    details: BTreeMap<String, EntityDetails>,
+    /// By the key of the announcement.
+    availability: BTreeMap<String, Vec<EntityAvailability>>,
 }
 
 impl Site {
     fn new(format: &str) -> Self {
         let plugin = Discovery::parse(&json!({"format": format}).to_string()).unwrap();
-        Self { plugin, announcements: BTreeMap::new(), descriptions: BTreeMap::new(), facts: BTreeMap::new() }
+        Self {
+            plugin,
+            announcements: BTreeMap::new(),
+            descriptions: BTreeMap::new(),
+            facts: BTreeMap::new(),
+            details: BTreeMap::new(),
+            availability: BTreeMap::new(),
+        }
     }
 
     /// Returns the values by `DEVICE/NAME`, the `notice`, and the reasons for what is `unusable NAME`. An unavailable
-    /// value is `null`.
+    /// value is `null`. What an availability topic says is `available DEVICE`.
     fn publish(&mut self, topic: &str, payload: impl Display) -> Value {
-        let outcome = self.plugin.decode(topic, payload.to_string().as_bytes(), &self.bindings(topic));
+        let bindings = self.bindings(topic);
+        let outcome = self.plugin.decode(topic, payload.to_string().as_bytes(), &bindings);
         let mut result = json!({});
+        for (index, is_available) in &outcome.availability_reports {
+            result[format!("available {}", bindings[*index as usize].device)] = json!(is_available);
+        }
         let facts = outcome.devices.values().flat_map(|values| &values.facts).chain(&outcome.facts);
         self.facts.extend(facts.map(|facts| (facts.name.clone(), facts.clone())));
         for announcement in outcome.announcements {
+            let names = announcement.entities.iter().map(|entity| entity.value.name.clone());
+            self.details.extend(names.zip(outcome.details.entities.clone()));
             for unusable in &announcement.unusable {
                 result[format!("unusable {}", unusable.name)] = json!(unusable.reason);
             }
+            self.availability.insert(announcement.key.clone(), outcome.availability.clone());
             self.announcements.insert(announcement.key.clone(), announcement);
         }
         for (_, text) in outcome.notices {
@@ -64,7 +83,8 @@ impl Site {
         for announcement in self.announcements.values() {
             let Some(device) = &announcement.device else { continue };
             let of_entities = announcement.entities.iter().map(|entity| (&*entity.value.name, &entity.reads));
-            for (name, reads) in of_entities.chain([("", &announcement.reads)]) {
+            let availability = self.availability[&announcement.key].iter().map(|entity| ("", &entity.reads));
+            for (name, reads) in of_entities.chain([("", &announcement.reads)]).chain(availability) {
                 for read in reads.iter().filter(|read| read.topic == topic) {
                     let device = device.external_id.clone();
                     bindings.push(Binding { device, name: name.to_owned(), data: read.data.clone() });
