@@ -16,6 +16,7 @@ mod routing;
 mod sessions;
 mod shared_limits;
 mod shared_subscriptions;
+mod system_topics;
 mod upgrades;
 mod wills;
 

@@ -269,5 +269,4 @@ async fn a_leading_wildcard_does_not_match_topics_that_start_with_a_dollar() {
     assert_eq!(broker.retained("$aws/+/pump").await, ["$aws/things/pump on"]);
     assert_eq!(broker.retained("#").await, NOTHING);
     assert_eq!(broker.retained("+/things/pump").await, NOTHING);
-    assert_eq!(shadow.subscribe("$SYS/#", 1).await, 0x80);
 }

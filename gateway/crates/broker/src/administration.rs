@@ -311,7 +311,7 @@ impl Broker {
                 queued_bytes: 0,
                 retained_messages: tenant.retained.count(),
                 retained_bytes: tenant.retained.bytes(),
-                published: tenant.published,
+                published: tenant.counters.received.messages,
                 drops: state.drops.of_tenant(name),
                 limits: state.limits.of_tenant(name),
                 user_with_most_sessions: state.user_with_most_sessions(name).map(|(user, _)| user),

@@ -23,7 +23,7 @@
 //!   has its id before its row, and may never get a row (`queue/tail.rs`).
 //! - A persistent session is committed before it sends a QoS 2 PUBLISH or a PUBREL. The packet id of a QoS 2
 //!   publication is committed with its message, and its removal before the PUBCOMP.
-//! - The gateway's own messages are always live, and are never stored (`state/own_messages.rs`).
+//! - The gateway's own messages are always live, and are never stored for sessions (`state/own_messages.rs`).
 //! - Memory does not grow with the number of stored messages (`queue/waiting.rs`, `commit/released_rows.rs`).
 //!
 //! `stored/mod.rs` describes the tables, and `limits/budgets.rs` the limits on all sessions together.
@@ -62,7 +62,7 @@ pub use self::limits::statistics::LimitSummary;
 pub use self::permissions::acl::{check_acl_line, denied_filter};
 pub use self::permissions::precision::PermissionPrecision;
 pub use self::permissions::refusing_session::RefusingSession;
-pub use self::permissions::reserved_topics::{check_ordinary_topic, is_reserved};
+pub use self::permissions::reserved_topics::{check_ordinary_topic, is_reserved, is_reserved_for_reading};
 pub use self::permissions::{TopicAccess, TopicPermissions};
 pub use self::service::Broker;
 pub use self::state::own_messages::OWN_CLIENT_ID;

@@ -29,16 +29,13 @@ use tokio::time::Instant;
 
 use super::commit::receipt::Receipt;
 use super::limits::drops::DropReason;
-use super::permissions::reserved_topics::is_reserved;
+use super::permissions::reserved_topics::{BRIDGE_STATE_PREFIX, is_reserved, is_reserved_for_reading};
 use super::service::Broker;
 use super::session_state::{ClientSignals, SessionConnection};
 use super::state::session_removed;
 use super::topics::replays::ReplayDetector;
 use super::topics::subscriptions::SessionId;
 use super::wakeups::Wakeups;
-
-/// The will of a Mosquitto bridge, which has no other mark with MQTT 5 or without `try_private`.
-const BRIDGE_STATE_PREFIX: &str = "$SYS/broker/connection/";
 
 /// A publication or PUBREL that has not been reported to the connection as complete.
 enum PendingCompletion {
@@ -221,6 +218,7 @@ impl Session for BrokerSession {
 
     fn set_will(&mut self, will: &LastWill) {
         let publication = &will.publication;
+        // A Mosquitto bridge has no other mark with MQTT 5 or without `try_private`.
         if publication.topic.starts_with(BRIDGE_STATE_PREFIX) {
             let mut state = self.broker.state.lock();
             if let Some(connection) = state.sessions.get_mut(&self.id).and_then(|session| session.connection.as_mut()) {
@@ -303,7 +301,7 @@ impl Session for BrokerSession {
     }
 
     fn on_too_large(&mut self, topic: &str) {
-        if is_reserved(topic) {
+        if is_reserved_for_reading(topic) {
             self.reserved.on_too_large(topic);
         } else {
             self.broker.state.lock().count_drops(self.id, DropReason::TooLarge, 1);

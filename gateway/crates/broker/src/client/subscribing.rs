@@ -3,7 +3,6 @@
 use tidegate_engine::writer::WriteError;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode, RetainHandling, SubscribeRequest};
 use tidegate_server::mqtt::session::SubscribeError;
-use tidegate_server::mqtt::topics::SYS_PREFIX;
 
 use super::{BrokerSession, write_failure};
 use crate::topics::subscriptions::FilterKind;
@@ -40,10 +39,6 @@ impl BrokerSession {
         let invalid = |error| Reason::new(ReasonCode::TopicFilterInvalid, format!("the filter is invalid: {error}"));
         let kind = FilterKind::parse(&filter).map_err(invalid)?;
         match kind {
-            FilterKind::Reserved if filter.starts_with(SYS_PREFIX) => {
-                let text = "the gateway has no $SYS topics; use tidegate status or the metrics instead";
-                return Err(Reason::new(ReasonCode::UnspecifiedError, text).into());
-            }
             FilterKind::Reserved => {
                 self.uses_reserved = true;
                 options.qos = self.reserved.subscribe(request).await?;

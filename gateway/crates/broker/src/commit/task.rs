@@ -75,6 +75,9 @@ impl CommitTask {
             if state.next_expiry_ms <= now_ms {
                 state.expire(now_ms);
             }
+            if state.next_statistics_ms <= now_ms {
+                state.publish_statistics(now_ms);
+            }
             state.enforce_session_memory(now_ms);
             state.store_overdue(Instant::now());
             Commit::collect(&mut state)?
@@ -114,16 +117,14 @@ impl CommitTask {
         std::future::pending().await
     }
 
-    /// When sessions or messages expire next, PUBACKs may be overdue, or the dirty state is due.
+    /// When sessions or messages expire next, PUBACKs may be overdue, or the statistics or the dirty state are due.
     fn next_timer(&self) -> Instant {
         let now_ms = self.clock.now_ms();
         let state = self.state.lock();
-        let until_expiry_ms = state.next_expiry_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
-        let next_expiry = Instant::now() + Duration::from_millis(until_expiry_ms.unsigned_abs());
-        [state.writes.due_at, state.writes.ack_waits.next_check_at()]
-            .into_iter()
-            .flatten()
-            .fold(next_expiry, Instant::min)
+        let timer_ms = state.next_expiry_ms.min(state.next_statistics_ms);
+        let until_timer_ms = timer_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
+        let timer = Instant::now() + Duration::from_millis(until_timer_ms.unsigned_abs());
+        [state.writes.due_at, state.writes.ack_waits.next_check_at()].into_iter().flatten().fold(timer, Instant::min)
     }
 
     /// Does the work that is due on the stored messages. Returns when to call it again, if there is more.

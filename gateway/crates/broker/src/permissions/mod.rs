@@ -13,7 +13,7 @@ use tidegate_base::json::InvalidInput;
 use tidegate_server::mqtt::topics::{check_filter, filter_covers, filters_overlap};
 
 use self::acl::{AccessRule, Grant, acl_rules, check_acl_line, denied_filter, insert_names};
-use self::reserved_topics::is_reserved;
+use self::reserved_topics::{is_reserved, is_reserved_for_reading};
 
 const MAX_FILTERS: usize = 100;
 const MAX_FILTER_BYTES: usize = 1_024;
@@ -50,7 +50,8 @@ impl TopicPermissions {
                 return Err(InvalidInput::new(field, format!("must have at most {MAX_FILTERS} filters")));
             }
             for (index, filter) in filters.iter().enumerate() {
-                check_pattern(filter).map_err(|reason| InvalidInput::new(&format!("{field}[{index}]"), reason))?;
+                let checked = check_pattern(filter, field == "publish");
+                checked.map_err(|reason| InvalidInput::new(&format!("{field}[{index}]"), reason))?;
             }
         }
         if self.acl.len() > MAX_ACL_LINES || self.acl.iter().map(String::len).sum::<usize>() > MAX_ACL_BYTES {
@@ -103,15 +104,18 @@ impl TopicPermissions {
     }
 }
 
-fn check_pattern(filter: &str) -> Result<(), String> {
+fn check_pattern(filter: &str, is_for_publishing: bool) -> Result<(), String> {
     if filter.is_empty() || filter.len() > MAX_FILTER_BYTES {
         return Err(format!("must have 1 to {MAX_FILTER_BYTES} bytes"));
     }
     check_filter(filter).map_err(|reason| format!("is not a topic filter: {reason}"))?;
-    if is_reserved(filter) {
+    if is_reserved_for_reading(filter) {
         return Err(
             "is reserved for another API, which uses roles; start ordinary topics with another level".to_owned()
         );
+    }
+    if is_for_publishing && is_reserved(filter) {
+        return Err("is reserved for the broker's statistics, which clients can only subscribe to".to_owned());
     }
     let has_mosquitto_placeholder = filter.split('/').any(|level| matches!(level, "%u" | "%c"));
     if has_mosquitto_placeholder || filter.replace(USER, "").replace(CLIENT, "").contains(['{', '}']) {

@@ -6,6 +6,8 @@ use tidegate_server::mqtt::topics::{SYS_PREFIX, check_name};
 /// Error messages shorten longer topics.
 pub(crate) const MAX_QUOTED_TOPIC_CHARS: usize = 100;
 pub(crate) const SHARE_PREFIX: &str = "$share/";
+/// Where Mosquitto's bridges publish their states by default.
+pub(crate) const BRIDGE_STATE_PREFIX: &str = "$SYS/broker/connection/";
 const PREFIXES: [&str; 8] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", SYS_PREFIX, SHARE_PREFIX];
 const TOPICS: [&str; 3] = ["error", "devicecontrol/notifications", "notification/operations"];
 /// Cumulocity's JSON topics, which may follow a slash and a processing mode.
@@ -20,6 +22,12 @@ pub fn is_reserved(name: &str) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || TOPICS.contains(&name)
         || JSON_PREFIXES.iter().any(|prefix| without_mode.starts_with(prefix))
+}
+
+/// Whether the broker delivers nothing on this topic or filter. Clients can read `$SYS/`, but not publish there.
+#[must_use]
+pub fn is_reserved_for_reading(name: &str) -> bool {
+    is_reserved(name) && !name.starts_with(SYS_PREFIX)
 }
 
 /// Checks a topic that the gateway is about to publish to.

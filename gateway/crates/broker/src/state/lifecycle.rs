@@ -4,6 +4,7 @@ use tidegate_base::message::Tenant;
 use tidegate_server::access::Principal;
 use tidegate_server::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
 use tidegate_server::mqtt::session::{MqttLogin, SessionStart, login_revoked};
+use tidegate_server::mqtt::topics::SYS_PREFIX;
 
 use super::limits::MemoryRequest;
 use super::{BrokerState, session_removed};
@@ -68,7 +69,12 @@ impl BrokerState {
             has_ordinary_topics: true,
             ..Default::default()
         };
-        Ok((id, start, session.must_be_stored() || existing.is_some() || self.writes.will_count > 0))
+        let needs_flush = session.must_be_stored() || existing.is_some() || self.writes.will_count > 0;
+        if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
+            tenant.counters.connections += 1;
+        }
+        self.schedule_statistics(id, now_ms);
+        Ok((id, start, needs_flush))
     }
 
     /// Stores the will of a connected client within a second, so that it can be published after a crash.
@@ -90,6 +96,7 @@ impl BrokerState {
         session.set_access(if session.is_bridge { TopicAccess::ADMIN } else { self.access_of(&session) });
         let tenant = self.tenants.entry(session.tenant.clone()).or_default();
         tenant.sessions.insert((session.client_id.clone(), session.user.clone()), id);
+        tenant.counters.max_sessions = tenant.counters.max_sessions.max(tenant.sessions.len());
         for (filter, options) in &session.subscriptions {
             session.filter_bytes += subscription_bytes(filter);
             if let Ok(kind) = FilterKind::parse(filter) {
@@ -214,7 +221,11 @@ impl BrokerState {
             self.writes.mark_progress(*id, session);
             self.memory.charge(session);
             if session.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-                due.push((*id, session.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms)));
+                let is_expired = session.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms);
+                if is_expired && let Some(tenant) = self.tenants.get_mut(&session.tenant) {
+                    tenant.counters.expired_sessions += 1;
+                }
+                due.push((*id, is_expired));
             }
         }
         for (id, is_expired) in due {
@@ -268,6 +279,11 @@ impl BrokerState {
         now_ms: i64,
     ) -> Result<Option<SubscriptionOptions>, Reason> {
         self.admit_subscription(id, (name, kind), now_ms)?;
+        let is_system = name.starts_with(SYS_PREFIX);
+        if is_system && let Some(tenant) = self.sessions.get(&id).map(|session| session.tenant.clone()) {
+            // Any later, the new subscription would get the changes twice.
+            self.update_statistics(&tenant, now_ms);
+        }
         let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
         let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
         let previous = session.subscriptions.insert(name.into(), options);
@@ -281,7 +297,12 @@ impl BrokerState {
         }
         let wants_retained = retain_handling == RetainHandling::Always
             || (retain_handling == RetainHandling::IfNew && previous.is_none());
-        if wants_retained && matches!(kind, FilterKind::Ordinary { group: None, .. }) {
+        if is_system {
+            self.schedule_statistics(id, now_ms);
+            if wants_retained {
+                self.send_system_topics(id, name, options, now_ms);
+            }
+        } else if wants_retained && matches!(kind, FilterKind::Ordinary { group: None, .. }) {
             if previous.is_some() {
                 session.retained_scans.retain(|scan| *scan.filter != *name);
             }

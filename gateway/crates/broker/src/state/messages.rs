@@ -70,8 +70,8 @@ impl BrokerState {
         let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
         let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
         self.counters.received.increment(1);
-        tenant.published += 1;
         let message = &routed.message;
+        tenant.counters.received.record(&message.topic, &message.payload);
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
         (routed.receivers, routed.match_count) = tenant.subscriptions.receivers_of(message, id, availability);
         if let Some(limits) = recent_limits {
@@ -188,7 +188,7 @@ impl BrokerState {
         format!("the payload is larger than {} bytes (mqtt.payload_bytes)", self.config.payload_bytes)
     }
 
-    pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
+    pub(crate) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
         // Subscribers must learn that the client is gone, even if there is no space to retain that.
         let retain = will.retain && self.fits_retained_limits(publisher, &will);
         let message = ApplicationMessage { time_ms: now_ms, retain, ..will };
@@ -325,8 +325,16 @@ impl BrokerState {
         session.count_drops(&mut self.drops, DropReason::Forbidden, forbidden);
         self.writes.mark_progress(id, session);
         self.memory.charge(session);
-        let deliveries = events[first_event..].iter().filter(|event| matches!(event, SessionEvent::Delivery(_)));
-        self.counters.sent.increment(deliveries.count() as u64);
+        if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
+            let sent = &mut tenant.counters.sent;
+            let sent_before = sent.messages;
+            for event in &events[first_event..] {
+                if let SessionEvent::Delivery(delivery) = event {
+                    sent.record(&delivery.message.topic, &delivery.message.payload);
+                }
+            }
+            self.counters.sent.increment(sent.messages - sent_before);
+        }
         session.queue.used_quota()
     }
 

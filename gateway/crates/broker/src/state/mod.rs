@@ -7,6 +7,8 @@ mod limits;
 mod messages;
 mod offers;
 pub(super) mod own_messages;
+mod own_retained;
+mod system_topics;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -34,6 +36,7 @@ use super::queue::{InFlightRecord, SessionQueue, WaitingMessages};
 use super::session_state::SessionState;
 use super::topics::recent::{RecentLimits, RecentMessages};
 use super::topics::retained::{RetainedMessage, RetainedMessages};
+use super::topics::statistics::TenantCounters;
 use super::topics::subscriptions::{SessionId, SubscriptionTree};
 use crate::durable_subscribers::DurableSubscriber;
 
@@ -47,8 +50,9 @@ pub(super) struct TenantState {
     pub(super) durable_subscribers: TopicTree<Vec<Arc<dyn DurableSubscriber>>>,
     pub(super) retained: RetainedMessages,
     pub(super) recent: RecentMessages,
-    /// Accepted publications since startup.
-    pub(super) published: u64,
+    pub(super) counters: TenantCounters,
+    /// The payload of each `$SYS/` topic.
+    pub(super) system_topics: BTreeMap<String, String>,
     /// By user name.
     pub(super) permissions: BTreeMap<Arc<str>, TopicPermissions>,
 }
@@ -77,6 +81,8 @@ pub(super) struct BrokerState {
     pub(super) held_ids: Option<RangeInclusive<i64>>,
     /// When [`BrokerState::expire`] must run next. The first run is started by the gateway.
     pub(super) next_expiry_ms: i64,
+    /// When [`BrokerState::publish_statistics`] must run next.
+    pub(super) next_statistics_ms: i64,
     pub(super) writes: PendingWrites,
     offers: OpenOffers,
     pub(super) memory: MemoryBudget,
@@ -106,6 +112,7 @@ impl BrokerState {
             last_message_id: 0,
             held_ids: None,
             next_expiry_ms: i64::MAX,
+            next_statistics_ms: i64::MAX,
             writes: PendingWrites::new(shared.writer.clone()),
             offers: OpenOffers::default(),
             drops: DropStatistics::new(),

@@ -5,4 +5,5 @@ pub(crate) mod last_messages;
 pub(crate) mod recent;
 pub(crate) mod replays;
 pub(crate) mod retained;
+pub(crate) mod statistics;
 pub(crate) mod subscriptions;

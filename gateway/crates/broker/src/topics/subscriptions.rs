@@ -8,7 +8,7 @@ use tidegate_server::mqtt::message::{ApplicationMessage, DeliveryOptions};
 use tidegate_server::mqtt::topics::check_filter;
 
 use super::filter_tree::FilterTree;
-use crate::permissions::reserved_topics::{SHARE_PREFIX, is_reserved};
+use crate::permissions::reserved_topics::{SHARE_PREFIX, is_reserved, is_reserved_for_reading};
 
 /// The memory of a subscription without its text: two nodes of the tree, and its entries there and in the session.
 const SUBSCRIPTION_BYTES: usize = 640;
@@ -34,7 +34,7 @@ pub struct SessionId(pub(crate) i64);
 #[derive(Clone, Copy)]
 pub(crate) enum FilterKind<'a> {
     Reserved,
-    /// `group` is the name of a shared subscription.
+    /// Includes `$SYS/`. `group` is the name of a shared subscription.
     Ordinary {
         group: Option<&'a str>,
         filter: &'a str,
@@ -44,7 +44,7 @@ pub(crate) enum FilterKind<'a> {
 impl<'a> FilterKind<'a> {
     pub(crate) fn parse(name: &'a str) -> Result<Self, &'static str> {
         let Some(shared) = name.strip_prefix(SHARE_PREFIX) else {
-            if is_reserved(name) {
+            if is_reserved_for_reading(name) {
                 return Ok(Self::Reserved);
             }
             return check_filter(name).map(|()| Self::Ordinary { group: None, filter: name });

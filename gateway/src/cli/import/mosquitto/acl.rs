@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_broker::{check_acl_line, denied_filter, is_reserved};
+use tidegate_broker::{check_acl_line, denied_filter, is_reserved, is_reserved_for_reading};
 use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER};
 
 use super::source::{Findings, SourceLine, split_word};
@@ -160,7 +160,8 @@ fn normalize(line: &SourceLine) -> Result<String, String> {
 fn caveat(line: &SourceLine) -> Option<&'static str> {
     let (kind, access, filter) = split_rule(line);
     let has_inner_placeholder = |level: &str| level.len() > 2 && (level.contains("%u") || level.contains("%c"));
-    if access != DENY && is_reserved(filter) {
+    let grants_nothing = if access == "write" { is_reserved(filter) } else { is_reserved_for_reading(filter) };
+    if access != DENY && grants_nothing {
         Some("the gateway reserves these topics, so the line grants nothing")
     } else if kind == "pattern" && filter.split('/').any(has_inner_placeholder) {
         Some("%u and %c are replaced inside a level, as up to Mosquitto 2.0; version 2.1 does not do that")
