@@ -1,6 +1,8 @@
 //! Bridges to other brokers. See `docs/reference/bridges.md`. `peers/bridge.rs` tests them against Mosquitto.
 
 mod administration;
+mod echoes;
+mod fallbacks;
 mod forwarding;
 mod refusals;
 
@@ -8,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, TEST_TIMEOUT, TestRequest};
+use crate::harness::{Gateway, Mqtt5Client, TEST_TIMEOUT, TestRequest};
 use crate::inputs::{has_fields, with_fields};
 
 const BRIDGES: &str = "/tidegate/v1/bridges";
@@ -46,4 +48,12 @@ pub(crate) async fn wait_for_bridge(gateway: &Gateway, name: &str, expected: Val
 async fn wait_for_text(gateway: &Gateway, name: &str, field: &str, part: &str) {
     let has_part = |status: &Value| status[field].as_str().is_some_and(|text| text.contains(part));
     wait_until(gateway, name, &json!({field: part}), has_part).await;
+}
+
+/// Each entry is `TOPIC PAYLOAD`.
+async fn expect_messages(client: &mut Mqtt5Client, expected: &[&str]) {
+    for expected in expected {
+        let message = client.receive().await;
+        assert_eq!(format!("{} {}", message.topic_name, String::from_utf8_lossy(&message.payload)), *expected);
+    }
 }

@@ -4,19 +4,11 @@ use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::json;
 
-use super::{CONFIG, edit_bridge, get_bridge, put_bridge, wait_for_bridge, wait_for_text};
-use crate::harness::{Gateway, MockBroker, Mqtt5Client, Mqtt5Login, PASSWORD, eventually, publication};
+use super::{CONFIG, edit_bridge, expect_messages, get_bridge, put_bridge, wait_for_bridge, wait_for_text};
+use crate::harness::{Gateway, MockBroker, Mqtt5Login, PASSWORD, eventually, publication};
 use crate::inputs::{
     INPUTS, connect, create_input, json_input, publish, reading, wait_for_status, wait_for_values, with_fields,
 };
-
-/// Each entry is `TOPIC PAYLOAD`.
-async fn expect_messages(client: &mut Mqtt5Client, expected: &[&str]) {
-    for expected in expected {
-        let message = client.receive().await;
-        assert_eq!(format!("{} {}", message.topic_name, String::from_utf8_lossy(&message.payload)), *expected);
-    }
-}
 
 /// Another tenant serves as the other broker.
 #[tokio::test]

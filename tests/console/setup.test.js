@@ -64,7 +64,15 @@ test("setting up a site", async (t) => {
     await see("Add Shelly devices");
     await see("Add Zigbee2MQTT / ESPHome devices");
     await checkPage(page, "discovery-offers");
+    // Creating the input waits while its plugin compiles.
+    const inputs = (url) => url.pathname.endsWith("/v1/inputs/tasmota");
+    const held = new Promise((resolve) => void page.route(inputs, resolve, { times: 1 }));
     await click("Add all");
+    const creation = await held;
+    await page.waitForResponse("**/v1/discovery");
+    await checkPage(page, "discovery-preparing");
+    await see("Preparing…");
+    await creation.continue();
     for (const name of ["homeassistant", "tasmota", "shelly"]) await see(`Review ${name}`);
     await checkPage(page, "discovery-approval");
     await visit(page, "#/");
@@ -187,9 +195,12 @@ test("setting up a site", async (t) => {
     await follow("Edit");
     await page.getByText("More settings").click();
     await label("Prefix on the other broker").fill("site1/");
+    await label("Notification topic").fill("site1/online");
+    await label("Notify only this broker").selectOption("Yes");
     await checkPage(page, "bridge-form");
     await click("Save");
     await see("Connected");
+    await see("site1/online");
     await see("notes/# (remote: site1/notes/#)");
     await checkPage(page, "bridges");
 

@@ -28,6 +28,10 @@ const FIELDS = {
   remotePrefix: { label: "Prefix on the other broker", example: "site1/" },
   topics: { label: "Filters with their own settings", type: "json", hint: "As in the site file, in JSON." },
   enabled: { label: "Enabled", type: YES_OR_NO },
+  fallbackUris: { label: "Fallback addresses", type: "lines", hint: "One per line, tried in order. Limits QoS to 1." },
+  roundRobin: { label: "Stay at a fallback until it fails", type: YES_OR_NO, needs: "fallbackUris" },
+  notificationTopic: { label: "Notification topic", example: "site1/online", hint: "1 while connected, otherwise 0." },
+  notificationsLocalOnly: { label: "Notify only this broker", type: YES_OR_NO, needs: "notificationTopic" },
   maxQos: { label: "Highest QoS", type: QOS },
   queueQos0: { label: "Queue QoS 0 in an outage", type: YES_OR_NO },
   queueBytes: { label: "Queue in MiB", type: "number", scale: MIB, example: "Default" },
@@ -67,8 +71,12 @@ function bridgeCard(bridge, onDeleted) {
   const title = [name, " ", badge(capitalize(status.state), TONES[status.state])];
   return h("div", { "data-key": name }, card({ title, actions },
     status.error && notice("bad", status.error),
+    status.primaryError && notice("warning", `The bridge uses a fallback address. ${status.primaryError}`),
     facts([
       ["Address", uri],
+      ["Fallback addresses", bridge.fallbackUris?.join(", ")],
+      ["Connected to", bridge.fallbackUris && status.activeUri],
+      ["Notification topic", bridge.notificationTopic],
       ["Protocol", status.protocol],
       ["Sends", filtersOf(bridge, "out")],
       ["Receives", filtersOf(bridge, "in")],

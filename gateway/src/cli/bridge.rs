@@ -55,6 +55,12 @@ struct BridgeOptions {
     /// The other broker, such as mqtts://broker.example.com
     #[arg(long)]
     uri: Option<String>,
+    /// An address to try if the first one fails. Can be repeated; replaces the stored list
+    #[arg(long, value_name = "URI")]
+    fallback_uri: Option<Vec<String>>,
+    /// A topic on both brokers that retains 1 while the bridge is connected, and 0 otherwise
+    #[arg(long, value_name = "TOPIC")]
+    notification_topic: Option<String>,
     /// Topics to send to the other broker. Can be repeated; replaces the stored list
     #[arg(long, value_name = "FILTER")]
     out: Option<Vec<String>>,
@@ -85,6 +91,8 @@ impl BridgeOptions {
             read_secret(self.broker_password_file.as_deref(), "TIDEGATE_BROKER_PASSWORD", self.broker_user.is_some())?;
         let fields = [
             ("uri", json!(self.uri)),
+            ("fallbackUris", json!(self.fallback_uri)),
+            ("notificationTopic", json!(self.notification_topic)),
             ("out", json!(self.out)),
             ("in", json!(self.incoming)),
             ("localPrefix", json!(self.local_prefix)),
@@ -138,7 +146,7 @@ fn bridge_table(list: &BridgeList) -> Vec<String> {
     let row = |Bridge { name, uri, status, .. }: &Bridge| {
         vec![
             name.clone(),
-            uri.clone(),
+            status.active_uri.as_ref().unwrap_or(uri).clone(),
             status.state.to_string(),
             status.queued.to_string(),
             status.sent.to_string(),

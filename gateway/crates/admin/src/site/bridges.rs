@@ -47,10 +47,10 @@ fn plan_item(
     if let Err(error) = definition.check_among(bridges) {
         return planner.errors.add_invalid(&path, error);
     }
-    if definition.is_enabled
-        && let Err(error) = app.bridges.check_address(&definition)
-    {
-        planner.add_connection_error(&path, error);
+    if definition.is_enabled {
+        for error in app.bridges.forbidden_addresses(&definition) {
+            planner.add_connection_error(&path, error);
+        }
     }
     bridges.retain(|bridge| bridge.name != name);
     bridges.push(definition.clone());

@@ -54,8 +54,9 @@ pub(super) struct CatchUp<'a> {
 }
 
 impl<'a> CatchUp<'a> {
-    pub(super) fn new(missing: &'a mut MissingRetained, has_session: bool, local: &LocalSession) -> Self {
-        if !has_session && !local.will_send_all_retained() {
+    /// `is_resumed` says that the broker has kept the session, and that no other one has got messages meanwhile.
+    pub(super) fn new(missing: &'a mut MissingRetained, is_resumed: bool, local: &LocalSession) -> Self {
+        if !is_resumed && !local.will_send_all_retained() {
             missing.qos_0_after = None;
         }
         Self {
@@ -76,6 +77,17 @@ impl<'a> CatchUp<'a> {
             link.client.encoder.unsubscribe(self.last_packet_id, vec![filter.clone()])?;
         }
         self.subscribe(false, link)
+    }
+
+    /// Ends the subscriptions, so that the session collects nothing while the bridge uses another broker.
+    pub(super) fn unsubscribe(&mut self, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {
+        self.step = CatchUpStep::Done;
+        link.echoes.is_unsubscribed = true;
+        for route in &link.routes.incoming {
+            self.last_packet_id += 1;
+            link.client.encoder.unsubscribe(self.last_packet_id, vec![route.from.filter.clone()])?;
+        }
+        Ok(())
     }
 
     /// Sends a packet for each filter, because some brokers accept only a few in one.
@@ -108,6 +120,7 @@ impl<'a> CatchUp<'a> {
         if self.step == CatchUpStep::Retained && self.has_sent_all(link.local) {
             self.step = CatchUpStep::Done;
             self.subscribe(true, link)?;
+            link.echoes.is_unsubscribed = false;
         }
         Ok(())
     }

@@ -16,8 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::catch_up::CatchUp;
 use super::checkpoint::BridgeCheckpoint;
+use super::echoes::PROBE_PACKET_ID;
 use super::incoming::IncomingMessages;
 use super::link::{BridgeLink, local_failure};
+use super::notification::NOTIFICATION_PACKET_ID;
 use super::outgoing::OutgoingMessages;
 
 /// While the socket stalls, messages stay in the session, where its limits apply and commands can be withdrawn.
@@ -47,20 +49,39 @@ pub(super) struct BridgeConnection<'a> {
     pub(super) outgoing: OutgoingMessages<'a>,
     pub(super) catch_up: CatchUp<'a>,
     pub(super) backlog: &'a mut BacklogDetector,
-    pub(super) checkpoint: &'a BridgeCheckpoint,
+    /// `None` at a fallback address.
+    pub(super) checkpoint: Option<&'a BridgeCheckpoint>,
     pub(super) pause: Option<IncomingPause>,
     /// Set if the gateway has ended the connection, so that no outgoing message is to blame.
     pub(super) local_error: Option<Reason>,
 }
 
 impl BridgeConnection<'_> {
-    /// Forwards messages until the connection fails or `stop` is cancelled.
-    pub(super) async fn serve(&mut self, stop: &CancellationToken) -> Result<(), PushFailure> {
-        while !stop.is_cancelled() {
+    /// Forwards messages until the connection fails or `leave` is cancelled. Unless `stop` is cancelled too, the bridge
+    /// has logged in at its first address again.
+    pub(super) async fn serve(
+        &mut self,
+        leave: &CancellationToken,
+        stop: &CancellationToken,
+    ) -> Result<(), PushFailure> {
+        self.forward(leave, None).await?;
+        if !stop.is_cancelled() {
+            // If both addresses lead to one broker, the new login has closed this connection, and the session keeps
+            // its subscriptions.
+            self.catch_up.unsubscribe(&mut self.link)?;
+            self.forward(stop, Some(Instant::now() + DRAIN_TIMEOUT)).await?;
+        }
+        self.drain().await
+    }
+
+    async fn forward(&mut self, stop: &CancellationToken, until: Option<Instant>) -> Result<(), PushFailure> {
+        while !stop.is_cancelled() && until.is_none_or(|until| Instant::now() < until) {
             self.handle_packets()?;
             let backlog_check_at = self.backlog.update(&mut self.link.client, self.incoming.in_flight());
-            if self.backlog.take_checkpoint_request() {
-                self.checkpoint.save_deferred(self.backlog).await;
+            if let Some(checkpoint) = self.checkpoint
+                && self.backlog.take_checkpoint_request()
+            {
+                checkpoint.save_deferred(self.backlog).await;
             }
             self.forward_incoming()?;
             self.outgoing.run_timers(&mut self.link)?;
@@ -68,7 +89,7 @@ impl BridgeConnection<'_> {
             self.update_status();
             let pause_check_at = self.pause.as_ref().map(|_| Instant::now() + PAUSE_CHECK_INTERVAL);
             let deadlines = [self.incoming.retry_at(), self.outgoing.deadline(), pause_check_at, backlog_check_at];
-            let deadline = deadlines.into_iter().flatten().min();
+            let deadline = deadlines.into_iter().flatten().chain(until).min();
             let interruption = async {
                 match deadline {
                     Some(deadline) => stop.run_until_cancelled(sleep_until(deadline)).await.unwrap_or_default(),
@@ -78,6 +99,10 @@ impl BridgeConnection<'_> {
             let quota = self.outgoing.quota(&self.link);
             self.exchange(quota, interruption).await?;
         }
+        Ok(())
+    }
+
+    async fn drain(&mut self) -> Result<(), PushFailure> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         self.handle_packets()?;
         while (self.incoming.has_pending() || self.outgoing.has_in_flight()) && Instant::now() < deadline {
@@ -121,15 +146,17 @@ impl BridgeConnection<'_> {
     async fn exchange(&mut self, deliveries: usize, interruption: impl Future<Output = ()>) -> Result<(), PushFailure> {
         // A long backlog keeps the session ready without ever waiting.
         tokio::task::consume_budget().await;
-        let BridgeLink { client, session, .. } = &mut self.link;
+        let BridgeLink { client, session, echoes, .. } = &mut self.link;
         let quota = SendQuota { messages: 0, deliveries };
         let unwritten = client.encoder.queued_bytes();
         let may_read =
             self.incoming.has_capacity() && unwritten < session.max_payload_bytes() + MAX_UNWRITTEN_ACK_BYTES;
+        // No quota holds back QoS 0. Incoming messages must go on, though, because the SUBACK may be behind them.
+        let awaits_probe = echoes.is_subscribing() && !self.incoming.has_pending();
         tokio::select! {
             exchanged = client.exchange(may_read) => return exchanged,
             () = interruption => return Ok(()),
-            () = session.ready(quota), if unwritten < MAX_UNWRITTEN_BYTES => {}
+            () = session.ready(quota), if unwritten < MAX_UNWRITTEN_BYTES && !awaits_probe => {}
         }
         let events = session.take_events(quota).await;
         events.into_iter().try_for_each(|event| self.handle_event(event))
@@ -164,6 +191,18 @@ impl BridgeConnection<'_> {
                 RemotePacket::Message(message) => self.incoming.add_message(&message, max_delay_ms, link),
                 RemotePacket::Unusable(message, reason) => self.incoming.add_unusable(&message, &reason, link),
                 RemotePacket::Ack(ack, _) if ack.kind == AckKind::Released => self.incoming.add_release(ack.packet_id),
+                RemotePacket::Ack(ack, result) if ack.packet_id == NOTIFICATION_PACKET_ID => {
+                    link.has_notification_in_flight = false;
+                    if let (Err(refusal), Some(notification)) = (result, link.notification) {
+                        link.status.lock().record_drop(&notification.topic, &refusal.failure.reason);
+                    }
+                }
+                RemotePacket::Ack(ack, _) if ack.packet_id == PROBE_PACKET_ID => {
+                    link.echoes.finish_probe(&mut link.client)?;
+                }
+                RemotePacket::Subscribed(PROBE_PACKET_ID, result) => {
+                    link.echoes.send_probe(result.is_ok(), &mut link.client)?;
+                }
                 RemotePacket::Ack(ack, result) => self.outgoing.acknowledge(ack, result, link)?,
                 RemotePacket::Subscribed(packet_id, result) => {
                     let is_two_way = self.catch_up.record_answer(packet_id, result, link);
@@ -185,6 +224,7 @@ impl BridgeConnection<'_> {
         status.error = pause_cause
             .or_else(|| self.incoming.problem())
             .or_else(|| self.outgoing.problem())
-            .or_else(|| self.catch_up.refusal.clone());
+            .or_else(|| self.catch_up.refusal.clone())
+            .or_else(|| self.link.echoes.problem());
     }
 }

@@ -13,10 +13,12 @@ use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, pars
 use tidegate_client::mqtt::login_options::LoginFields;
 use tidegate_client::target_secrets;
 
+use super::notification::{Notification, NotificationFields};
 use super::routes::{RouteFields, Routes};
 
 const MAX_NAME_BYTES: usize = 64;
 const MAX_BRIDGES_PER_TENANT: usize = 32;
+const MAX_FALLBACKS: usize = 8;
 const DEFAULT_QUEUE_BYTES: usize = 64 << 20;
 
 /// Forwards MQTT topics to and from another broker.
@@ -26,6 +28,12 @@ const DEFAULT_QUEUE_BYTES: usize = 64 << 20;
 struct BridgeSpec {
     /// `mqtts://HOST[:PORT]` or `mqtt://HOST[:PORT]`. The same addresses are allowed as for outputs.
     uri: String,
+    /// Up to 8 addresses to try in order if `uri` fails, with the same login and rules. The bridge returns to `uri` when
+    /// that works again, and uses at most QoS 1.
+    #[serde(default)]
+    fallback_uris: Vec<String>,
+    /// Whether the bridge stays at a fallback address until that fails. Default: `false`.
+    round_robin: Option<bool>,
     /// The user at the other broker.
     user: Option<String>,
     /// The password at the other broker. Responses show it as `***`.
@@ -47,6 +55,8 @@ struct BridgeSpec {
     mqtt_version: Option<BrokerProtocolVersion>,
     /// Whether to try Mosquitto's bridge flag with MQTT 3.1.1. Default: `true`, except with `sasKey`.
     bridge_flag: Option<bool>,
+    #[serde(flatten)]
+    notification: NotificationFields,
     #[serde(flatten)]
     login: LoginFields,
 }
@@ -84,13 +94,44 @@ impl BridgeSpec {
         dialects
     }
 
-    fn to_login(&self) -> Result<BrokerLogin, InvalidInput> {
-        let endpoint = parse_broker_url(&self.uri, "use the fields 'user', 'password' and 'remotePrefix'");
+    fn to_logins(&self, notification: Option<&Notification>) -> Result<Vec<BrokerLogin>, InvalidInput> {
+        if self.fallback_uris.len() > MAX_FALLBACKS {
+            return Err(InvalidInput::new("fallbackUris", format!("must have at most {MAX_FALLBACKS} addresses")));
+        }
+        let mut logins = vec![self.to_login(&self.uri, notification)?];
+        for uri in &self.fallback_uris {
+            let index = logins.len();
+            // Otherwise an attacker could get the password by blocking the first address.
+            if logins[0].endpoint.scheme == "mqtts" && uri.to_ascii_lowercase().starts_with("mqtt://") {
+                return Err(name_address(InvalidInput::new("uri", "must begin with mqtts://, as uri does"), index));
+            }
+            logins.push(self.to_login(uri, notification).map_err(|error| name_address(error, index))?);
+        }
+        Ok(logins)
+    }
+
+    fn to_login(&self, uri: &str, notification: Option<&Notification>) -> Result<BrokerLogin, InvalidInput> {
+        let endpoint = parse_broker_url(uri, "use the fields 'user', 'password' and 'remotePrefix'");
         let endpoint = endpoint.map_err(|reason| InvalidInput::new("uri", reason))?;
         let mut login = BrokerLogin::new(endpoint, self.mqtt_version.unwrap_or(BrokerProtocolVersion::V5), None, None);
-        login.complete(&self.uri, self.user.as_deref(), self.password.as_deref(), &self.login)?;
+        login.complete(uri, self.user.as_deref(), self.password.as_deref(), &self.login)?;
+        if let Some(will) = notification.and_then(Notification::will) {
+            let options = Arc::get_mut(&mut login.options).expect("invariant: the login is new");
+            if options.will.replace(will).is_some() {
+                let reason = "needs the connection's only will; remove will, or set notificationsLocalOnly";
+                return Err(InvalidInput::new("notificationTopic", reason));
+            }
+        }
         Ok(login)
     }
+}
+
+/// Makes an error about `uri` name the field of the address with this index in [`BridgeDefinition::logins`].
+pub(super) fn name_address(mut error: InvalidInput, index: usize) -> InvalidInput {
+    if index > 0 && error.field == "uri" {
+        error.field = format!("fallbackUris[{}]", index - 1);
+    }
+    error
 }
 
 /// A valid bridge.
@@ -101,7 +142,10 @@ pub struct BridgeDefinition {
     pub fields: Value,
     /// The size of the outgoing queue, above which the oldest messages are dropped.
     pub queue_bytes: usize,
-    pub(super) login: BrokerLogin,
+    /// One for `uri`, and then one for each fallback address.
+    pub(super) logins: Vec<BrokerLogin>,
+    pub(super) is_round_robin: bool,
+    pub(super) notification: Option<Notification>,
     /// In the order in which to try them. Never empty.
     pub(super) dialects: Vec<Dialect>,
     pub(super) routes: Routes,
@@ -125,12 +169,17 @@ impl BridgeDefinition {
         let restored_field = target_secrets::restore(&mut fields, stored, Self::schema())?;
         let spec: BridgeSpec = spec::parse(&fields.to_string())?;
         remove_nulls(&mut fields);
-        let login = spec.to_login()?;
-        let has_same_endpoint = previous.is_some_and(|previous| *previous.endpoint() == login.endpoint);
-        target_secrets::check_same_peer(restored_field.as_deref(), has_same_endpoint, &fields, stored)?;
+        let notification = Notification::new(&spec.notification)?;
+        let logins = spec.to_logins(notification.as_ref())?;
+        let known_logins = previous.map_or(&[][..], |previous| &previous.logins);
+        let is_known = |login: &BrokerLogin| known_logins.iter().any(|known| known.endpoint == login.endpoint);
+        target_secrets::check_same_peer(restored_field.as_deref(), logins.iter().all(is_known), &fields, stored)?;
         // Azure IoT Hub has neither MQTT 5 nor QoS 2.
-        let is_azure = login.has_sas_key();
-        let routes = Routes::new(&spec.routes, if is_azure { 1 } else { 2 })?;
+        let is_azure = logins[0].has_sas_key();
+        let mut routes = Routes::new(&spec.routes, if is_azure { 1 } else { 2 })?;
+        if logins.len() > 1 {
+            routes.limit_qos(1);
+        }
         let dialects = spec.dialects(is_azure);
         if dialects == [Dialect::V3] {
             routes.check_one_way().map_err(|reason| InvalidInput::new("in", reason))?;
@@ -139,7 +188,9 @@ impl BridgeDefinition {
             name: name.to_owned(),
             fields,
             queue_bytes: spec.queue_bytes.unwrap_or(DEFAULT_QUEUE_BYTES),
-            login,
+            logins,
+            is_round_robin: spec.round_robin.unwrap_or(false),
+            notification,
             dialects,
             routes,
             queues_qos_0: spec.queue_qos0.unwrap_or(false),
@@ -148,8 +199,13 @@ impl BridgeDefinition {
         })
     }
 
-    pub(crate) fn endpoint(&self) -> &PushEndpoint {
-        &self.login.endpoint
+    /// `None` if it is left to the gateway.
+    pub(super) fn client_id(&self) -> Option<&str> {
+        self.logins[0].client_id()
+    }
+
+    fn shares_broker_with(&self, other: &Self) -> bool {
+        self.logins.iter().any(|own| other.logins.iter().any(|login| is_same_broker(&own.endpoint, &login.endpoint)))
     }
 
     /// The fields for a response, with `***` in place of each secret.
@@ -164,9 +220,9 @@ impl BridgeDefinition {
             let reason = format!("a tenant can have at most {MAX_BRIDGES_PER_TENANT} bridges; delete one first");
             return Err(InvalidInput::new("name", reason));
         }
-        for other in others().filter(|other| is_same_broker(other.endpoint(), self.endpoint())) {
+        for other in others().filter(|other| self.shares_broker_with(other)) {
             let name = &other.name;
-            if self.login.client_id().is_some() && self.login.client_id() == other.login.client_id() {
+            if self.client_id().is_some() && self.client_id() == other.client_id() {
                 return Err(InvalidInput::new("clientId", format!("is in use by the bridge '{name}'; choose another")));
             }
             if self.routes.loop_through(&other.routes) || other.routes.loop_through(&self.routes) {
@@ -234,6 +290,14 @@ mod tests {
             (json!({"in": ["$SYS/#"]}), "reserved on the gateway"),
             (json!({"topics": [{"filter": "a", "direction": "out", "qos": 1}]}), "topics[0].qos: is not a known field"),
             (json!({"remotePrefx": "a/"}), "remotePrefix"),
+            (json!({"fallbackUris": ["mqtt://b", "c"]}), "fallbackUris[1]: must begin with mqtt:// or"),
+            (json!({"fallbackUris": vec!["mqtt://b"; 9]}), "at most 8 addresses"),
+            (json!({"uri": "mqtts://a", "fallbackUris": ["MQTT://b"]}), "fallbackUris[0]: must begin with mqtts://"),
+            (json!({"notificationTopic": "$SYS/broker/uptime"}), "is reserved"),
+            (json!({"notificationTopic": "$SYS/broker/connection/+/state"}), "wildcards"),
+            (json!({"notificationTopic": "x".repeat(1025)}), "at most 1024 bytes"),
+            (json!({"notificationTopic": "a", "will": {"topic": "b"}}), "the connection's only will"),
+            (json!({"notificationsLocalOnly": true}), "only applies with notificationTopic"),
             (json!({"password": "***"}), "no stored secret"),
             (json!({"in": ["+/b"], "mqttVersion": "mqtt3.1.1", "bridgeFlag": false}), "messages would come back"),
         ] {

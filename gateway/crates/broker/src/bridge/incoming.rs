@@ -118,16 +118,20 @@ impl IncomingMessages {
         self.waiting.push_back((arrival, ack));
     }
 
-    pub(super) fn add_message(&mut self, message: &RemoteMessage, max_delay_ms: u32, link: &BridgeLink<'_>) {
+    pub(super) fn add_message(&mut self, message: &RemoteMessage, max_delay_ms: u32, link: &mut BridgeLink<'_>) {
         let is_known = message.qos == 2 && !self.awaiting_release.insert(message.packet_id);
         // A broker that has restarted from an old state can reuse an open id for a new message, which has no DUP flag.
-        if is_known && message.is_duplicate {
+        if (is_known && message.is_duplicate) || link.echoes.take_echo(message) {
             return self.push(Arrival::Skipped, message.ack());
         }
         let publication = match to_publication(message, link) {
             Ok(publication) => publication,
             Err(reason) => return self.add_unusable(message, reason, link),
         };
+        // The other broker's copy, such as the will of the previous connection, would replace the true state.
+        if link.notification.is_some_and(|notification| notification.topic == publication.topic) {
+            return self.push(Arrival::Skipped, message.ack());
+        }
         let may_be_echo = message.retain && self.echoes_until.is_some_and(|until| Instant::now() < until);
         if may_be_echo && link.routes.is_two_way_topic(&message.topic) {
             return self.push(Arrival::PossibleEcho(publication, max_delay_ms), message.ack());

@@ -5,7 +5,9 @@ use tidegate_client::failure::{PushFailure, PushFailureKind};
 use tidegate_client::mqtt::MqttClient;
 use tidegate_server::mqtt::codec::Reason;
 
+use super::echoes::EchoFilter;
 use super::local_session::LocalSession;
+use super::notification::Notification;
 use super::routes::Routes;
 use super::status::BridgeStatus;
 use crate::client::BrokerSession;
@@ -17,6 +19,28 @@ pub(super) struct BridgeLink<'a> {
     pub(super) local: &'a LocalSession,
     pub(super) routes: &'a Routes,
     pub(super) status: &'a Mutex<BridgeStatus>,
+    pub(super) echoes: &'a mut EchoFilter,
+    pub(super) notification: Option<&'a Notification>,
+    pub(super) has_notification_in_flight: bool,
+}
+
+impl BridgeLink<'_> {
+    /// How many of the session's messages may be in flight, besides the bridge's own ones.
+    pub(super) fn max_in_flight(&self) -> usize {
+        if self.echoes.is_subscribing() {
+            return 0;
+        }
+        let own = usize::from(self.has_notification_in_flight) + usize::from(self.echoes.has_probe_in_flight());
+        self.client.encoder.limits.max_in_flight.saturating_sub(own)
+    }
+
+    /// Tells the other broker whether the bridge is connected, if it has a notification topic there.
+    pub(super) fn notify(&mut self, is_connected: bool) -> Result<(), PushFailure> {
+        if let Some(notification) = self.notification {
+            self.has_notification_in_flight = notification.send(is_connected, &mut self.client)?;
+        }
+        Ok(())
+    }
 }
 
 /// Describes an error of the gateway's own broker.

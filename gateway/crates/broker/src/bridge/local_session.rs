@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
 use tidegate_server::mqtt::codec::{Reason, RetainHandling, SubscriptionOptions};
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_server::mqtt::topics::SYS_PREFIX;
 
 use super::definition::BridgeDefinition;
+use super::notification::Notification;
 use super::status::BridgeStatus;
 use crate::client::BrokerSession;
 use crate::permissions::refusing_session::RefusingSession;
@@ -87,6 +90,28 @@ impl LocalSession {
         self.flush().await;
         let reserved = RefusingSession::new(self.tenant.clone(), self.read(|session| session.client_id.to_string()));
         BrokerSession::open_bridge(self.broker.clone(), self.id, Box::new(reserved))
+    }
+
+    /// Publishes the bridge's state on the gateway, if it has changed. The bridge is the publisher, so its outgoing
+    /// filters do not forward the message.
+    pub(super) fn notify(&self, Notification { topic, .. }: &Notification, is_connected: bool) {
+        let payload = Notification::payload(is_connected);
+        let now_ms = self.broker.now_ms();
+        if topic.starts_with(SYS_PREFIX) {
+            self.broker.state.lock().set_system_topic(&self.tenant, topic, payload, now_ms);
+        } else if self.retained_origin(topic, payload.as_bytes()).is_none() {
+            let topic = topic.clone();
+            let message =
+                ApplicationMessage { topic, payload: payload.into(), qos: 1, retain: true, ..Default::default() };
+            self.broker.state.lock().publish_will(self.id, message, now_ms);
+        }
+    }
+
+    /// No limit applies to `$SYS/` topics, so they must not outlast their bridges.
+    pub(super) fn remove_system_topic(&self, topic: &str) {
+        if let Some(tenant) = self.broker.state.lock().tenants.get_mut(&self.tenant) {
+            tenant.system_topics.remove(topic);
+        }
     }
 
     fn read<T: Default>(&self, read: impl FnOnce(&SessionState) -> T) -> T {

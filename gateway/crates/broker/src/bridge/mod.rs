@@ -16,16 +16,20 @@
 //! - The row in `mqtt_bridge` is committed first. Startup creates, adjusts and deletes sessions to match the rows.
 //! - Queued messages have their local topics, so an edit also applies to the backlog.
 //! - Neither broker sends a message back over the bridge that brought it. If the other one cannot prevent it, filters
-//!   that overlap there are refused.
+//!   that overlap there are refused. If it only pretends to, the bridge drops the copies (`echoes.rs`).
+//! - A bridge with fallback addresses uses at most QoS 1. A QoS 2 handshake cannot end at another broker: the first one
+//!   would keep the message undelivered, and later take a new message with the same packet id for a duplicate.
 
 mod catch_up;
 mod checkpoint;
 mod connection;
 mod definition;
 mod denials;
+mod echoes;
 mod incoming;
 mod link;
 mod local_session;
+mod notification;
 mod outgoing;
 mod properties;
 mod registry;
@@ -35,5 +39,6 @@ mod suspects;
 mod task;
 
 pub use self::definition::BridgeDefinition;
+pub use self::notification::check_notification_topic;
 pub use self::registry::Bridges;
 pub use self::status::{BridgeState, BridgeStatus, BridgeSummary};

@@ -75,7 +75,7 @@ impl<'a> OutgoingMessages<'a> {
     }
 
     fn free_window(&self, link: &BridgeLink<'_>) -> usize {
-        let window = if self.suspects.is_empty() { link.client.encoder.limits.max_in_flight } else { 1 };
+        let window = if self.suspects.is_empty() { link.max_in_flight() } else { link.max_in_flight().min(1) };
         window.saturating_sub(self.in_flight.len())
     }
 
@@ -281,6 +281,7 @@ fn publish(delivery: &MessageDelivery, link: &mut BridgeLink<'_>) -> Result<u8, 
         rename(&link.routes.outgoing, &message.topic).ok_or("no outgoing filter matches the topic")?;
     // An edit may have lowered the route's QoS, but a message that was queued still gets an acknowledgement.
     let qos = options.qos.min(max_qos.max(1)).min(limits.max_qos);
+    let two_way_topic = (link.echoes.is_active() && link.routes.is_two_way_topic(&topic)).then(|| topic.clone());
     let remote = RemoteMessage {
         topic,
         payload: Bytes::copy_from_slice(&message.payload),
@@ -290,7 +291,11 @@ fn publish(delivery: &MessageDelivery, link: &mut BridgeLink<'_>) -> Result<u8, 
         is_duplicate: delivery.is_duplicate,
         properties: properties::to_remote(&message.properties, delivery.expiry_seconds),
     };
-    link.client.encoder.publish(remote).map(|()| qos).map_err(|failure| failure.reason)
+    link.client.encoder.publish(remote).map_err(|failure| failure.reason)?;
+    if let Some(topic) = two_way_topic {
+        link.echoes.record_sent(&topic, &message.payload);
+    }
+    Ok(qos)
 }
 
 fn pass_ack(ack: PacketAck, link: &mut BridgeLink<'_>) -> Result<(), PushFailure> {

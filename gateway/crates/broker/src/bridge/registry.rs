@@ -17,7 +17,7 @@ use tidegate_store::{Statement, StoreError, Value};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::definition::BridgeDefinition;
+use super::definition::{BridgeDefinition, name_address};
 use super::local_session::LocalSession;
 use super::routes::MAX_FILTERS;
 use super::status::{BridgeState, BridgeStatus, BridgeSummary};
@@ -117,7 +117,7 @@ impl Bridges {
     ) {
         let error = local.configure(&definition).err().map(|reason| reason.to_string());
         let state = if definition.is_enabled { BridgeState::Connecting } else { BridgeState::Disabled };
-        let client_id = definition.login.client_id().unwrap_or(&record.generated_client_id).to_owned();
+        let client_id = definition.client_id().unwrap_or(&record.generated_client_id).to_owned();
         status.lock().set_state(state, error);
         status.lock().client_id.clone_from(&client_id);
         let stop = self.stopping.child_token();
@@ -178,9 +178,17 @@ impl Bridges {
         Ok(())
     }
 
-    /// Rejects a broker or proxy that is certain to be forbidden. Each connection checks the address again.
-    pub fn check_address(&self, definition: &BridgeDefinition) -> Result<(), InvalidInput> {
-        definition.login.connector(&self.services.connector).check(definition.endpoint())
+    /// An error for each broker or proxy that is certain to be forbidden. Each connection checks its address again.
+    pub fn forbidden_addresses(&self, definition: &BridgeDefinition) -> Vec<InvalidInput> {
+        let mut errors = Vec::new();
+        for (index, login) in definition.logins.iter().enumerate() {
+            if let Err(error) = login.connector(&self.services.connector).check(&login.endpoint) {
+                errors.push(name_address(error, index));
+            }
+        }
+        // All addresses have the same proxy.
+        errors.dedup();
+        errors
     }
 
     /// Creates or replaces a bridge that has passed [`Bridges::check`]. It keeps its queue, and reconnects.

@@ -161,6 +161,12 @@ impl Routes {
         Ok(())
     }
 
+    pub(super) fn limit_qos(&mut self, max_qos: u8) {
+        for route in self.outgoing.iter_mut().chain(&mut self.incoming) {
+            route.max_qos = route.max_qos.min(max_qos);
+        }
+    }
+
     /// Whether an incoming route matches topics that the bridge itself publishes on the other broker.
     pub(super) fn is_two_way(&self, incoming: &Route) -> bool {
         self.outgoing.iter().any(|outgoing| outgoing.feeds(incoming))

@@ -36,6 +36,10 @@ pub struct BridgeStatus {
     pub state: OpenEnum<BridgeState>,
     /// Why the bridge is not connected, or does only part of its work.
     pub error: Option<String>,
+    /// The address to which the bridge is connected.
+    pub active_uri: Option<String>,
+    /// Why the bridge uses a fallback address instead of `uri`. Never set with `roundRobin`.
+    pub primary_error: Option<String>,
     /// The protocol with which the bridge logs in.
     pub(crate) protocol: Option<String>,
     /// The client id at the other broker.
@@ -64,6 +68,8 @@ impl BridgeStatus {
         self.state = state.into();
         self.error = error;
         self.subscribed = false;
+        self.active_uri = None;
+        self.primary_error = None;
     }
 
     /// The number of lost messages is unknown.

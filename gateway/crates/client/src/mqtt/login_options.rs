@@ -65,18 +65,18 @@ pub struct LoginOptions {
 #[serde(deny_unknown_fields)]
 pub struct WillOptions {
     /// The topic of the will, without wildcards or placeholders.
-    pub(crate) topic: String,
+    pub topic: String,
     /// The text of the will, of up to 65,535 bytes. Default: empty.
     #[serde(default)]
-    pub(crate) payload: String,
+    pub payload: String,
     /// The quality of service of the will. Default: 1.
     #[serde(default = "default_qos")]
     #[schemars(range(max = 2))]
-    pub(crate) qos: u8,
+    pub qos: u8,
     /// Whether the broker retains the will. The gateway publishes nothing when it connects, so a retained will stays
     /// until another message replaces it. Default: `false`.
     #[serde(default)]
-    pub(crate) retained: bool,
+    pub retained: bool,
 }
 
 impl LoginFields {

@@ -1,5 +1,6 @@
-//! Imports a bridge, and allows its private address if the caller may do so.
+//! Imports a bridge, and allows its private addresses if the caller may do so.
 
+use tidegate_base::json::InvalidInput;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
@@ -33,31 +34,34 @@ pub(super) async fn import(
     if let Err(error) = app.bridges.check(tenant, &definition) {
         return Ok(ImportOutcome::Refused.with_note(error.to_string()));
     }
-    // The address comes first, because a repeated import skips a bridge that exists.
-    let note = allow_address(app, caller, &definition, is_dry_run).await?;
+    // The addresses come first, because a repeated import skips a bridge that exists.
+    let mut notes = Vec::new();
+    for refusal in app.bridges.forbidden_addresses(&definition) {
+        notes.push(allow_address(app, caller, &refusal, is_dry_run).await?);
+    }
+    let note = (!notes.is_empty()).then(|| notes.join("; "));
     if !is_dry_run {
         bridges::store(app, tenant, definition).await?;
     }
     Ok(ItemResult { outcome: ImportOutcome::Created, note })
 }
 
-/// Returns a note unless the address was allowed already. A bridge to a forbidden address is still created, so that its
-/// messages are queued until somebody allows it.
+/// Returns a note for the report. A bridge to a forbidden address is still created, so that its messages are queued
+/// until somebody allows it.
 async fn allow_address(
     app: &AdminState,
     caller: &Caller,
-    definition: &BridgeDefinition,
+    refusal: &InvalidInput,
     is_dry_run: bool,
-) -> Result<Option<String>, ApiError> {
-    let Err(refusal) = app.bridges.check_address(definition) else { return Ok(None) };
+) -> Result<String, ApiError> {
     let Some(destination) = &refusal.allowable_destination else {
-        return Ok(Some(format!("it cannot connect yet: {refusal}")));
+        return Ok(format!("it cannot connect yet: {refusal}"));
     };
     if let Err(error) = destinations::check(app, caller, destination).await {
-        return Ok(Some(format!("it cannot connect until {destination} is allowed: {}", error.message)));
+        return Ok(format!("it cannot connect until {destination} is allowed: {}", error.message));
     }
     if !is_dry_run {
         destinations::allow(app, caller, destination).await?;
     }
-    Ok(Some(format!("allows connections to {destination}")))
+    Ok(format!("allows connections to {destination}"))
 }

@@ -128,8 +128,10 @@ async fn put(
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let previous = app.bridges.definition(tenant, &name);
     let definition = BridgeDefinition::parse(&name, fields, previous.as_deref())?;
-    if definition.is_enabled {
-        app.bridges.check_address(&definition)?;
+    if definition.is_enabled
+        && let Some(error) = app.bridges.forbidden_addresses(&definition).into_iter().next()
+    {
+        return Err(error.into());
     }
     store(&app, tenant, definition).await?;
     let bridge = find(&app, tenant, &name)?;

@@ -21,12 +21,12 @@ const VISIBLE_TEXTS: &[&[&str]] = &[
     &["id", "self", "name", "subscription", "subscriber", "plugin", "discovery", "stream", "connect", "gatewayId"],
     // Which messages it takes.
     &["topic", "sourceKey", "apis", "device", "deviceIdType", "typeFilter"],
-    &["in", "out", "direction", "filter", "localPrefix", "remotePrefix"],
+    &["in", "out", "direction", "filter", "localPrefix", "remotePrefix", "notificationTopic"],
     // How it sends and stores them.
     &["format", "contentType", "encoding", "markup", "onFault", "onFull"],
     &["version", "mqttVersion", "clientId", "headerNames", "alpn", "ca", "certificate"],
-    // Its status. `error` and `lastDrop` are those of a bridge, which never quotes the other broker.
-    &["creationTime", "failingSince", "state", "protocol", "error", "lastDrop"],
+    // Its status. The last three are those of a bridge, which never quotes the other broker.
+    &["creationTime", "failingSince", "state", "protocol", "error", "primaryError", "lastDrop"],
 ];
 
 /// Renders an input, an output or a bridge for a viewer.
@@ -72,7 +72,7 @@ fn hide_texts(name: &str, value: &mut Value) {
         ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = REDACTED.into()),
         (_, Value::Object(fields)) => fields.iter_mut().for_each(|(name, value)| hide_texts(name, value)),
         (_, Value::Array(elements)) => elements.iter_mut().for_each(|element| hide_texts(name, element)),
-        ("uri" | "url", Value::String(uri)) => *uri = without_path(uri),
+        ("uri" | "url" | "fallbackUris" | "activeUri", Value::String(uri)) => *uri = without_path(uri),
         (_, Value::String(text)) if !VISIBLE_TEXTS.iter().any(|names| names.contains(&name)) => {
             let replacement = if name.ends_with("Error") { HIDDEN_REASON } else { REDACTED };
             replacement.clone_into(text);

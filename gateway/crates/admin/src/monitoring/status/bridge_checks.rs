@@ -23,7 +23,8 @@ fn check_bridge(
     BridgeSummary { tenant, definition, status }: &BridgeSummary,
     viewer: &Principal,
 ) -> Vec<StatusProblem> {
-    let name = format!("{}{}", definition.name, tenant_suffix(tenant, viewer));
+    let of_tenant = tenant_suffix(tenant, viewer);
+    let name = format!("{}{of_tenant}", definition.name);
     // The metrics and statistics roles may not read addresses and topics.
     let reads_bridges = viewer.allows(Role::TidegateMqttAdmin) || viewer.allows(Role::TidegateConfigRead);
     let sees_reason = (*tenant == viewer.tenant && reads_bridges) || viewer.allows(Role::TidegateOperator);
@@ -31,10 +32,13 @@ fn check_bridge(
     let mut report = |state, count: String, reason: &str| {
         let reason = shorten(if sees_reason { reason } else { "see `tidegate bridge show`" }, MAX_REASON_CHARS);
         let subject = format!("bridge {}", definition.name);
-        problems.push(StatusProblem::about(subject, state, format!("{name} ({count}): {reason}")));
+        problems.push(StatusProblem::about(subject, &of_tenant, state, format!("{name} ({count}): {reason}")));
     };
     if let Some(error) = &status.error {
         report("failing", pluralize(status.queued, "queued message"), error);
+    }
+    if let Some((reason, uri)) = status.primary_error.as_ref().zip(status.active_uri.as_ref()) {
+        report("fallback", "at a fallback address".to_owned(), &format!("it uses {uri} instead of {reason}"));
     }
     if let Some(reason) = &status.last_drop
         && status.last_drop_at.is_some_and(|time| time.elapsed() < REFUSAL_WARNING_PERIOD)
