@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, Mqtt5Login, PASSWORD, TestResponse, eventually};
+use crate::harness::{Gateway, MockBroker, Mqtt5Login, PASSWORD, TestResponse, eventually};
 
 const PATH: &str = "/tidegate/v1/import";
 const DEVICE_PASSWORD: &str = "shelly1";
@@ -35,15 +35,19 @@ async fn home_setup_moves_in_with_its_bridge_and_a_device_named_admin() {
     let office_user = gateway.tenant("office").await;
     let mut office = Mqtt5Login::new("office").user(&office_user, PASSWORD).connect(mqtt).await;
     office.subscribe("home/#", 1).await;
+    let unavailable = MockBroker::start().await;
+    unavailable.refuse_logins(0x88);
+    let down = unavailable.addr;
     let config = format!(
-        "listener 1883\npassword_file passwords\nmax_queued_messages 5\nconnection office\naddress {mqtt}\n\
-         remote_username {office_user}\nremote_password {PASSWORD}\ntopic tele/# out 1 \"\" home/\n"
+        "listener 1883\npassword_file passwords\nmax_queued_messages 5\nconnection office\naddresses {down} {mqtt}\n\
+         remote_username {office_user}\nremote_password {PASSWORD}\ntopic tele/# out 1 \"\" home/\n\
+         notification_topic home/online\n"
     );
     fs::write(gateway.path("mosquitto.conf"), config).unwrap();
     fs::write(gateway.path("passwords"), format!("admin:{HASH}\nplug:{HASH}\n")).unwrap();
     let expected = [
         "create user plug: all topics",
-        &format!("create bridge office: allows connections to {mqtt}"),
+        &format!("create bridge office: allows connections to {down}; allows connections to {mqtt}"),
         "port 1883: needs no setting if the gateway runs with --lan",
         "mosquitto.conf:3: skipped 'max_queued_messages'",
         "user admin: an administrator of the gateway has this name",
@@ -52,6 +56,7 @@ async fn home_setup_moves_in_with_its_bridge_and_a_device_named_admin() {
     import(&gateway, &["--dry-run"], false, &expected);
     assert!(device("plug").try_connect(mqtt).await.is_err());
     import(&gateway, &[], false, &expected);
+    assert_eq!(office.receive().await.topic_name, "home/online");
     device("plug").connect(mqtt).await.publish("tele/plug", 1, "on").await;
     assert_eq!(office.receive().await.topic_name, "home/tele/plug");
     gateway.get("/user/currentUser").user("plug", DEVICE_PASSWORD).await.expect(401);

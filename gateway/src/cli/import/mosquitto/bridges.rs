@@ -1,12 +1,13 @@
 //! Converts Mosquitto's `connection` sections to the definitions of bridges.
 //!
-//! A `topic` line that cannot be carried over is skipped. Any other broken option skips the whole bridge, which
+//! A topic that cannot be carried over is skipped. Any other broken option skips the whole bridge, which
 //! might otherwise connect without its encryption.
 
 use std::fs;
 
 use serde_json::{Value, json};
 use tidegate_admin::api::import::document::ImportedBridge;
+use tidegate_broker::bridge::check_notification_topic;
 use tidegate_broker::is_reserved;
 use tidegate_server::mqtt::topics::check_filter;
 
@@ -25,9 +26,18 @@ pub(super) fn convert_all(
     findings: &mut Findings,
 ) -> Vec<ImportedBridge> {
     let convert = |section: &BridgeSection| {
-        let definition = json!({"queueQos0": config.queues_qos0});
-        let topics = Vec::new();
-        BridgeConverter { paths, findings, definition, topics, address: None, uses_tls: false }.convert(section)
+        let converter = BridgeConverter {
+            paths,
+            findings,
+            definition: json!({"queueQos0": config.queues_qos0}),
+            topics: Vec::new(),
+            addresses: Vec::new(),
+            uses_tls: false,
+            has_notifications: true,
+            is_local_only: false,
+            notification_line: None,
+        };
+        converter.convert(section)
     };
     config.bridges.iter().filter_map(convert).collect()
 }
@@ -37,8 +47,11 @@ struct BridgeConverter<'a> {
     findings: &'a mut Findings,
     definition: Value,
     topics: Vec<Value>,
-    address: Option<String>,
+    addresses: Vec<String>,
     uses_tls: bool,
+    has_notifications: bool,
+    is_local_only: bool,
+    notification_line: Option<SourceLine>,
 }
 
 impl BridgeConverter<'_> {
@@ -58,15 +71,45 @@ impl BridgeConverter<'_> {
         if is_broken {
             return None;
         }
-        let Some(address) = self.address.filter(|_| !self.topics.is_empty()) else {
+        if self.addresses.is_empty() || self.topics.is_empty() {
             self.findings.problem(&section.header.origin, "a bridge needs an address and a topic");
             return None;
-        };
-        let scheme = if self.uses_tls { "mqtts" } else { "mqtt" };
-        self.definition["uri"] = format!("{scheme}://{address}").into();
+        }
+        self.set_addresses(&section.header);
+        if self.has_notifications {
+            self.set_notification_topic(&section.header, name);
+        }
         self.definition["topics"] = self.topics.into();
         let name = name.replace(|char: char| !char.is_ascii_alphanumeric() && !matches!(char, '_' | '.'), "-");
         Some(ImportedBridge { name, definition: self.definition })
+    }
+
+    fn set_addresses(&mut self, header: &SourceLine) {
+        let scheme = if self.uses_tls { "mqtts" } else { "mqtt" };
+        let mut uris: Vec<_> = self.addresses.iter().map(|address| format!("{scheme}://{address}")).collect();
+        self.definition["uri"] = uris.remove(0).into();
+        if uris.is_empty() {
+            return;
+        }
+        self.definition["fallbackUris"] = uris.into();
+        if self.topics.iter().any(|topic| topic["maxQos"] == 2) {
+            self.findings.note(&header.origin, "with several addresses, the bridge uses QoS 1 instead of 2");
+        }
+    }
+
+    fn set_notification_topic(&mut self, header: &SourceLine, name: &str) {
+        let client_id = self.definition["clientId"].as_str().unwrap_or(name);
+        let (line, topic) = match &self.notification_line {
+            Some(line) => (line, split_word(&line.text).1.to_owned()),
+            None => (header, format!("$SYS/broker/connection/{client_id}/state")),
+        };
+        if let Err(reason) = check_notification_topic(&topic) {
+            return self.findings.problem(&line.origin, format!("the bridge publishes no notifications: {reason}"));
+        }
+        self.definition["notificationTopic"] = topic.into();
+        if self.is_local_only {
+            self.definition["notificationsLocalOnly"] = true.into();
+        }
     }
 
     fn parse_option(&mut self, line: &SourceLine) -> Result<(), String> {
@@ -74,7 +117,14 @@ impl BridgeConverter<'_> {
         let (name, value) = split_word(&line.text);
         let (first_word, _) = split_word(value);
         match name {
-            "address" | "addresses" => self.parse_addresses(line, value)?,
+            "address" | "addresses" if !self.addresses.is_empty() => {
+                return Err("this is a second address line; put all addresses on one line".to_owned());
+            }
+            "address" | "addresses" => self.addresses = words(value).map(parse_address).collect::<Result<_, _>>()?,
+            "round_robin" => self.definition["roundRobin"] = parse_bool(value)?.into(),
+            "notifications" => self.has_notifications = parse_bool(value)?,
+            "notifications_local_only" => self.is_local_only = parse_bool(value)?,
+            "notification_topic" => self.notification_line = Some(line.clone()),
             "topic" => match parse_topic(value) {
                 Ok(topic) => self.topics.push(topic),
                 Err(reason) => self.findings.problem(&line.origin, format!("this topic is not bridged: {reason}")),
@@ -125,25 +175,20 @@ impl BridgeConverter<'_> {
         }
         Ok(())
     }
+}
 
-    fn parse_addresses(&mut self, line: &SourceLine, value: &str) -> Result<(), &'static str> {
-        const EXPECTED: &str = "the address must be HOST or HOST:PORT";
-        if self.address.is_some() {
-            return Err("this is a second address line");
-        }
-        let mut addresses = words(value);
-        let first = addresses.next().filter(|first| !first.contains(['/', '@'])).ok_or(EXPECTED)?;
-        // An IPv6 address needs no brackets, but always has a port.
-        let (host, port) = match first.rsplit_once(':') {
-            Some((host, port)) => (host.trim_matches(['[', ']']), port.parse().map_err(|_| EXPECTED)?),
-            None => (first, DEFAULT_PORT),
-        };
-        self.address = Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") });
-        if addresses.next().is_some() {
-            self.findings.note(&line.origin, "the bridge uses only the first address");
-        }
-        Ok(())
+/// Returns `HOST:PORT`.
+fn parse_address(address: &str) -> Result<String, &'static str> {
+    const EXPECTED: &str = "an address must be HOST or HOST:PORT, with spaces between several";
+    if address.contains(['/', '@', ',', ';']) {
+        return Err(EXPECTED);
     }
+    // An IPv6 address needs no brackets, but always has a port.
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) => (host.trim_matches(['[', ']']), port.parse().map_err(|_| EXPECTED)?),
+        None => (address, DEFAULT_PORT),
+    };
+    Ok(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
 /// Parses `FILTER [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]]`. A filter with spaces is quoted, and `""` is empty.

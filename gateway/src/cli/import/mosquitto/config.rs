@@ -13,13 +13,17 @@ use super::source::{
 };
 
 /// The options of a bridge, besides those that start with `bridge_` or `remote_`.
-const BRIDGE_OPTIONS: [&str; 9] = [
+const BRIDGE_OPTIONS: [&str; 13] = [
     "address",
     "addresses",
     "cleansession",
     "clientid",
     "keepalive_interval",
+    "notification_topic",
+    "notifications",
+    "notifications_local_only",
     "password",
+    "round_robin",
     "topic",
     "try_private",
     "username",

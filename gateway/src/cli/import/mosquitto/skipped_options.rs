@@ -41,12 +41,12 @@ pub(super) fn explain_skipped(text: &str) -> String {
         "max_queued_bytes" | "max_queued_messages" => "see the setting mqtt.queue_bytes",
         "memory_limit" => "see the setting mqtt.memory_bytes",
         "persistent_client_expiration" => "see the setting mqtt.session_seconds",
+        "sys_interval" => "the $SYS topics are updated every 10 seconds",
         "cafile" | "capath" => "intermediate certificates belong in the file of http.tls_cert",
         "bridge_insecure" => "a bridge always checks the name in the certificate",
         "bridge_outgoing_retain" => "a bridge always keeps the retain flag",
         "local_clientid" | "local_password" | "local_username" => "only its topics limit a bridge, not the ACL file",
         "idle_timeout" | "restart_timeout" | "start_type" | "threshold" => "a bridge stays connected, and retries",
-        _ if name.starts_with("notification") => "'tidegate bridge list' shows the state of bridges",
         _ if name.starts_with("log_") || name == "connection_messages" => "the gateway logs to standard error",
         _ => "it is unknown, or the gateway has no such option",
     };

@@ -229,6 +229,7 @@ fn bridge_keeps_its_login_and_topics_and_never_loses_its_encryption() {
     let broker = read_files(&format!("{config}bridge_cafile ca"), &[("ca", b"PEM")], &ReadOptions::default());
     let expected = json!({
         "uri": "mqtts://[::1]:8883", "password": "p #1", "clientId": "pi", "queueQos0": false, "tls": {"ca": "PEM"},
+        "fallbackUris": ["mqtts://localhost:1883"], "notificationTopic": "$SYS/broker/connection/pi/state",
         "topics": [
             {"filter": "#", "direction": "out", "maxQos": 0, "localPrefix": "", "remotePrefix": ""},
             {"filter": "a b/#", "direction": "in", "maxQos": 2, "localPrefix": "", "remotePrefix": "far/"},
@@ -243,4 +244,20 @@ fn bridge_keeps_its_login_and_topics_and_never_loses_its_encryption() {
         assert!(broker.bridges.is_empty(), "{line}");
         assert_problem(&broker, "main.conf:8: ");
     }
+}
+
+#[test]
+fn bridge_keeps_its_notifications_and_its_order_of_addresses() {
+    let read_bridge = |lines: &str| read_config(&format!("connection a\naddresses b c:1 # d\ntopic #\n{lines}"));
+    let broker = read_bridge("notifications_local_only true\nnotification_topic site 1/up\nround_robin true");
+    let definition = &broker.bridges[0].definition;
+    let fields = ["fallbackUris", "roundRobin", "notificationTopic", "notificationsLocalOnly"];
+    assert_eq!(json!(fields.map(|field| &definition[field])), json!([["mqtt://c:1"], true, "site 1/up", true]));
+
+    let broker = read_bridge("notification_topic up\nnotifications_local_only true\nnotifications false");
+    assert!(!broker.bridges[0].definition.to_string().contains("notification"));
+    let broker = read_bridge("notification_topic up/#");
+    assert!(broker.bridges[0].definition["notificationTopic"].is_null());
+    assert_problem(&broker, "main.conf:4: the bridge publishes no notifications");
+    assert_problem(&read_config("connection a\naddresses b, c\ntopic #"), "with spaces between several");
 }
