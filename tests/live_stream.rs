@@ -24,7 +24,7 @@ impl LiveStream {
     }
 
     /// Returns the status line if the request is refused. HTTP/1.0 keeps chunk lengths out of the response.
-    async fn try_open(gateway: &Gateway, authorization: &str, query: &str) -> Result<Self, String> {
+    pub(crate) async fn try_open(gateway: &Gateway, authorization: &str, query: &str) -> Result<Self, String> {
         let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
         let request = format!("GET {LIVE}?{query} HTTP/1.0\r\nAuthorization: {authorization}\r\n\r\n");
         socket.write_all(request.as_bytes()).await.unwrap();

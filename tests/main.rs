@@ -45,6 +45,7 @@ mod harness;
 mod held_messages;
 mod history;
 #[cfg(target_os = "linux")]
+mod home_assistant;
 mod hostile_plugins;
 mod http;
 mod identity;
@@ -61,6 +62,7 @@ mod listen_command;
 mod live_stream;
 mod local_plugin_commands;
 mod login;
+mod login_sessions;
 mod measurement_series;
 mod measurements;
 mod messaging_copy;

@@ -46,6 +46,7 @@ async fn a_token_creates_no_user_guest_password_or_key_by_any_route() {
             gateway.post(REQUESTS, &json!({"id": "removed"})),
             gateway.call("POST", &format!("{API_CLIENT}/key")),
             gateway.put(API_CLIENT, &key),
+            gateway.post("/tidegate/v1/sessions", &json!({"name": "phone"})),
         ]
     };
     let users = gateway.get(USERS).await.expect(200).json();

@@ -27,6 +27,7 @@ mod retention;
 mod rule;
 mod secrets;
 mod serve;
+mod session_commands;
 mod site;
 mod subscription_commands;
 pub(crate) mod terminal;
@@ -63,6 +64,7 @@ use self::problem_alarms::ProblemAlarmsArgs;
 use self::retention::RetentionArgs;
 use self::rule::RuleArgs;
 use self::serve::ServeArgs;
+use self::session_commands::SessionArgs;
 use self::site::apply::ApplyArgs;
 use self::site::export::ExportArgs;
 use self::subscription_commands::SubscriptionsArgs;
@@ -98,6 +100,8 @@ enum Command {
     Chart(ChartArgs),
     /// Manage users, their roles and their passwords
     User(UserArgs),
+    /// List and end the sessions of browsers that stay logged in to the console
+    Session(SessionArgs),
     /// Add, remove and list tenants
     Tenant(TenantArgs),
     /// Manage the MQTT broker's clients, sessions and permissions, and list retained messages
@@ -179,6 +183,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Device(args)) => run(device::run(args)),
         Some(Command::History(args)) => run(history::run(args)),
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
+        Some(Command::Session(args)) => run(session_commands::run(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
         Some(Command::Bridge(args)) => run(bridge::run(args)),

@@ -6,12 +6,13 @@
 //! - [`AdminState`] and [`routes`]: the state of the handlers, and the router that includes all protocol families.
 //! - [`api`]: the handlers of `/tidegate/v1`. [`site`]: applies and exports the site file.
 //! - [`monitoring`]: health probes, metrics and the status report.
-//! - [`jobs`]: retention, eviction and other background work.
+//! - [`jobs`]: retention, eviction and other background work. [`login_sessions`]: "Keep me logged in".
 
 pub mod api;
 mod console;
 mod cumulocity_api;
 pub mod jobs;
+pub mod login_sessions;
 pub mod monitoring;
 mod openapi;
 pub mod routes;

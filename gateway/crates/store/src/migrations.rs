@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 46] = files![
+const FILES: [(&str, &str); 48] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -61,6 +61,8 @@ const FILES: [(&str, &str); 46] = files![
     "0045_device_claims",
     "0046_device_settings",
     "0047_unavailable_values",
+    "0048_login_sessions",
+    "0049_home_assistant",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -96,7 +98,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 46] = [
+    const RELEASED: [(i64, &str); 48] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -143,5 +145,7 @@ mod tests {
         (45, "6d9ccae2c7ed"),
         (46, "f27ffef1316e"),
         (47, "f6a070c60641"),
+        (48, "a0e43d1a48e0"),
+        (49, "77250020368e"),
     ];
 }

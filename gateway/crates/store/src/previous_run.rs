@@ -41,7 +41,11 @@ impl PreviousRun {
         let worst = std::cmp::max_by_key(recorded, detected, |run| *run as i64);
         if stored != Some(worst as i64) {
             let insert = sqlx::query("INSERT OR REPLACE INTO meta(k, v) VALUES ('previous_run', ?)");
-            insert.bind(worst as i64).execute(connection).await?;
+            insert.bind(worst as i64).execute(&mut *connection).await?;
+        }
+        if worst == Self::Copy {
+            // The database may have sessions that were ended later, such as that of a stolen phone.
+            sqlx::query("DELETE FROM login_session").execute(connection).await?;
         }
         Ok(worst)
     }

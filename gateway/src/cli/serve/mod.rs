@@ -22,7 +22,7 @@ use tidegate_admin::api::overview;
 use tidegate_admin::api::plugins::canary;
 use tidegate_admin::jobs::{full_topic_alarms, problem_alarms, store_growth};
 use tidegate_admin::monitoring::restore_check;
-use tidegate_admin::{AdminState, routes};
+use tidegate_admin::{AdminState, login_sessions, routes};
 use tidegate_base::process::data_dir::{describe_data_dir, lock};
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry;
@@ -116,6 +116,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         unavailability::monitor_availability(app.core.clone(), base_url.clone()),
     ));
     app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.core.clone())));
+    tokio::spawn(supervised("session cleanup", login_sessions::run_cleanup(app.clone())));
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
     tokio::spawn(supervised("store growth", store_growth::record_growth(app.core.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));

@@ -1,8 +1,9 @@
-//! `/tidegate/v1/login`: exchanges a password for a short-lived token, so that a browser need not keep the password.
+//! `/tidegate/v1/login`: exchanges a password, or the secret of a lasting session, for a short-lived token, so that a
+//! browser need not keep the password.
 
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts, State};
+use axum::extract::{FromRequestParts, Request, State};
 use axum::response::{IntoResponse as _, Response};
 use hyper::StatusCode;
 use hyper::header::CACHE_CONTROL;
@@ -11,15 +12,16 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::{AuthError, IssuedToken, PasswordLogin, Principal, Role, SessionLogin};
-use tidegate_server::http::caller::{Caller, bearer_token};
+use tidegate_server::http::caller::{Caller, bearer_token, client_connection};
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::routes::HttpRoute;
 
-use crate::{AdminRoute, AdminState, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor, login_sessions};
 
 const TAG: &str = "Users";
+const BEARER_CHALLENGE: &str = "Bearer realm=\"Tidegate\"";
 
 /// A token of a login, and its user.
 #[derive(Serialize, JsonSchema)]
@@ -55,23 +57,38 @@ fn token_operation(summary: &str) -> Operation {
 fn describe_log_in() -> Operation {
     token_operation("Log in")
         .description(
-            "Exchanges a user name and password for a token that is valid for 15 minutes. Send it as `Authorization: \
-             Bearer` with any request that takes a password. A request with a token gets 403 here. A user can have 32 \
-             logins; a further one ends the login that was renewed longest ago. A restart of the gateway ends all \
-             logins.",
+            "Exchanges a user name and password, or the secret of a session, for a token that is valid for 15 \
+             minutes. Send it as `Authorization: Bearer` with any request that takes a password. A request with a \
+             token gets 403 here. A user can have 32 logins; a further one ends the login that was renewed longest \
+             ago. A restart of the gateway ends all logins.",
         )
         .roles(&[])
-        .without_errors(&[500])
+        .security_scheme("sessionSecret")
 }
 
-async fn log_in(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+async fn log_in(State(app): AdminStateExtractor, request: Request) -> Result<Response, ApiError> {
+    let (mut parts, _) = request.into_parts();
+    if let Some(id) = session_id(&app, &parts) {
+        let Some((principal, token)) = login_sessions::log_in(&app, &id).await? else {
+            let error = AuthError::EndedSession;
+            app.refused_logins.count(client_connection(&parts.extensions)?, error.reason());
+            return Err(Problem::from(error).with_challenge(BEARER_CHALLENGE).into());
+        };
+        return Ok(token_response(&principal, &token));
+    }
+    let caller = Caller::from_request_parts(&mut parts, &app).await?;
     // Otherwise a token could outlast its logout and the limit on renewals.
     if caller.principal.uses_token {
         let message = "Access is denied. Logging in needs a user name and a password; renew a token with PUT.";
         return Err(Problem::new(ProblemKind::Forbidden, message).into());
     }
     let login = SessionLogin::new(&app.auth, caller.principal.clone()).ok_or(AuthError::BadCredentials)?;
-    Ok(token_response(&caller.principal, &app.login_tokens.log_in(&login, app.clock.now_ms())))
+    Ok(token_response(&caller.principal, &app.login_tokens.log_in(&login, None, app.clock.now_ms())))
+}
+
+/// The id of the session whose secret the request has.
+fn session_id(app: &AdminState, parts: &Parts) -> Option<String> {
+    app.login_tokens.session_id(bearer_token(&parts.headers)?)
 }
 
 fn describe_renew() -> Operation {
@@ -91,15 +108,25 @@ async fn renew(State(app): AdminStateExtractor, caller: LoggedInCaller) -> Resul
 
 fn describe_log_out() -> Operation {
     Operation::new(TAG, "Log out")
-        .description("Revokes all tokens of the login. A device's token gets 403.")
+        .description("Revokes all tokens of the login, and ends its session if it has one. A device's token gets 403.")
         .security_scheme("loginToken")
+        .security_scheme("sessionSecret")
         .empty_response(204, "The login has ended.")
-        .without_errors(&[500, 503])
+        .errors(&[507])
 }
 
-async fn log_out(State(app): AdminStateExtractor, caller: LoggedInCaller) -> StatusCode {
-    app.login_tokens.log_out(&caller.login);
-    StatusCode::NO_CONTENT
+async fn log_out(State(app): AdminStateExtractor, request: Request) -> Result<StatusCode, ApiError> {
+    let (mut parts, _) = request.into_parts();
+    let id = match session_id(&app, &parts) {
+        Some(id) => Some(id),
+        None => app.login_tokens.log_out(&LoggedInCaller::from_request_parts(&mut parts, &app).await?.login),
+    };
+    if let Some(id) = id
+        && let Some(session) = login_sessions::find(&app, &id).await?
+    {
+        login_sessions::end(&app, &session).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 fn token_response(principal: &Principal, issued: &IssuedToken) -> Response {
@@ -126,7 +153,7 @@ impl FromRequestParts<Arc<AdminState>> for LoggedInCaller {
         let Some(token) = bearer_token(&parts.headers) else {
             let message = "A token from POST /tidegate/v1/login is required. Send it as Authorization: Bearer.";
             let problem = Problem::new(ProblemKind::Unauthorized, message);
-            return Err(problem.with_challenge("Bearer realm=\"Tidegate\"").into());
+            return Err(problem.with_challenge(BEARER_CHALLENGE).into());
         };
         let login = app.login_tokens.password_login(token);
         let Caller { principal, .. } = Caller::from_request_parts(parts, app).await?;

@@ -13,6 +13,7 @@ pub mod outputs;
 pub mod overview;
 pub mod plugins;
 pub mod rules;
+pub mod sessions;
 pub mod storage;
 pub(crate) mod support;
 pub mod tenants;

@@ -26,6 +26,8 @@ pub(super) type LoginId = u64;
 
 struct Login {
     id: LoginId,
+    /// The id of the lasting session whose secret stood in for the password.
+    session: Option<String>,
     started_ms: i64,
     expires_ms: i64,
 }
@@ -39,7 +41,7 @@ pub(super) struct LoginTable {
 
 impl LoginTable {
     /// Adds a login. Returns its id and its lifetime.
-    pub(super) fn start(&mut self, user: UserKey, now_ms: i64) -> (LoginId, i64) {
+    pub(super) fn start(&mut self, user: UserKey, session: Option<String>, now_ms: i64) -> (LoginId, i64) {
         if now_ms >= self.next_prune_ms {
             self.next_prune_ms = now_ms + PRUNE_INTERVAL_MS;
             self.users.retain(|_, logins| logins.iter().any(|login| now_ms < login.expires_ms));
@@ -50,7 +52,7 @@ impl LoginTable {
             logins.remove(0);
         }
         let id = LoginId::from_be_bytes(random());
-        logins.push(Login { id, started_ms: now_ms, expires_ms: now_ms + LIFETIME_MS });
+        logins.push(Login { id, session, started_ms: now_ms, expires_ms: now_ms + LIFETIME_MS });
         (id, LIFETIME_MS)
     }
 
@@ -68,9 +70,16 @@ impl LoginTable {
         Some(expires_ms - now_ms)
     }
 
-    pub(super) fn end(&mut self, user: &UserKey, id: LoginId) {
+    /// Ends a login, and returns its session if it has one.
+    pub(super) fn end(&mut self, user: &UserKey, id: LoginId) -> Option<String> {
+        let logins = self.users.get_mut(user)?;
+        let index = logins.iter().position(|login| login.id == id)?;
+        logins.remove(index).session
+    }
+
+    pub(super) fn end_session(&mut self, user: &UserKey, session: &str) {
         if let Some(logins) = self.users.get_mut(user) {
-            logins.retain(|login| login.id != id);
+            logins.retain(|login| login.session.as_deref() != Some(session));
         }
     }
 }
@@ -83,9 +92,9 @@ mod tests {
     fn users_without_active_logins_are_forgotten() {
         let user = |name: &str| -> UserKey { ("edge".into(), name.into()) };
         let mut table = LoginTable::default();
-        table.start(user("ann"), 0);
-        let (bob, _) = table.start(user("bob"), 1);
-        table.start(user("eve"), LIFETIME_MS);
+        table.start(user("ann"), None, 0);
+        let (bob, _) = table.start(user("bob"), None, 1);
+        table.start(user("eve"), None, LIFETIME_MS);
         assert!(!table.users.contains_key(&user("ann")));
         assert!(table.is_active(&user("bob"), bob, LIFETIME_MS));
     }

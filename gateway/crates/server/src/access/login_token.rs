@@ -1,7 +1,8 @@
 //! Tokens that stand in for a user's password in the REST API.
 //!
 //! A device gets one over MQTT. It is self-contained, and survives a restart. A user gets one by logging in with a
-//! password over HTTP. It names an entry of the [`LoginTable`], so it can be renewed and revoked.
+//! password over HTTP, or with the secret of a lasting session. It names an entry of the [`LoginTable`], so it can be
+//! renewed and revoked.
 //!
 //! Every request checks the token against its user, so changes to roles and passwords take effect at once, and revoking
 //! a device's token needs no stored state.
@@ -12,6 +13,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidegate_base::clock::Clock;
+use tidegate_base::message::Tenant;
+use tidegate_base::random::random;
 
 use super::jwt::{JwtCodec, is_unexpired};
 use super::login_table::{LoginId, LoginTable, UserKey};
@@ -21,6 +24,8 @@ use super::{AuthError, Authenticator, Principal, SessionLogin};
 
 /// The lifetime of a device's token; the same as in Cumulocity.
 const LIFETIME_SECONDS: i64 = 3_600;
+/// Tells the secret of a lasting session from a token, and from everything else that is hashed with the same key.
+const SECRET_PREFIX: &str = "tgs_";
 
 /// The JWT claims, with Cumulocity's names for tenant and user.
 #[derive(Serialize, Deserialize)]
@@ -98,11 +103,32 @@ impl LoginTokens {
         }))
     }
 
-    /// Starts a password login, and issues its first token. The caller must have verified the password itself.
+    /// Generates the secret of a lasting session. Returns the session's id and the secret.
     #[must_use]
-    pub fn log_in(&self, login: &SessionLogin, now_ms: i64) -> IssuedToken {
+    pub fn new_session(&self) -> (String, String) {
+        let secret = format!("{SECRET_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()));
+        (self.hash_secret(secret.as_bytes()), secret)
+    }
+
+    /// The id of the session that has this secret, whether or not it exists. `None` if `bearer` is not a secret.
+    #[must_use]
+    pub fn session_id(&self, bearer: &[u8]) -> Option<String> {
+        bearer.starts_with(SECRET_PREFIX.as_bytes()).then(|| self.hash_secret(bearer))
+    }
+
+    /// The hash has a key, so that replacing the key file revokes sessions together with tokens.
+    fn hash_secret(&self, secret: &[u8]) -> String {
+        let tag = hmac::sign(&self.password_key, secret);
+        let prefix = tag.as_ref().first_chunk().expect("invariant: SHA-256 has 32 bytes");
+        format!("{:032x}", u128::from_be_bytes(*prefix))
+    }
+
+    /// Starts a password login, and issues its first token. The caller must have verified the password itself, or the
+    /// secret of the session with the id `session`.
+    #[must_use]
+    pub fn log_in(&self, login: &SessionLogin, session: Option<String>, now_ms: i64) -> IssuedToken {
         let user = (login.principal.tenant.clone(), login.principal.user.clone());
-        let (id, lifetime_ms) = self.logins.lock().start(user.clone(), self.clock.monotonic_ms());
+        let (id, lifetime_ms) = self.logins.lock().start(user.clone(), session, self.clock.monotonic_ms());
         let password_tag = self.password_tag(&login.password_hash);
         self.sign(PasswordLogin { id, user, password_tag }, lifetime_ms, now_ms)
     }
@@ -124,9 +150,14 @@ impl LoginTokens {
         Ok(self.sign(login, lifetime_ms.ok_or(AuthError::ExpiredToken)?, now_ms))
     }
 
-    /// Ends a password login, which revokes all of its tokens.
-    pub fn log_out(&self, login: &PasswordLogin) {
-        self.logins.lock().end(&login.user, login.id);
+    /// Ends a password login, which revokes all of its tokens. Returns the id of its session, if it has one.
+    pub fn log_out(&self, login: &PasswordLogin) -> Option<String> {
+        self.logins.lock().end(&login.user, login.id)
+    }
+
+    /// Ends all logins of a session.
+    pub fn log_out_session(&self, tenant: &Tenant, user: &str, session: &str) {
+        self.logins.lock().end_session(&(tenant.clone(), user.into()), session);
     }
 
     fn sign(&self, login: PasswordLogin, lifetime_ms: i64, now_ms: i64) -> IssuedToken {
@@ -229,8 +260,8 @@ mod tests {
             tokens.renew(tokens.password_login(issued.token.as_bytes()).unwrap(), clock.now_ms())
         };
 
-        let abandoned = tokens.log_in(&login(&auth, "edge", "ann"), NOW_MS);
-        let first = tokens.log_in(&login(&auth, "edge", "ann"), NOW_MS);
+        let abandoned = tokens.log_in(&login(&auth, "edge", "ann"), None, NOW_MS);
+        let first = tokens.log_in(&login(&auth, "edge", "ann"), None, NOW_MS);
         clock.advance(14 * MINUTE_MS);
         let mut latest = renew(&first).unwrap();
         assert_eq!((error(&first), error(&abandoned)), (None, None));

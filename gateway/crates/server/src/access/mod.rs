@@ -74,8 +74,8 @@ impl Principal {
         if self.allows(role) { Ok(()) } else { Err(AuthError::NotAllowed(role)) }
     }
 
-    /// Checks that the user may create a login that lasts: a user, a password or an API key. Otherwise a leaked token
-    /// could be turned into permanent access.
+    /// Checks that the user may create a login that lasts: a user, a password, a session or an API key. Otherwise a
+    /// leaked token could be turned into permanent access.
     ///
     /// # Errors
     /// [`AuthError::PasswordRequired`].
@@ -102,6 +102,9 @@ pub enum AuthError {
          a logout or a restart of the gateway."
     )]
     ExpiredToken,
+    /// The secret belongs to no lasting session. It cannot be guessed, so this is not counted as an attempt to guess.
+    #[error("The session has expired or was ended. Log in with user name and password.")]
+    EndedSession,
     /// The token's user was removed or has changed their password.
     #[error("The token's user was removed or has a new password.")]
     RevokedToken,
@@ -116,8 +119,8 @@ pub enum AuthError {
     OtherTenant,
     /// The request would create a lasting login, and was authenticated with a token.
     #[error(
-        "Access is denied. A token cannot set a password, or create a user or an API key; log in with user name and \
-         password."
+        "Access is denied. A token cannot set a password, or create a user, a session or an API key; log in with user \
+         name and password."
     )]
     PasswordRequired,
     /// A new password is shorter than [`MIN_PASSWORD_CHARS`] or longer than [`MAX_PASSWORD_BYTES`].
@@ -144,7 +147,7 @@ impl AuthError {
             Self::Missing => "missing",
             Self::BadCredentials => "credentials",
             Self::ForeignToken | Self::RevokedToken => "token",
-            Self::ExpiredToken => "token_expired",
+            Self::ExpiredToken | Self::EndedSession => "token_expired",
             Self::NotAllowed(_) | Self::OtherTenant | Self::PasswordRequired => "role",
             Self::InvalidPasswordLength => "password",
             Self::Busy => "busy",

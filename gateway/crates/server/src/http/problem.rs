@@ -211,6 +211,7 @@ impl From<AuthError> for Problem {
             | AuthError::BadCredentials
             | AuthError::ForeignToken
             | AuthError::ExpiredToken
+            | AuthError::EndedSession
             | AuthError::RevokedToken => ProblemKind::Unauthorized,
             AuthError::NotAllowed(_) | AuthError::OtherTenant | AuthError::PasswordRequired => ProblemKind::Forbidden,
             AuthError::InvalidPasswordLength => ProblemKind::Invalid,

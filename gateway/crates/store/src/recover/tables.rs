@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 69] = [
+pub(super) const TABLES: [TableSpec; 70] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -162,6 +162,10 @@ pub(super) const TABLES: [TableSpec; 69] = [
         ..table("uplink_mapping", "cloud ids of uplinks", "json_valid(state)")
     },
     table("influx_point", "points written to InfluxDB", "seq BETWEEN 0 AND 1 << 62 AND part BETWEEN 1 AND 1 << 62"),
+    TableSpec {
+        recognizes: |values| starts_with(&values[0], "{\"broker\":"),
+        ..table("home_assistant_topics", "announcements to Home Assistant", "json_valid(topics)")
+    },
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
     TableSpec { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },
@@ -288,13 +292,15 @@ pub(super) const TABLES: [TableSpec; 69] = [
 ];
 
 /// Tables whose rows a repair always replaces, so the report leaves them out.
-pub(super) const UNREPORTED: [TableSpec; 3] = [
+pub(super) const UNREPORTED: [TableSpec; 4] = [
     // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
     TableSpec { recognizes: |_| false, ..table("meta", "", ANY) },
     // `allowed_destination` has the same column type.
     TableSpec { recognizes: |values| !is_uri(&values[0]), ..table("ngsi_tenant", "", ANY) },
     // The next start writes it again.
     TableSpec { recognizes: |_| false, ..table("installation", "", ANY) },
+    // The next start ends all sessions.
+    TableSpec { recognizes: |_| false, ..table("login_session", "", ANY) },
 ];
 
 fn starts_with(value: &Value, prefix: &str) -> bool {
