@@ -3,7 +3,7 @@
 import { ApiError, hooks, renewLogin, renewLoginIfDue, send } from "./lib/api.js";
 import { fill, h } from "./lib/dom.js";
 import { every } from "./lib/live.js";
-import { askForPassword, showLoginPage } from "./lib/login.js";
+import { askForPassword, followOtherTabs, showLoginPage } from "./lib/login.js";
 import { missingRoleError } from "./lib/resources.js";
 import { SECTIONS, STYLED_MODULES } from "./lib/sections.js";
 import { currentLogin } from "./lib/session.js";
@@ -71,8 +71,9 @@ function errorPage(error, retry) {
 }
 
 restoreTheme();
+followOtherTabs();
 // The roles may have changed since the last load.
-await (currentLogin() ? renewLogin() : showLoginPage());
+if (!currentLogin() || !(await renewLogin())) await showLoginPage();
 const shell = createShell();
 
 let currentPage = new AbortController();

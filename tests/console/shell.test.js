@@ -57,7 +57,7 @@ test("the shell", async (t) => {
   const gateway = await startGateway(t);
   const page = await openLoginPage(t, gateway);
   const { click, label, see } = actionsOn(page);
-  const token = () => page.evaluate(() => JSON.parse(sessionStorage.getItem("tidegate:login")).token);
+  const token = () => page.evaluate(() => JSON.parse(localStorage.getItem("tidegate:login:/")).token);
   const statusWith = async (token) =>
     (await fetch(`${gateway.url}/user/currentUser`, { headers: { Authorization: `Bearer ${token}` } })).status;
 
@@ -159,7 +159,7 @@ test("the shell", async (t) => {
 
     gateway.process.kill("SIGSTOP");
     await click("Log out", reader);
-    assert.equal(await reader.evaluate(() => sessionStorage.length), 0);
+    assert.equal(await reader.evaluate(() => sessionStorage.length + localStorage.length), 0);
     await reader.getByLabel("User").waitFor();
     gateway.process.kill("SIGCONT");
     await reader.getByLabel("User").fill("reader");

@@ -4,6 +4,7 @@ import { parseExactly } from "./json.js";
 import { clearSession, currentLogin, storeLogin } from "./session.js";
 
 const LOGIN_PATH = "/tidegate/v1/login";
+export const SESSIONS_PATH = "/tidegate/v1/sessions";
 /** The time until the response headers arrive. Compiling an uploaded component can take minutes on a small box. */
 const TIMEOUT_MS = { read: 20_000, write: 300_000 };
 /** How long loading the console and logging out wait for a gateway that may be frozen. */
@@ -58,6 +59,9 @@ export function path(parts, ...values) {
   return String.raw({ raw: parts }, ...values.map(encode));
 }
 
+/** @param {string | undefined} credential A token, or the secret of a session. */
+const bearerHeader = (credential) => ({ Authorization: `Bearer ${credential}` });
+
 /**
  * Reads the error formats of all three protocol families.
  * @param {Response} response
@@ -95,7 +99,7 @@ async function fetchOnce(method, target, { query = {}, json, body, headers, sign
       body: json === undefined ? body : JSON.stringify(json),
       headers: {
         Accept: "application/json",
-        Authorization: `Bearer ${currentLogin()?.token}`,
+        ...bearerHeader(currentLogin()?.token),
         // Suppresses the browser's own login dialog.
         UseXBasic: "true",
         ...(json !== undefined && { "Content-Type": "application/json" }),
@@ -127,12 +131,13 @@ async function fetchOnce(method, target, { query = {}, json, body, headers, sign
  * @throws {ApiError}
  */
 export async function send(method, target, options = {}) {
-  const canLogInAgain = target !== LOGIN_PATH && !options.headers?.Authorization;
-  for (;;) {
+  const canLogInAgain = !options.headers?.Authorization;
+  for (let isFirst = true; ; isFirst = false) {
     const token = currentLogin()?.token;
     const response = await fetchOnce(method, target, options);
     if (response.ok) return response;
     if (response.status !== 401 || !canLogInAgain) throw await toApiError(response);
+    if (isFirst && token === currentLogin()?.token) await resumeSession();
     if (token === currentLogin()?.token) await hooks.onExpiredLogin();
   }
 }
@@ -212,6 +217,47 @@ export async function logIn(user, password) {
 }
 
 /**
+ * Logs in with a session that lasts.
+ * @param {string} user
+ * @param {string} password
+ * @param {string} name Of the session.
+ */
+export async function startSession(user, password, name) {
+  const headers = passwordHeader(user, password);
+  const { id, secret } = await request("POST", SESSIONS_PATH, { json: { name }, headers });
+  storeLogin(await request("POST", LOGIN_PATH, { headers: bearerHeader(secret) }), { id, secret });
+}
+
+/**
+ * Replaces the token. Returns `false` if the gateway refuses the credential.
+ * @param {"PUT" | "POST"} method
+ * @param {string | undefined} credential
+ */
+async function replaceToken(method, credential) {
+  const before = currentLogin();
+  try {
+    const answer = await request(method, LOGIN_PATH, { headers: bearerHeader(credential) });
+    // A late answer must not undo a logout.
+    if (before?.token === currentLogin()?.token) storeLogin(answer, before?.session);
+    return true;
+  } catch (error) {
+    if (error instanceof ApiError && error.status === 401) return false;
+    throw error;
+  }
+}
+
+/** @type {Promise<boolean> | null} */
+let pendingResume = null;
+
+/** Starts another login with the session's secret. Returns `false` if there is no session, or if it has ended. */
+async function resumeSession() {
+  const secret = currentLogin()?.session?.secret;
+  if (!secret) return false;
+  pendingResume ??= replaceToken("POST", secret).finally(() => (pendingResume = null));
+  return pendingResume;
+}
+
+/**
  * Waits briefly for a request whose failure does not matter. A slow one continues in the background.
  * @param {Promise<unknown>} pending
  */
@@ -219,20 +265,21 @@ function waitBriefly(pending) {
   return Promise.race([pending.catch(() => {}), new Promise((resolve) => setTimeout(resolve, BRIEF_WAIT_MS))]);
 }
 
-/** Renews the token and the roles. A failure shows at the next request. */
-export function renewLogin() {
-  const token = currentLogin()?.token;
-  // A late answer must not undo a logout.
-  return waitBriefly(request("PUT", LOGIN_PATH).then((login) => token === currentLogin()?.token && storeLogin(login)));
+/** Renews the token and the roles. Returns `false` if the login has ended. Other failures show at the next request. */
+export async function renewLogin() {
+  const renewal = replaceToken("PUT", currentLogin()?.token).then((isRenewed) => isRenewed || resumeSession());
+  return (await waitBriefly(renewal)) !== false;
 }
 
 export async function renewLoginIfDue() {
   if (Date.now() >= (currentLogin()?.renewAt ?? Infinity)) await renewLogin();
 }
 
-/** Forgets the login at once, and revokes its token if the gateway answers. */
+/** Forgets the login at once, and ends it and its session if the gateway answers. */
 export function logOut() {
-  const revocation = request("DELETE", LOGIN_PATH);
+  const login = currentLogin();
+  // The secret also works when the token has expired.
+  const revocation = request("DELETE", LOGIN_PATH, { headers: bearerHeader(login?.session?.secret ?? login?.token) });
   clearSession();
   return waitBriefly(revocation);
 }

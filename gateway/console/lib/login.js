@@ -1,12 +1,38 @@
-// The login page, and the dialog that asks for the password again.
+// The login page, the dialog that asks for the password again, and what a tab does when another one logs in or out.
 
-import { hooks, logIn } from "./api.js";
+import { hooks, logIn, startSession } from "./api.js";
 import { fill, h } from "./dom.js";
-import { field, form, input } from "./form.js";
-import { clearSession, currentLogin } from "./session.js";
-import { button, code, dialog } from "./ui.js";
+import { checkbox, field, form, input } from "./form.js";
+import { clearDrafts, clearSession, currentLogin, watchLogin } from "./session.js";
+import { button, code, dialog, notice } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
+
+/** The first match counts, because browsers also name those that they are compatible with. */
+const BROWSERS = { Edge: /Edg/, Firefox: /Firefox|FxiOS/, Chrome: /Chrome|CriOS/, Safari: /Safari/ };
+const SYSTEMS = ["Android", "iPhone", "iPad", "Windows", "Mac", "Linux"];
+
+/** Such as `Firefox on Android`. */
+function browserName() {
+  const { userAgent } = navigator;
+  const browser = Object.entries(BROWSERS).find(([, pattern]) => pattern.test(userAgent))?.[0] ?? "Browser";
+  const system = SYSTEMS.find((name) => userAgent.includes(name));
+  return system ? `${browser} on ${system}` : browser;
+}
+
+/**
+ * @param {string} user
+ * @param {string} password
+ */
+function logInAndStay(user, password) {
+  return startSession(user, password, browserName()).catch((error) => {
+    // An ordinary login also works with a full or failing disk.
+    throw error.status >= 500 ? new Error(`${error.message} Try again without “Keep me logged in”.`) : error;
+  });
+}
+
+/** @type {(() => void) | null} Closes the login form that is showing. */
+let finishLogin = null;
 
 /**
  * @param {string | null} knownUser
@@ -14,19 +40,28 @@ import { button, code, dialog } from "./ui.js";
  * @param {Child} [actions]
  */
 function loginForm(knownUser, onLogin, actions) {
-  const submit = async (/** @type {Record<string, any>} */ { user, password }) => {
-    await logIn(user.trim(), password).catch((error) => {
+  finishLogin = () => {
+    finishLogin = null;
+    onLogin();
+  };
+  const submit = async (/** @type {Record<string, any>} */ { user, password, stay }) => {
+    await (stay ? logInAndStay : logIn)(user.trim(), password).catch((error) => {
       // The API has Cumulocity's wording, which its clients expect.
       throw error.message.includes("Bad credentials") ? new Error("The user or the password is wrong.") : error;
     });
-    onLogin();
+    finishLogin?.();
   };
+  const warning = h("div", null,
+    notice("warning", "This connection is not encrypted. Stay logged in only on a network that you trust."));
+  const update = (/** @type {Record<string, any>} */ { stay }) => (warning.hidden = !stay || isSecureContext);
   const isKnown = knownUser !== null;
-  return form({ submitText: "Log in", submit, actions },
+  return form({ submitText: "Log in", submit, update, actions },
     field("User", input("user", knownUser, { required: true, autocomplete: "username", readonly: isKnown })),
     field("Password", input("password", "", {
       type: "password", required: true, autocomplete: "current-password", autofocus: isKnown,
-    })));
+    })),
+    checkbox("stay", "Keep me logged in", isKnown && Boolean(currentLogin()?.session)),
+    warning);
 }
 
 /**
@@ -55,6 +90,20 @@ export async function endSession() {
   location.reload();
 }
 
+/** Logs this tab in and out together with the others. */
+export function followOtherTabs() {
+  watchLogin((previous, login) => {
+    if (!login) {
+      void endSession();
+    } else if (previous && (previous.tenant !== login.tenant || previous.user !== login.user)) {
+      clearDrafts();
+      location.reload();
+    } else {
+      finishLogin?.();
+    }
+  });
+}
+
 /** @type {Promise<void> | null} */
 let pendingLogin = null;
 
@@ -66,9 +115,10 @@ export function askForPassword() {
   pendingLogin ??= new Promise((resolve) => {
     const login = currentLogin();
     if (!login) return;
+    const cause = login.session ? "your password has changed" : "the gateway restarted";
     const open = () => {
       const element = dialog("Log in again", (close) => [
-        h("p", null, "Your login has ended, for example because the gateway restarted. Your edits are kept."),
+        h("p", null, `Your login has ended, for example because ${cause}. Your edits are kept.`),
         loginForm(`${login.tenant}/${login.user}`, () => {
           element.removeEventListener("close", open);
           close();

@@ -59,12 +59,14 @@ export const GROUPS = [
   { title: "Other APIs", isFolded: true, sections: [
     section("subscriptions", "Subscriptions", "filter", ROLES[SUBSCRIPTIONS]),
     section("topics", "Queues", "topic", STATISTICS_ROLES, { module: "subscriptions", standsInFor: "subscriptions" }),
+    section("registrations", "Registrations", "device", ["DEVICE_CONTROL_READ"], { module: "devices" }),
     section("streams", "Streams", "stream", ["TIDEGATE_STREAM_ADMIN", "TIDEGATE_STREAM_DATA"]),
     section("entities", "NGSI-LD", "entity", ["INVENTORY_READ"]),
   ] },
 ];
 
-export const SECTIONS = GROUPS.flatMap(({ sections }) => sections);
+/** The link to the sessions is below the user's name, and not in the navigation. */
+export const SECTIONS = [...GROUPS.flatMap(({ sections }) => sections), section("sessions", "Sessions", "user", [])];
 
 /** The modules that have a style sheet of the same name. */
 export const STYLED_MODULES = ["charts", "devices", "explorer", "home", "overview", "rules", "trace", "workbench"];

@@ -43,7 +43,10 @@ async function renderList({ root, signal }) {
     logins.hidden = !logins.hasChildNodes();
   }
   await keepLoaded({ refresh }, signal);
-  const actions = linkButton("New user", "#/users?new=true", { kind: "primary", icon: "plus" });
+  const actions = [
+    linkButton("Sessions", "#/sessions"),
+    linkButton("New user", "#/users?new=true", { kind: "primary", icon: "plus" }),
+  ];
   fill(root, pageHeader("Users", { description: "The devices, people and programs that can log in.", actions }),
     logins, card({}, search, list.element));
 }
