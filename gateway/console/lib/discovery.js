@@ -18,14 +18,9 @@ async function addInput(format) {
 
 /**
  * @param {string[]} formats
- * @param {() => unknown} onChange
+ * @param {(chosen: string[]) => unknown} add
  */
-function offerNotice(formats, onChange) {
-  const add = async (/** @type {string[]} */ chosen) => {
-    for (const format of chosen) await addInput(format);
-    toast(`Added ${count(chosen.length, "input")}.`);
-    await onChange();
-  };
+function offerNotice(formats, add) {
   return formats.length > 0 && h("div", { "data-key": `offers:${formats}` }, notice("info",
     h("p", null, "Devices have announced themselves. Add them with their names, values and switches."),
     row(formats.length > 1 && button("Add all", () => add(formats), { kind: "primary" }),
@@ -58,11 +53,26 @@ export function approvalNotice(inputs, onChange) {
  */
 export function discoveryOffers(signal) {
   const element = h("div", { class: "stack", hidden: true });
+  let isAdding = false;
+  /** @param {string[]} formats */
+  async function add(formats) {
+    isAdding = true;
+    patch(element, h("div", { role: "status" },
+      notice("info", "Preparing… After the gateway's first start, this can take a few minutes.")));
+    try {
+      for (const format of formats) await addInput(format);
+      toast(`Added ${count(formats.length, "input")}.`);
+    } finally {
+      isAdding = false;
+      await refresh();
+    }
+  }
   async function refresh() {
     const { offers, inputs } = await get("/tidegate/v1/discovery", {}, signal);
+    if (isAdding) return;
     const formats = offers.map((/** @type {any} */ { format }) => format);
     // The notices have keys, because `patch` would otherwise keep buttons that act on an earlier list.
-    patch(element, offerNotice(formats, refresh), approvalNotice(inputs, refresh));
+    patch(element, offerNotice(formats, add), approvalNotice(inputs, refresh));
     element.hidden = !element.hasChildNodes();
   }
   if (canChange(INPUTS)) {
