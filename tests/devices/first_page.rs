@@ -1,4 +1,4 @@
-//! What the console's first page needs: pins, descriptions, retained values, and the list of offline devices.
+//! What the console's first page needs: pins, descriptions, retained values, and the lists of devices.
 
 use super::*;
 
@@ -54,6 +54,40 @@ async fn pins_keep_their_order_and_belong_to_their_tenant_and_device() {
     assert_eq!(pinned(&gateway).await, ["pump/flow", "tank/level"]);
     gateway.delete(&path("pump")).await.expect(204);
     assert_eq!(pinned(&gateway).await, ["tank/level"]);
+}
+
+#[tokio::test]
+async fn devices_are_sorted_by_area_and_can_be_hidden() {
+    let gateway = Gateway::start().await;
+    let run = |command: &str| {
+        let (succeeded, stdout, stderr) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
+        assert!(succeeded, "{stderr}");
+        stdout
+    };
+    for name in ["Zigbee", "plug10", "Plug2", "Éclairage", "door", "stove", "boiler"] {
+        create_device(&gateway, name, SERIAL, name).await;
+    }
+    let rules = create_device(&gateway, "tidegate-rules", SERIAL, "tidegate-rules").await;
+    let site = json!({"devices": {"stove": {"area": "Étage"}, "boiler": {"area": "hall", "hidden": true}}});
+    gateway.put("/tidegate/v1/site", &site).await.expect(200);
+    assert!(run("device configure Zigbee --hidden").contains("hidden:  yes"));
+    assert_eq!(get_device(&gateway, "Zigbee").await["hidden"], true);
+
+    let sorted = ["stove", "boiler", "door", "Éclairage", "Plug2", "plug10", "tidegate-rules", "Zigbee"];
+    assert_eq!(listed_ids(&gateway, "byArea=true&pageSize=9").await, json!(sorted));
+    assert_eq!(listed_ids(&gateway, "byArea=true&pageSize=3&currentPage=2").await, json!(sorted[3..6]));
+    assert_eq!(listed_ids(&gateway, "pageSize=2").await, json!(["Plug2", "Zigbee"]));
+    let column = |table: String, index: usize| -> Vec<String> {
+        table.lines().skip(1).map(|line| line.split_whitespace().nth(index).unwrap().to_owned()).collect()
+    };
+    assert_eq!(column(run("device list --limit 3"), 1), sorted[..3]);
+    assert_eq!(column(run("device list --values"), 0), sorted);
+
+    let visible = async || listed_ids(&gateway, "byArea=true&visible=true&pageSize=9").await;
+    assert_eq!(visible().await, json!(["stove", "door", "Éclairage", "Plug2", "plug10"]));
+    run("device configure boiler --unset hidden");
+    send(&gateway, &rules, "total", 1, 0).await;
+    assert_eq!(visible().await, json!(sorted[..7]));
 }
 
 #[tokio::test]

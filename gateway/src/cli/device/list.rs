@@ -1,6 +1,6 @@
 //! `tidegate device list`
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use form_urlencoded::Serializer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::Device;
+use tidegate_admin::api::devices::{DEVICES_PATH, Device};
+use tidegate_core::devices::sort_key::DeviceSortKey;
 
 use super::SERIAL_TYPE;
-use super::settings::fetch_areas;
-use super::values::{fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
-use crate::cli::client::{Error, GatewayClient};
+use super::values::{PAGE_SIZE, fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
+use crate::cli::client::{Error, GatewayClient, decode, has_status};
 use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
 
 /// Limit for concurrent lookups of external ids.
@@ -41,8 +41,11 @@ pub(super) struct ListArgs {
 }
 
 pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<()> {
-    let areas = fetch_areas(client).await?;
-    let mut devices = fetch_devices(client, args, &areas).await?;
+    let mut devices = fetch_devices(client, args).await?;
+    let areas = fetch_areas(client, &devices).await?;
+    devices.sort_by_cached_key(|device| {
+        DeviceSortKey::new(areas.get(text(&device["id"])).map(String::as_str), text(&device["name"]))
+    });
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
@@ -67,38 +70,68 @@ async fn list_values(client: &GatewayClient, objects: &[Value], as_json: bool) -
     Ok(())
 }
 
-/// Fetches up to `limit + 1` devices, so that the caller can detect truncation.
-async fn fetch_devices(
-    client: &GatewayClient,
-    args: &ListArgs,
-    areas: &HashMap<String, String>,
-) -> anyhow::Result<Vec<Value>> {
+/// Fetches more than `limit` devices if there are that many, so that the caller can detect truncation.
+async fn fetch_devices(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<Vec<Value>> {
     let mut filters = vec![args.query.as_deref().map_or(("fragmentType", "c8y_IsDevice"), |filter| ("q", filter))];
     let words = args.words.join(" ");
     if !words.is_empty() {
         filters.push(("text", &words));
     }
-    let mut devices = fetch_objects(client, &filters, args.limit + 1).await?;
-    // The inventory, which evaluates queries, does not know areas.
+    let count = args.limit + 1;
+    let mut devices = fetch_objects(client, &filters, count).await?;
+    // The inventory, which evaluates queries, knows neither areas nor which devices come first.
     if args.query.is_none() {
-        let mut ids = ids_in_areas(areas, &args.words);
+        let mut ids = first_ids_in_areas(client, &words.to_lowercase(), count as usize).await?;
         ids.retain(|id| devices.iter().all(|device| device["id"] != *id));
-        ids.truncate(args.limit as usize + 1);
-        if !ids.is_empty() {
-            devices.extend(fetch_objects(client, &[("ids", &ids.join(","))], args.limit + 1).await?);
+        let ids = Vec::from_iter(ids);
+        for ids in ids.chunks(PAGE_SIZE) {
+            devices.extend(fetch_objects(client, &[("ids", &ids.join(","))], count).await?);
         }
     }
     Ok(devices)
 }
 
-/// The devices whose area has one of the words.
-fn ids_in_areas<'a>(areas: &'a HashMap<String, String>, words: &[String]) -> Vec<&'a str> {
-    let words = words.join(" ").to_lowercase();
-    let is_wanted = |word: &str| words.split_whitespace().any(|wanted| wanted == word);
-    let found = areas.iter().filter(|(_, area)| area.to_lowercase().split_whitespace().any(is_wanted));
-    let mut ids: Vec<_> = found.map(|(id, _)| id.as_str()).collect();
-    ids.sort_unstable();
-    ids
+/// The first `count` devices for each word that their area has. Without words, the first of all devices.
+async fn first_ids_in_areas(client: &GatewayClient, words: &str, count: usize) -> anyhow::Result<BTreeSet<String>> {
+    let mut ids = BTreeSet::new();
+    for word in words.split(' ') {
+        let has_word = |area: &String| area.to_lowercase().split_whitespace().any(|other| other == word);
+        let found = fetch_by_area(client, ("search", word), count).await?.into_iter();
+        let found = found.filter(|device| words.is_empty() || device.area.as_ref().is_some_and(has_word));
+        ids.extend(found.map(|device| device.object_id));
+    }
+    Ok(ids)
+}
+
+/// The area of each of these objects that has one, by its id.
+async fn fetch_areas(client: &GatewayClient, objects: &[Value]) -> anyhow::Result<HashMap<String, String>> {
+    let mut areas = HashMap::new();
+    for objects in objects.chunks(PAGE_SIZE) {
+        let ids: Vec<&str> = objects.iter().map(|object| text(&object["id"])).collect();
+        let found = fetch_by_area(client, ("ids", &ids.join(",")), ids.len()).await?;
+        areas.extend(found.into_iter().filter_map(|device| Some((device.object_id, device.area?))));
+    }
+    Ok(areas)
+}
+
+/// Returns nothing if the user may only read its own devices, or if the gateway is too old to have this list.
+async fn fetch_by_area(client: &GatewayClient, filter: (&str, &str), count: usize) -> anyhow::Result<Vec<Device>> {
+    let query = Serializer::new(String::new()).append_pair(filter.0, filter.1).finish();
+    let size = count.min(PAGE_SIZE);
+    let mut devices = Vec::new();
+    for page in 1..=count.div_ceil(size) {
+        let path = format!("{DEVICES_PATH}?byArea=true&{query}&pageSize={size}&currentPage={page}");
+        let response = match client.get_unlimited(&path).await {
+            Err(error) if has_status(&error, StatusCode::FORBIDDEN) => break,
+            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => break,
+            response => response?,
+        };
+        devices.extend(decode::<Vec<Device>>(&response["devices"])?);
+        if devices.len() < page * size {
+            break;
+        }
+    }
+    Ok(devices)
 }
 
 async fn fetch_objects(client: &GatewayClient, filters: &[(&str, &str)], count: u32) -> anyhow::Result<Vec<Value>> {

@@ -1,7 +1,5 @@
 //! `tidegate device settings` and `configure`
 
-use std::collections::HashMap;
-
 use anyhow::ensure;
 use clap::Args;
 use hyper::StatusCode;
@@ -13,7 +11,7 @@ use super::manage::TargetArgs;
 use crate::cli::client::{GatewayClient, decode, has_status};
 use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
 
-const DEVICE_FIELDS: [&str; 2] = ["name", "area"];
+const DEVICE_FIELDS: [&str; 3] = ["name", "area", "hidden"];
 const VALUE_FIELDS: [&str; 7] = ["label", "class", "unit", "min", "max", "maxAge", "hidden"];
 
 /// `tidegate device settings`
@@ -58,8 +56,8 @@ pub(super) struct ConfigureArgs {
     /// The value is stale once its last reading is older than this, such as 2h
     #[arg(long, requires = "value", value_name = "DURATION")]
     max_age: Option<String>,
-    /// Leave the value out of the console's first page
-    #[arg(long, requires = "value")]
+    /// Leave the value, or without one the device, out of the console's first page
+    #[arg(long)]
     hidden: bool,
     /// Remove these settings, such as min,maxAge; "all" removes all of the value, or without one all of the device
     #[arg(long, value_name = "FIELDS", value_delimiter = ',')]
@@ -157,19 +155,6 @@ fn is_empty(value: &Value) -> bool {
     value.as_object().is_some_and(|fields| fields.values().all(is_empty))
 }
 
-/// The area of each device that has one, by its object id. Empty if the user may not read settings, or if the gateway
-/// is too old to have them.
-pub(super) async fn fetch_areas(client: &GatewayClient) -> anyhow::Result<HashMap<String, String>> {
-    let all = match client.get_all_pages(DEVICE_SETTINGS_PATH, "settings").await {
-        Err(error) if has_status(&error, StatusCode::FORBIDDEN) || has_status(&error, StatusCode::NOT_FOUND) => {
-            Vec::new()
-        }
-        all => all?,
-    };
-    let area = |stored: &Value| Some((stored["objectId"].as_str()?.to_owned(), stored["area"].as_str()?.to_owned()));
-    Ok(all.iter().filter_map(area).collect())
-}
-
 fn field_cell(stored: &StoredDeviceSettings, name: &str) -> String {
     cell(stored.fields.get(name).unwrap_or(&Value::Null))
 }
@@ -187,9 +172,10 @@ fn settings_table(all: &[StoredDeviceSettings]) -> Vec<String> {
             field_cell(stored, "name"),
             field_cell(stored, "area"),
             if values.is_empty() { "-".to_owned() } else { values.join(", ") },
+            field_cell(stored, "hidden"),
         ]
     };
-    table(&["DEVICE", "APPEARED", "NAME", "AREA", "VALUES"], 5, all.iter().map(row))
+    table(&["DEVICE", "APPEARED", "NAME", "AREA", "VALUES", "HIDDEN"], 6, all.iter().map(row))
 }
 
 fn describe(stored: &StoredDeviceSettings) -> Vec<String> {
@@ -200,6 +186,9 @@ fn describe(stored: &StoredDeviceSettings) -> Vec<String> {
         format!("name:    {}", field_cell(stored, "name")),
         format!("area:    {}", field_cell(stored, "area")),
     ];
+    if stored.fields.get("hidden") == Some(&Value::Bool(true)) {
+        lines.push("hidden:  yes".to_owned());
+    }
     if values_of(stored).next().is_some() {
         let row = |(name, value): (&String, &Value)| {
             [name.clone()].into_iter().chain(VALUE_FIELDS.map(|field| cell(&value[field]))).collect()

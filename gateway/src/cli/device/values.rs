@@ -12,7 +12,7 @@ use crate::cli::terminal::{cell, eprint};
 /// Each request continues the gateway's search for rarely sent values.
 const MAX_REQUESTS: usize = 200;
 /// A page of this many devices is within the gateway's size limit even if each has hundreds of values.
-const PAGE_SIZE: usize = 100;
+pub(super) const PAGE_SIZE: usize = 100;
 
 pub(super) fn device_path(address: &str) -> String {
     format!("{DEVICES_PATH}/{}", encode_path_segment(address))
@@ -24,7 +24,7 @@ pub(super) async fn fetch_device(client: &GatewayClient, address: &str) -> anyho
     Ok((decode(&response)?, response))
 }
 
-/// Fetches the devices with these object ids, sorted by name. Omits objects that are not devices, or no longer exist.
+/// Fetches the devices with these object ids, in their order. Omits objects that are not devices, or no longer exist.
 pub(super) async fn fetch_with_values(client: &GatewayClient, ids: &[&str]) -> anyhow::Result<Vec<(Device, Value)>> {
     let mut devices: Vec<(Device, Value)> = Vec::new();
     for ids in ids.chunks(PAGE_SIZE) {
@@ -37,7 +37,7 @@ pub(super) async fn fetch_with_values(client: &GatewayClient, ids: &[&str]) -> a
             }
         }
     }
-    devices.sort_by_cached_key(|(device, _)| device.name.clone().unwrap_or_default());
+    devices.sort_by_cached_key(|(device, _)| ids.iter().position(|id| *id == device.object_id));
     Ok(devices)
 }
 

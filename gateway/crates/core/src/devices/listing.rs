@@ -1,7 +1,9 @@
 //! Finds devices, which are the managed objects with the fragment `c8y_IsDevice`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::TryStreamExt as _;
+use sqlx::query::QueryAs;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{FromRow, Row as _};
 use tidegate_base::message::Tenant;
@@ -10,6 +12,7 @@ use tidegate_server::http::caller::Caller;
 
 use super::address::{ambiguous_address, candidates, no_such_device};
 use super::settings::DeviceSettings;
+use super::sort_key::DeviceSortKey;
 use crate::device_data::list::ListResult;
 use crate::device_data::table_mapping::id_list;
 use crate::error::ApiError;
@@ -17,7 +20,8 @@ use crate::paging::PageRequest;
 use crate::{App, ownership};
 
 /// Builds a query over the devices of tenant `?1` that contain `?2` in their name or in an external id, or whose id is
-/// in the JSON array `?4`. `?3` is null, or a JSON array with the ids to select from.
+/// in the JSON array `?4`. `?3` is null, or a JSON array with the ids to select from. The JSON array
+/// `?5` has the ids to leave out.
 macro_rules! device_query {
     ($columns:literal, $rest:literal) => {
         concat!(
@@ -25,6 +29,7 @@ macro_rules! device_query {
             $columns,
             r#" FROM managed_object_key AS key WHERE tenant = ?1
                AND (?3 IS NULL OR key.id IN (SELECT value FROM json_each(?3)))
+               AND key.id NOT IN (SELECT value FROM json_each(?5))
                AND (SELECT instr(names, '"c8y_IsDevice"') FROM managed_object_shape WHERE id = key.shape)
                AND (?2 = '' OR instr(lower(name), lower(?2)) OR 'id:' || key.id = ?2
                  OR key.id IN (SELECT value FROM json_each(?4))
@@ -51,45 +56,109 @@ impl FromRow<'_, SqliteRow> for DeviceEntry {
     }
 }
 
-/// Returns a page of devices, sorted by name. An empty `search` matches all. They are only counted on request.
+/// Which devices a list has.
+pub struct DeviceFilter<'a> {
+    /// A part of the name, the area or an external id. An empty text matches all.
+    pub search: &'a str,
+    /// The only ids to select from.
+    pub ids: Option<&'a BTreeSet<u64>>,
+    /// The ids to leave out.
+    pub excluded: &'a [u64],
+    /// The areas that devices have announced. Their settings win over these.
+    pub announced_areas: &'a BTreeMap<u64, String>,
+}
+
+impl DeviceFilter<'_> {
+    /// The first five parameters of a `device_query`.
+    async fn arguments(&self, app: &App, tenant: &Tenant) -> sqlx::Result<[Option<String>; 5]> {
+        let in_area = id_list(&ids_in_area(app, tenant, self).await?);
+        let search = self.search.to_owned();
+        Ok([Some(tenant.to_string()), Some(search), self.ids.map(id_list), Some(in_area), Some(id_list(self.excluded))])
+    }
+}
+
+/// Returns a page of devices, sorted by the bytes of their names. They are only counted on request.
 pub async fn list(
     app: &App,
     tenant: &Tenant,
-    search: &str,
-    ids: Option<&BTreeSet<u64>>,
+    filter: &DeviceFilter<'_>,
     page: PageRequest,
 ) -> sqlx::Result<ListResult<DeviceEntry>> {
-    let ids = ids.map(id_list);
-    let in_area = id_list(&ids_in_area(app, tenant, search).await?);
+    let arguments = filter.arguments(app, tenant).await?;
     let mut connection = app.long_reads.begin().await?;
+    let query = sqlx::query_as(device_query!("id, name, owner", "ORDER BY name, id LIMIT ?6 OFFSET ?7"));
+    let query = arguments.iter().fold(query, QueryAs::bind);
     // One extra row shows whether there is a next page.
-    let mut objects: Vec<DeviceEntry> =
-        sqlx::query_as(device_query!("id, name, owner", "ORDER BY name, id LIMIT ?5 OFFSET ?6"))
-            .bind(tenant.as_str())
-            .bind(search)
-            .bind(ids.as_deref())
-            .bind(in_area.as_str())
-            .bind(i64::from(page.size) + 1)
-            .bind(page.offset().cast_signed())
-            .fetch_all(&mut *connection)
-            .await?;
+    let query = query.bind(i64::from(page.size) + 1).bind(page.offset().cast_signed());
+    let mut objects: Vec<DeviceEntry> = query.fetch_all(&mut *connection).await?;
     let has_more = objects.len() > page.size as usize;
     objects.truncate(page.size as usize);
     let mut total = None;
     if page.wants_total() {
-        let query = sqlx::query_scalar(device_query!("count(*)", "")).bind(tenant.as_str()).bind(search).bind(ids);
-        let count: i64 = query.bind(in_area).fetch_one(&mut *connection).await?;
-        total = Some(count.cast_unsigned());
+        let query = arguments.iter().fold(sqlx::query_as(device_query!("count(*)", "")), QueryAs::bind);
+        let (count,): (u64,) = query.fetch_one(&mut *connection).await?;
+        total = Some(count);
     }
     Ok(ListResult { objects, has_more, total })
 }
 
-/// The objects whose area contains `search`.
-async fn ids_in_area(app: &App, tenant: &Tenant, search: &str) -> sqlx::Result<Vec<u64>> {
-    let search = search.to_lowercase();
-    let is_match =
-        |settings: &DeviceSettings| settings.area.as_ref().is_some_and(|area| area.to_lowercase().contains(&search));
-    if search.is_empty() || !app.device_settings.any(tenant, is_match) {
+/// Like [`list`], in the order of [`DeviceSortKey`]. No index has that order, so it reads all matching names.
+pub async fn list_by_area(
+    app: &App,
+    tenant: &Tenant,
+    filter: &DeviceFilter<'_>,
+    page: PageRequest,
+) -> sqlx::Result<ListResult<DeviceEntry>> {
+    let arguments = filter.arguments(app, tenant).await?;
+    let areas = areas(app, tenant, filter).await?;
+    let start = usize::try_from(page.offset()).unwrap_or(usize::MAX);
+    let end = start.saturating_add(page.size as usize);
+    // Only the devices up to the end of the page stay in memory.
+    let mut first = BTreeMap::new();
+    let mut total = 0;
+    let mut connection = app.long_reads.begin().await?;
+    let query = arguments.iter().fold(sqlx::query_as(device_query!("id, name, owner", "")), QueryAs::bind);
+    let mut rows = query.fetch(&mut *connection);
+    while let Some(entry @ DeviceEntry { id, .. }) = rows.try_next().await? {
+        let key = DeviceSortKey::new(areas.get(&id).map(String::as_str), entry.name.as_deref().unwrap_or_default());
+        first.insert((key, id), entry);
+        if first.len() > end {
+            first.pop_last();
+        }
+        total += 1;
+    }
+    let objects = first.into_values().skip(start).collect();
+    Ok(ListResult { objects, has_more: total > end as u64, total: page.wants_total().then_some(total) })
+}
+
+/// The objects whose area contains the filter's `search`.
+async fn ids_in_area(app: &App, tenant: &Tenant, filter: &DeviceFilter<'_>) -> sqlx::Result<Vec<u64>> {
+    if filter.search.is_empty() {
+        return Ok(Vec::new());
+    }
+    let search = filter.search.to_lowercase();
+    let mut areas = areas(app, tenant, filter).await?;
+    areas.retain(|_, area| area.to_lowercase().contains(&search));
+    Ok(areas.into_keys().collect())
+}
+
+/// The area of each object that has one.
+async fn areas(app: &App, tenant: &Tenant, filter: &DeviceFilter<'_>) -> sqlx::Result<BTreeMap<u64, String>> {
+    let mut areas = filter.announced_areas.clone();
+    for id in ids_with_settings(app, tenant, |settings| settings.area.is_some()).await? {
+        let area = app.device_settings.of_device(tenant, id).and_then(|settings| settings.area.clone());
+        areas.extend(area.map(|area| (id, area)));
+    }
+    Ok(areas)
+}
+
+/// The objects whose settings meet a condition.
+pub(super) async fn ids_with_settings(
+    app: &App,
+    tenant: &Tenant,
+    is_match: fn(&DeviceSettings) -> bool,
+) -> sqlx::Result<Vec<u64>> {
+    if !app.device_settings.any(tenant, is_match) {
         return Ok(Vec::new());
     }
     let query = sqlx::query_scalar("SELECT id FROM managed_object_key WHERE tenant = ?").bind(tenant.as_str());
@@ -102,8 +171,8 @@ async fn ids_in_area(app: &App, tenant: &Tenant, search: &str) -> sqlx::Result<V
 /// exists.
 pub async fn find(app: &App, caller: &Caller, role: Role, address: &str) -> Result<DeviceEntry, ApiError> {
     let id = resolve(app, caller, role, address).await?;
-    let query = sqlx::query_as(device_query!("id, name, owner", "AND key.id = ?5"));
-    let query = query.bind(caller.principal.tenant.as_str()).bind("").bind(None::<&str>).bind("[]");
+    let query = sqlx::query_as(device_query!("id, name, owner", "AND key.id = ?6"));
+    let query = query.bind(caller.principal.tenant.as_str()).bind("").bind(None::<&str>).bind("[]").bind("[]");
     query.bind(id.cast_signed()).fetch_optional(&app.store).await?.ok_or_else(no_such_device)
 }
 

@@ -11,7 +11,8 @@ use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_core::devices::address::no_such_device;
 use tidegate_core::devices::deletion::{CascadeOptions, delete_with_descendants};
-use tidegate_core::devices::listing::DeviceEntry;
+use tidegate_core::devices::hidden::hidden_ids;
+use tidegate_core::devices::listing::{DeviceEntry, DeviceFilter};
 use tidegate_core::devices::update::update_object;
 use tidegate_core::devices::{listing, status};
 use tidegate_core::error::ApiError;
@@ -63,6 +64,15 @@ fn describe_list() -> Operation {
         ))
         .parameter(Parameter::query("ids", "Only devices with one of these values of `objectId`, separated by commas."))
         .parameter(Parameter::flag("offline", "Only devices whose `online` is false."))
+        .parameter(Parameter::flag(
+            "visible",
+            "Leaves out the devices that are `hidden`, and the gateway's own while they have no values.",
+        ))
+        .parameter(Parameter::flag(
+            "byArea",
+            "Sorts by area and then by name, ignoring case and accents, and with numbers in numerical order. Devices \
+             without an area come last.",
+        ))
         .page("One page of results.", "DevicePage", "devices", schema::<Device>())
 }
 
@@ -77,14 +87,22 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
         offline.retain(|id| ids.as_ref().is_none_or(|ids| ids.contains(id)));
         ids = Some(offline);
     }
-    let found = listing::list(&app, tenant, search, ids.as_ref(), page).await?;
+    let excluded = if parse_flag(&query, "visible")? { hidden_ids(&app, tenant).await? } else { Vec::new() };
+    let announced_areas = app.inputs.announced_areas(tenant);
+    let filter = DeviceFilter { search, ids: ids.as_ref(), excluded: &excluded, announced_areas: &announced_areas };
+    let found = if parse_flag(&query, "byArea")? {
+        listing::list_by_area(&app, tenant, &filter, page).await?
+    } else {
+        listing::list(&app, tenant, &filter, page).await?
+    };
     let url = format!("{}{DEVICES_PATH}", caller.base_url);
     let envelope =
         PageEnvelope { url: &url, query: &query, name: "devices", page, has_more: found.has_more, total: found.total };
     let mut devices = Vec::with_capacity(found.objects.len());
     for device in status::load(&app, &caller, found.objects).await? {
         let routes = app.inputs.settables(tenant, device.id).await?;
-        devices.push(Device::new(device, &routes));
+        let announced = app.inputs.announced_details(tenant, device.id);
+        devices.push(Device::new(device, &routes, announced));
     }
     let mut body = Vec::new();
     envelope.render(devices, |device, out| write_json(&device, out), &mut body);
@@ -187,5 +205,6 @@ async fn device_response(app: &AdminState, caller: &Caller, entry: DeviceEntry) 
     let device = status::load(app, caller, vec![entry]).await?.pop().ok_or_else(no_such_device)?;
     let routes = app.inputs.settables(&caller.principal.tenant, device.id).await?;
     let DesiredValues { by_name, is_incomplete } = DesiredValues::load(app, &caller.principal, device.id).await;
-    Ok(ok(&Device { desired: by_name, desired_incomplete: is_incomplete, ..Device::new(device, &routes) }))
+    let announced = app.inputs.announced_details(&caller.principal.tenant, device.id);
+    Ok(ok(&Device { desired: by_name, desired_incomplete: is_incomplete, ..Device::new(device, &routes, announced) }))
 }

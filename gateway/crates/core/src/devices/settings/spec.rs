@@ -25,6 +25,9 @@ pub struct DeviceSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 80))]
     pub area: Option<String>,
+    /// Whether the console's first page leaves the device out, except for its pinned values and in a search.
+    #[serde(rename = "hidden", skip_serializing_if = "Option::is_none")]
+    pub is_hidden: Option<bool>,
     /// The settings of up to 1,000 values, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub values: BTreeMap<String, ValueSettings>,
