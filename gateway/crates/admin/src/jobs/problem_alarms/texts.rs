@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_base::text::shorten;
 
 use super::problem::{Cause, ProblemKind, SiteProblem, Subject};
+use crate::monitoring::status::problem_sentence;
 
 const MAX_LISTED_NAMES: usize = 3;
 const MAX_NAME_CHARS: usize = 60;
@@ -68,54 +69,10 @@ fn list(items: &[String], separator: &str) -> String {
     }
 }
 
-/// A sentence for a state of the status. Most states mean the same for any subject.
 fn describe_state(subject: &Subject, state: &str) -> String {
-    let part = match subject {
-        Subject::Part(part) => part.as_str(),
-        Subject::Device(_) => "device",
-    };
-    let sentence = match (part, state) {
-        ("gateway", "clock") => "The gateway's clock is not set",
-        ("gateway", "restored") => "Settings are missing after a restore",
-        ("logins", _) => "Logins are being refused",
-        ("connections", _) => "Connections were closed at a limit",
-        ("publications", _) => "MQTT publications are being refused",
-        ("mqtt", "missing") => "The anonymous MQTT user does not exist",
-        ("inputs", "open") => "An input lets restricted users write to other devices",
-        ("streams", "open") => "A stream is open to all tenants",
-        _ => return format!("{} {}", noun_phrase(part), predicate(state)),
-    };
-    sentence.to_owned()
-}
-
-fn noun_phrase(part: &str) -> String {
-    match part {
-        "mqtt" => "The MQTT broker".to_owned(),
-        "kafka" => "The Kafka connection".to_owned(),
-        "streams" => "A stream".to_owned(),
-        _ => format!("The {part}"),
-    }
-}
-
-fn predicate(state: &str) -> &'static str {
-    match state {
-        "failing" | "faulty" | "unready" => "is failing",
-        "offline" => "is down",
-        "silent" => "does not respond",
-        "dropped" | "dropping" | "parked" => "has lost messages",
-        "lost" => "has lost data",
-        "damaged" => "has damaged history",
-        "refused" | "refusing" => "is refusing data",
-        "rejected" => "has undelivered messages",
-        "held" => "is holding data back",
-        "behind" => "is falling behind",
-        "expiring" => "has messages that will expire soon",
-        "filling" => "is filling up",
-        "scarce" => "has too little free space",
-        "full" => "has reached a limit",
-        "paused" => "is paused",
-        "quarantined" => "is quarantined",
-        _ => "needs attention",
+    match subject {
+        Subject::Part(part) => problem_sentence(part, "", state),
+        Subject::Device(_) => problem_sentence("device", "", state),
     }
 }
 

@@ -112,7 +112,7 @@ fn check_plugins(
     let to_problem = |(tenant, plugin, quarantine): &(Tenant, PluginId, QuarantineEntry)| {
         let name = names.qualify(tenant, &plugin.to_string());
         let description = format!("{name} since {}", timestamps::format_ms(quarantine.since_ms));
-        StatusProblem::about(format!("plugin {plugin}"), "quarantined", description)
+        StatusProblem::about(format!("plugin {plugin}"), &names.of_tenant(tenant), "quarantined", description)
     };
     ("no plugins quarantined".to_owned(), quarantined.iter().map(to_problem).collect())
 }

@@ -13,7 +13,7 @@ use tidegate_server::access::refusal_history::{
 };
 use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
 
-use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, pluralize, tenant_suffix};
+use super::{REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, abbreviate_list, pluralize, tenant_suffix};
 
 /// The number of groups in `refusedLogins`.
 const MAX_LISTED_REFUSALS: usize = 20;
@@ -110,14 +110,24 @@ impl<'a> RecentRefusals<'a> {
     }
 
     /// Returns the summary and the problems.
-    pub(super) fn check(&self) -> (String, StatusProblems) {
+    pub(super) fn check(&self) -> (String, Vec<StatusProblem>) {
         let problems = self.refusals.iter().filter(|refusal| refusal.is_problem);
-        let problems = problems.map(|refusal| ("refused", self.describe(refusal))).collect();
+        let to_problem = |refusal: &RecentRefusal| {
+            StatusProblem::saying(self.sentence(&refusal.group.key), "refused", self.describe(refusal))
+        };
+        let problems = problems.map(to_problem).collect();
         let summary = self.refusals.first().map(|latest| match self.refusals.len() - 1 {
             0 => self.describe(latest),
             more => format!("{}; `--json` lists {}", self.describe(latest), pluralize(more, "other client")),
         });
         (summary.unwrap_or_default(), problems)
+    }
+
+    fn sentence(&self, RefusalKey { tenant, user, failure, .. }: &RefusalKey) -> String {
+        let user = user.as_ref().filter(|_| sees_clients(tenant.as_ref(), self.viewer));
+        let who = user.map_or_else(|| "A client".to_owned(), |user| format!("The user {user:?}"));
+        let of_tenant = tenant.as_ref().map(|tenant| tenant_suffix(tenant, self.viewer)).unwrap_or_default();
+        format!("{who}{of_tenant} cannot log in: {}", failure_names(*failure).1)
     }
 
     fn describe(&self, RecentRefusal { group, age, .. }: &RecentRefusal) -> String {

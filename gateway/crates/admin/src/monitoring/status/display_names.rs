@@ -31,7 +31,11 @@ pub(super) struct DisplayNames<'a> {
 
 impl DisplayNames<'_> {
     pub(super) fn qualify(&self, tenant: &Tenant, name: &str) -> String {
-        if tenant == self.own_tenant { name.to_owned() } else { format!("{name} of tenant {tenant}") }
+        format!("{name}{}", self.of_tenant(tenant))
+    }
+
+    pub(super) fn of_tenant(&self, tenant: &Tenant) -> String {
+        if tenant == self.own_tenant { String::new() } else { format!(" of tenant {tenant}") }
     }
 
     pub(super) fn topic(&self, key: &TopicKey) -> String {
@@ -61,7 +65,12 @@ impl DisplayNames<'_> {
             Some(subscription) => format!("subscription {}", subscription.id),
             None => consumer_subject(key, consumer),
         };
-        StatusProblem::about(subject, state, format!("{}: {text}", self.consumer(key, consumer)))
+        StatusProblem::about(
+            subject,
+            &self.of_tenant(&key.tenant),
+            state,
+            format!("{}: {text}", self.consumer(key, consumer)),
+        )
     }
 }
 

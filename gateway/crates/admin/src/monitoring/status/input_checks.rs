@@ -32,7 +32,12 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         let peer = input.active().spec.source.peer_name();
         let found = check_input(name, peer, &statistics, sees_errors, now_ms);
         for (state, text) in found {
-            problems.push(StatusProblem::about(format!("input {name}"), state, format!("{name}{suffix}: {text}")));
+            problems.push(StatusProblem::about(
+                format!("input {name}"),
+                &suffix,
+                state,
+                format!("{name}{suffix}: {text}"),
+            ));
         }
         waiting += statistics.waiting_messages;
         decoded += statistics.decoded;

@@ -43,13 +43,29 @@ pub(super) fn check_publications(
     let to_problem = |summary: &RefusalSummary| {
         let subject = (summary.reason == RefusalReason::TopicFull).then(|| TOPIC_FULL_SUBJECT.to_owned());
         let description = format!("{} since startup, {}", label(summary), describe_latest(summary));
-        StatusProblem { state: "refused", subject, description }
+        let of_tenant = names.of_tenant(summary.tenant.as_ref().unwrap_or(names.own_tenant));
+        let sentence = format!("An MQTT client{of_tenant} {}", refusal_phrase(summary.reason));
+        StatusProblem { subject, ..StatusProblem::saying(sentence, "refused", description) }
     };
     let summary = refusals.first().map(|newest| {
         let counts: Vec<_> = refusals.iter().map(label).collect();
         format!("{} since startup, {}", abbreviate_list(&counts), describe_latest(newest))
     });
     (summary.unwrap_or_default(), refusals.iter().filter(is_problem).map(to_problem).collect())
+}
+
+fn refusal_phrase(reason: RefusalReason) -> &'static str {
+    match reason {
+        RefusalReason::InvalidRow | RefusalReason::RowWarning => "sent an invalid SmartREST row",
+        RefusalReason::InvalidJson => "sent an invalid JSON message",
+        RefusalReason::TooLarge => "sent a message that is too large",
+        RefusalReason::UnknownTopic => "published to an invalid topic",
+        RefusalReason::Forbidden => "published without permission",
+        RefusalReason::TopicFull => "sent data that a full queue has missed",
+        RefusalReason::LatestFull => "sent a message for which there is no space to retain it",
+        RefusalReason::IgnoredCommand => "sent a command that the output to Home Assistant has ignored",
+        RefusalReason::Interrupted => "sent a message that may be lost",
+    }
 }
 
 #[cfg(test)]
@@ -72,7 +88,8 @@ mod tests {
             check_publications(vec![summary], &principal, &DisplayNames::for_tests(), start + after)
         };
         let description = "3 invalid_row since startup, most recently 5 s ago: example".to_owned();
-        let expected = StatusProblem::from(("refused", description));
+        let expected =
+            StatusProblem::saying("An MQTT client sent an invalid SmartREST row".to_owned(), "refused", description);
         assert_eq!(status_after(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [expected]);
         let (summary, problems) = status_after(RefusalReason::InvalidRow, REFUSAL_WARNING_PERIOD);
         assert!(

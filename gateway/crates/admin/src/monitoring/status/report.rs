@@ -58,11 +58,16 @@ pub struct StatusPart {
     pub state: String,
     /// A human-readable explanation.
     pub about: String,
+    /// The problem in one plain sentence. It has no counts or times, so it stays the same while the problem lasts.
+    /// Absent if the state is `ok`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    summary: Option<String>,
 }
 
 impl StatusPart {
     fn new(line: StatusLine) -> Self {
-        Self { part: line.section.to_owned(), state: line.state.to_owned(), about: line.description }
+        let summary = line.sentence.map(|sentence| format!("{sentence}."));
+        Self { part: line.section.to_owned(), state: line.state.to_owned(), about: line.description, summary }
     }
 
     /// Whether the component needs no attention.

@@ -3,7 +3,7 @@
 use tidegate_base::text::shorten;
 use tidegate_server::access::{Principal, Role};
 
-use super::{StatusProblem, pluralize, sees_all_tenants, tenant_suffix};
+use super::{StatusProblem, pluralize, problem_sentence, sees_all_tenants, tenant_suffix};
 use crate::AdminState;
 
 /// Expressions and plugins choose their error texts, which can be longer than a screen.
@@ -18,13 +18,19 @@ pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, Vec<
         // A reason can quote values, which the metrics and statistics roles may not read.
         let sees_reason = (is_own && viewer.allows(Role::TidegateRuleAdmin)) || viewer.allows(Role::TidegateOperator);
         // A safe command outlasts its rule.
-        let (prefix, hint) = match app.rules.get(&tenant, &name) {
+        let spec = app.rules.get(&tenant, &name);
+        let (prefix, hint) = match spec {
             Some(_) => ("", "see `tidegate rule show`"),
             None => ("the deleted rule ", "its last safe command has not arrived; the gateway keeps trying"),
         };
         let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { hint.into() };
-        let description = format!("{prefix}{name}{}: {reason}", tenant_suffix(&tenant, viewer));
-        problems.push(StatusProblem::about(format!("rule {name}"), "failing", description));
+        let of_tenant = tenant_suffix(&tenant, viewer);
+        let description = format!("{prefix}{name}{of_tenant}: {reason}");
+        let mut problem = StatusProblem::about(format!("rule {name}"), &of_tenant, "failing", description);
+        if let Some(label) = spec.as_ref().and_then(|spec| spec.label.as_ref()) {
+            problem.sentence = Some(problem_sentence(&format!("rule \"{label}\""), &of_tenant, "failing"));
+        }
+        problems.push(problem);
     }
     let count = app.rules.count();
     let summary = if count > 0 && sees_all_tenants(viewer) { pluralize(count, "rule") } else { String::new() };

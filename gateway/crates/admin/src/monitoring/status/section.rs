@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::sentences::problem_sentence;
+
 pub(super) const NEARLY_FULL_PERCENT: u64 = 80;
 /// How long a refused publication or a dropped message or record counts as a problem: long enough for a check that runs
 /// every few minutes to see it.
@@ -21,17 +23,27 @@ pub(super) struct StatusProblem {
     /// description, it stays the same while the problem lasts, and quotes no error.
     pub(super) subject: Option<String>,
     pub(super) description: String,
+    /// What [`problem_sentence`] returns, or something more precise that is as stable. `None` stands for the sentence
+    /// of the section and the state.
+    pub(super) sentence: Option<String>,
 }
 
 impl StatusProblem {
-    pub(super) fn about(subject: String, state: &'static str, description: String) -> Self {
-        Self { state, subject: Some(subject), description }
+    /// `of_tenant` is a [`super::tenant_suffix`].
+    pub(super) fn about(subject: String, of_tenant: &str, state: &'static str, description: String) -> Self {
+        let sentence = problem_sentence(&subject, of_tenant, state);
+        Self { state, subject: Some(subject), description, sentence: Some(sentence) }
+    }
+
+    /// A problem of the section as a whole, with its own sentence.
+    pub(super) fn saying(sentence: String, state: &'static str, description: String) -> Self {
+        Self { state, subject: None, description, sentence: Some(sentence) }
     }
 }
 
 impl From<(&'static str, String)> for StatusProblem {
     fn from((state, description): (&'static str, String)) -> Self {
-        Self { state, subject: None, description }
+        Self { state, subject: None, description, sentence: None }
     }
 }
 
@@ -49,6 +61,8 @@ pub(super) struct StatusLine {
     pub(super) section: &'static str,
     pub(super) state: &'static str,
     pub(super) description: String,
+    /// Only a problem has one.
+    pub(super) sentence: Option<String>,
 }
 
 impl StatusSection {
@@ -60,15 +74,19 @@ impl StatusSection {
     pub(super) fn into_lines(self) -> Vec<StatusLine> {
         let Self { name: section, summary, mut problems } = self;
         if problems.is_empty() && !summary.is_empty() {
-            return vec![StatusLine { section, state: OK, description: summary }];
+            return vec![StatusLine { section, state: OK, description: summary, sentence: None }];
         }
         let more = problems.len().saturating_sub(MAX_LISTED_ITEMS);
         if more > 0 {
             let state = problems[MAX_LISTED_ITEMS].state;
             problems.truncate(MAX_LISTED_ITEMS);
-            problems.push((state, format!("and {more} more")).into());
+            let sentence = format!("More problems are not listed ({section})");
+            problems.push(StatusProblem::saying(sentence, state, format!("and {more} more")));
         }
-        let to_line = |StatusProblem { state, description, .. }| StatusLine { section, state, description };
+        let to_line = |StatusProblem { state, description, sentence, .. }| {
+            let sentence = sentence.unwrap_or_else(|| problem_sentence(section, "", state));
+            StatusLine { section, state, description, sentence: Some(sentence) }
+        };
         problems.into_iter().map(to_line).collect()
     }
 }

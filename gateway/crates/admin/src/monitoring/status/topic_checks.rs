@@ -59,11 +59,11 @@ pub(super) fn check_topics<'a>(
             } else {
                 format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
             };
-            problems.push((Reverse(percent), "filling", description, topic_subject(&topic.key)));
+            problems.push((Reverse(percent), "filling", description, &topic.key));
         }
         if let Some(drops) = describe_queue_drops(topic) {
             let description = format!("{}: {drops}", names.topic(&topic.key));
-            problems.push((Reverse(100), "dropped", description, topic_subject(&topic.key)));
+            problems.push((Reverse(100), "dropped", description, &topic.key));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
@@ -72,10 +72,10 @@ pub(super) fn check_topics<'a>(
             if let Some(output) = topic.key.owning_output() {
                 description += &format!("; see `tidegate output held {output}`");
             }
-            problems.push((Reverse(0), "held", description, topic_subject(&topic.key)));
+            problems.push((Reverse(0), "held", description, &topic.key));
         }
     }
-    problems.sort();
+    problems.sort_by(|left, right| (left.0, left.1, &left.2).cmp(&(right.0, right.1, &right.2)));
     let (messages, bytes): (u64, u64) =
         (topics.iter().map(|topic| topic.messages).sum(), topics.iter().map(|topic| topic.bytes).sum());
     let consumers: usize = topics.iter().map(|topic| topic.consumers.len()).sum();
@@ -85,7 +85,9 @@ pub(super) fn check_topics<'a>(
         format!("{}, {}", pluralize(topics.len(), "topic"), pluralize(consumers, "consumer"))
     };
     let summary = format!("{counts}, {} ({})", format_pending(messages), format_bytes(bytes));
-    let to_problem = |(_, state, description, subject)| StatusProblem::about(subject, state, description);
+    let to_problem = |(_, state, description, key): (_, _, _, &Arc<TopicKey>)| {
+        StatusProblem::about(topic_subject(key), &names.of_tenant(&key.tenant), state, description)
+    };
     (summary, problems.into_iter().map(to_problem).collect())
 }
 
@@ -255,7 +257,7 @@ mod tests {
         let (_, problems) = check_consumers(&topics, &HashSet::new(), &DisplayNames::for_tests());
         let expected =
             "gone of pumps: 5 messages pending; the oldest is 1 d 3 h old and expires in 9 h; no client is connected";
-        assert_eq!(problems[0], StatusProblem::about("consumer gone of pumps".into(), "expiring", expected.into()));
+        assert_eq!(problems[0], StatusProblem::about("consumer gone of pumps".into(), "", "expiring", expected.into()));
     }
 
     #[test]
@@ -277,7 +279,8 @@ mod tests {
             ("queue full", "filling", "full uses 80 % of its quota; new messages are refused at 100 %"),
             ("queue held", "held", "held: 7 messages pending because a plugin is failing"),
         ];
-        let expected = expected.map(|(subject, state, text)| StatusProblem::about(subject.into(), state, text.into()));
+        let expected =
+            expected.map(|(subject, state, text)| StatusProblem::about(subject.into(), "", state, text.into()));
         assert_eq!(problems, expected);
     }
 }

@@ -18,7 +18,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if all values are good.
 pub(super) async fn check_values(app: &App, viewer: &Principal) -> Option<StatusLine> {
-    let notice = |text: &str| StatusLine { section: "values", state: OK, description: format!("notice: {text}") };
+    let notice = |text: &str| StatusLine {
+        section: "values",
+        state: OK,
+        description: format!("notice: {text}"),
+        sentence: None,
+    };
     let Ok(Ok(values)) = tokio::time::timeout(READ_TIMEOUT, doubtful_values(app, &viewer.tenant)).await else {
         return Some(notice("the values could not be checked in time; see `tidegate device list --values`"));
     };
