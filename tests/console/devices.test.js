@@ -69,7 +69,7 @@ test("devices and alarms", async (t) => {
 
   await t.test("the list has pages, a search and filters", async () => {
     await visit(page, "#/devices");
-    assert.match(await row("Pump 1").innerText(), /Temperature.inlet 21.5 °C.*Online\s+1 critical/s);
+    assert.match(await row("Pump 1").innerText(), /Temperature inlet 21.5 °C.*Online\s+1 critical/s);
     await row("Meter").getByText("5 h ago").waitFor();
     await checkPage(page, "devices-busy");
     await click("Next");
@@ -87,9 +87,9 @@ test("devices and alarms", async (t) => {
 
   await t.test("a device shows last values and charts, and follows new data", async () => {
     await visit(page, `#/devices/${pump.id}`);
-    await tile("Pressure.P").getByText("1,013.25 hPa").waitFor();
-    await tile("v1.battery.cell.a").getByText("87 %").waitFor();
-    await page.getByRole("img", { name: "Chart of Temperature.inlet, Temperature.outlet in °C" }).waitFor();
+    await tile("Pressure P").getByText("1,013.25 hPa").waitFor();
+    await tile("V1 battery cell a").getByText("87 %").waitFor();
+    await page.getByRole("img", { name: "Chart of Temperature inlet, Temperature outlet in °C" }).waitFor();
     // The battery's only reading is older than the range, and still holds.
     await page.getByRole("img", { name: /^Chart of .*battery.* in %$/ }).waitFor();
     assert.equal(await page.locator(".chart").count(), 3);
@@ -99,14 +99,14 @@ test("devices and alarms", async (t) => {
     const flows = range(40).map((value) => ({ ...common, flow: { flow: { value, unit: "l/s" } } }));
     const pressure = { ...common, c8y_Pressure: { P: { value: 990, unit: "hPa" } } };
     await gateway.api("POST", "/measurement/measurements", { measurements: [pressure, ...flows] });
-    await tile("Pressure.P").getByText("990 hPa").waitFor();
-    await page.getByRole("img", { name: "Chart of flow in l/s" }).waitFor();
+    await tile("Pressure P").getByText("990 hPa").waitFor();
+    await page.getByRole("img", { name: "Chart of Flow in l/s" }).waitFor();
     for (const label of ["Last 15 minutes", "Last 24 hours", "Last 7 days", "Last 30 days"]) {
       const response = page.waitForResponse(/v1\/history/);
       await page.getByLabel("Time range").selectOption({ label });
       assert.equal((await response).status(), 200, label);
     }
-    await page.getByRole("img", { name: "Chart of v1.battery.cell.a in %" }).waitFor();
+    await page.getByRole("img", { name: "Chart of V1 battery cell a in %" }).waitFor();
     const days = await page.locator(".chart-x").first().locator("span").allTextContents();
     assert.match(days.join(), /^(12:00,)?(\d+ [A-Z][a-z]+(,12:00)?,?){3,4}$/);
   });
@@ -117,7 +117,7 @@ test("devices and alarms", async (t) => {
     await seeCount(".chart", 12);
     assert.equal(await page.getByLabel("Time range").inputValue(), "6h");
     await click("Next");
-    await tile("channel.c12").waitFor();
+    await tile("Channel c12").waitFor();
     await page.getByLabel("Filter values").fill("c299");
     await seeCount(".chart", 1);
   });
@@ -130,9 +130,9 @@ test("devices and alarms", async (t) => {
     await gateway.api("POST", "/measurement/measurements", { measurements });
     await visit(page, `#/devices/${id}`);
     await seeCount(".chart", 6);
-    await see("1e-300", tile("x.c"));
+    await see("1e-300", tile("X c"));
     assert.doesNotMatch(await page.locator("main").innerHTML(), /NaN|Infinity|[\d,]{30}/);
-    const chart = (name) => page.locator(".chart", { hasText: `x.${name}` });
+    const chart = (name) => page.locator(".chart", { hasText: `X ${name}` });
     const ticks = await chart("d").locator(".chart-y span").allTextContents();
     assert.ok(ticks.every((tick) => tick > 0.1 && tick < 0.3), ticks.join());
     assert.match(await chart("b").locator(".chart-dots").getAttribute("d"), /^M0\.0 /);
@@ -183,7 +183,8 @@ test("devices and alarms", async (t) => {
       headers: { Authorization: `Basic ${btoa(`bootstrap:${PASSWORD}`)}`, "Content-Type": "application/json" },
       body: JSON.stringify({ id, securityToken }),
     })).status;
-    await visit(page, "#/devices/registrations");
+    await page.getByText("Other APIs").click();
+    await page.getByRole("link", { name: "Registrations" }).click();
     await see("No open registrations");
     await checkPage(page, "registrations-empty");
     await click("Register a device");
@@ -271,18 +272,18 @@ test("the values of an ordinary device", async (t) => {
       await see(mode.slice(0, 20));
       if (address === "#/devices") {
         assert.deepEqual(await row("hall").locator(".values > span").allTextContents(),
-          ["temperature 21.5", "occupancy On", "mode boost", "battery 90", "+1 more"]);
+          ["Temperature 21.5", "Occupancy Detected", "Mode boost", "Battery 90", "+1 more"]);
       }
       await page.unrouteAll();
     }
     assert.deepEqual(await page.locator(".stat > span").allTextContents(),
-      ["temperature", "occupancy", "mode", "battery", "linkquality"]);
-    assert.deepEqual(await page.locator("h2 + .stats .stat > span").allTextContents(), ["battery", "linkquality"]);
+      ["Temperature", "Occupancy", "Mode", "Battery", "Linkquality"]);
+    assert.deepEqual(await page.locator("h2 + .stats .stat > span").allTextContents(), ["Battery", "Linkquality"]);
     await checkPage(page, "device-values");
   });
 
   await t.test("have a history of changes if they are text", async () => {
-    await click("History of mode");
+    await click("History of Mode");
     await row("eco").waitFor();
     assert.deepEqual(await page.locator("dialog td:last-child").allTextContents(), [AWKWARD_TEXT, "boost", "eco"]);
     await confirm("Close");
@@ -322,7 +323,7 @@ test("the values of an ordinary device", async (t) => {
       battery: { maxAge: "2h" },
     });
     await visit(page, "#/?search=cellar");
-    await see("Cellar", page.locator(".home-device"));
+    await page.getByRole("heading", { name: "Cellar" }).waitFor();
     assert.deepEqual(await page.locator(".home-values .home-value > span").allTextContents(), ["Pipe", "Mode"]);
     await see("21.5 K");
     await visit(page, "#/devices");

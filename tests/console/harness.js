@@ -25,7 +25,7 @@ export { ALLOW_LOOPBACK, PASSWORD, eventually, startEndpoint, startGateway } fro
 /** Markup, quotes and right-to-left text, for use in names, topics, payloads and errors. It has no `/`, `+` or `#`. */
 export const AWKWARD_TEXT = `<img src=x onerror=alert(1)> "a" 'b' &amp; \u05e9\u05dc\u05d5\u05dd \u202egnp.exe`;
 
-const SIZES = { phone: { width: 390, height: 844 }, desktop: { width: 1360, height: 900 } };
+export const SIZES = { phone: { width: 390, height: 844 }, desktop: { width: 1360, height: 900 } };
 export const SOURCES = new URL("../../gateway/console/", import.meta.url).pathname;
 
 let browser;

@@ -114,8 +114,8 @@ test("the first page", async (t) => {
     await see("21.5 °C", pinned);
     await pinned.locator(".chart-line").waitFor();
     const problems = await page.locator(".overview-problems li").allTextContents();
-    assert.match(problems[0], /^FrostCriticalinside.*Show 4 alarms$/);
-    assert.match(problems[3], /^1 deviceOfflineshed/);
+    assert.match(problems[0], /^inside: FrostCritical · inside.*Show 4 alarms$/);
+    await page.getByText("shed is offline.").click();
     await click("Next");
     await see("Page 2 of 42");
     await label("Find a device").fill("shed");
@@ -129,7 +129,7 @@ test("the first page", async (t) => {
     const reader = await openConsole(t, gateway, { user: "reader", address: "#/?search=n" });
     await see(/Relay\s*On/, card("fan", reader));
     await see("21.5 °C", reader.getByRole("region", { name: "Pinned" }));
-    assert.equal(await reader.locator("main button").count(), 0);
+    assert.equal(await reader.locator("main button:not([aria-label^=Dismiss])").count(), 0);
     await checkPage(reader, "home-reader");
   });
 });

@@ -21,6 +21,7 @@ test("the overview shows refused logins until the device logs in", async (t) => 
   await assert.rejects(gateway.mqtt({ ...login, password: "outdated password" }));
 
   await page.getByText("Needs attention", { exact: true }).waitFor();
+  await page.getByText('The user "greenhouse" cannot log in').click();
   await see('1 refused MQTT login as "greenhouse" from 127.0.0.1');
   const row = page.getByRole("row", { name: /greenhouse/ });
   const cells = await row.getByRole("cell").allTextContents();
@@ -98,11 +99,13 @@ test("the overview", async (t) => {
     assert.ok(await focused.evaluate((element) => element === document.activeElement));
     assert.ok((await node(/^Input awkward/).getAttribute("title")).includes(AWKWARD_TEXT));
     await page.getByText("Needs attention", { exact: true }).waitFor();
+    await page.getByText("The input awkward is holding data back.").click();
+    await page.getByText("The consumer archive of Climate is failing.").click();
     await see("Look at the messages");
     await see("Check the address");
     const problems = await card("What needs attention").getByRole("listitem").allTextContents();
-    assert.match(problems[0], /^OutputsFailingarchive of Climate: .*<img src=x.*Check the address/);
-    assert.match(problems[1], /^InputsHeldawkward: 1 message held.*Look at the messages/);
+    assert.match(problems[0], /Check the address.*archive of Climate: .*<img src=x/);
+    assert.match(problems[1], /Look at the messages.*awkward: 1 message held/);
     const links = await card("What needs attention").getByRole("link").evaluateAll((all) => all.map((a) => a.hash));
     assert.deepEqual(links, [`#/outputs/${archive.id}`, "#/inputs/awkward"]);
     assert.deepEqual(await card("What needs attention").locator("code").allTextContents(),

@@ -21,14 +21,20 @@ export const PAGE_SIZE = 25;
  * @template Row
  * @param {(Column<Row> | false)[]} columns
  * @param {Row[]} rows
+ * @param {(row: Row, index: number, rows: Row[]) => string | false} [headingOf] The heading that precedes a row.
  */
-export function table(columns, rows) {
+export function table(columns, rows, headingOf = () => false) {
   const shown = columns.filter((column) => column !== false);
+  const heading = (/** @type {string | false} */ text) =>
+    text && h("tr", { class: "table-group" }, h("th", { scope: "rowgroup", colspan: shown.length }, text));
   return h("table", null,
     h("thead", null, h("tr", null, shown.map(({ title, kind }) =>
       h("th", { scope: "col", class: kind }, h("span", { class: kind === "actions" && "visually-hidden" }, title))))),
-    h("tbody", null, rows.map((row) => h("tr", null, shown.map(({ title, kind, cell }) =>
-      h("td", { class: kind, "data-title": title }, h("div", null, cell(row))))))));
+    h("tbody", null, rows.map((row, index) => [
+      heading(headingOf(row, index, rows)),
+      h("tr", null, shown.map(({ title, kind, cell }) =>
+        h("td", { class: kind, "data-title": title }, h("div", null, cell(row))))),
+    ])));
 }
 
 /**
@@ -46,8 +52,9 @@ export function table(columns, rows) {
  * @param {(Column<Row> | false)[]} options.columns
  * @param {(page: number) => Promise<PageOfRows<Row>> | PageOfRows<Row>} options.load Pages count from 1.
  * @param {() => Child} options.empty
+ * @param {(row: Row, index: number, rows: Row[]) => string | false} [options.headingOf]
  */
-export function pagedTable({ columns, load, empty }) {
+export function pagedTable({ columns, load, empty, headingOf }) {
   const element = h("div", { class: "paged" });
   let page = 1;
   let lastRequest = 0;
@@ -67,7 +74,7 @@ export function pagedTable({ columns, load, empty }) {
       Object.assign(button(text, () => refresh(page + by), { small: true }), { disabled: !isPossible });
     const pageCount = total === undefined ? "" : ` of ${number(Math.ceil(total / PAGE_SIZE))}`;
     const content = h("div", null,
-      rows.length === 0 ? empty() : table(columns, rows),
+      rows.length === 0 ? empty() : table(columns, rows, headingOf),
       (page > 1 || hasMore) && h("div", { class: "pager row end" },
         h("span", { class: "muted" }, `Page ${number(page)}${pageCount}`),
         step("Previous", -1, page > 1), step("Next", 1, hasMore)));

@@ -1,7 +1,7 @@
 // Names, orders, formats and follows the current values of devices.
 
 import { h } from "./dom.js";
-import { dateTime, number, shorten, withExponent } from "./format.js";
+import { capitalize, dateTime, number, shorten, withExponent } from "./format.js";
 import { follow } from "./live.js";
 import { hasRole } from "./session.js";
 import { badge, timeAgo } from "./ui.js";
@@ -9,7 +9,8 @@ import { badge, timeAgo } from "./ui.js";
 /**
  * @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string,
  *   decimals?: number, isDiagnostic: boolean, retained?: boolean, fragment?: string, series?: string,
- *   quality?: string, hidden?: boolean, class?: string}} Value Only an ambiguous name has a fragment and a series.
+ *   quality?: string, hidden?: boolean, class?: string, onLabel?: string, offLabel?: string,
+ *   color?: boolean}} Value Only an ambiguous name has a fragment and a series.
  */
 
 const MAX_SUMMARY_VALUES = 4;
@@ -25,7 +26,18 @@ const DIAGNOSTIC =
   /battery|link_?quality|rssi|snr$|signal|wifi|uptime|heap|^update|device_temp|^sys\.|calibration|outage/i;
 /** The voltage of a battery, or the mains at a plug, is diagnostic too. */
 const SUPPLY = /^(voltage|ENERGY\.Voltage)$/i;
-const { compare } = new Intl.Collator("en", { numeric: true });
+/** Inputs with a `family` store these states as 1 and 0. */
+const STATE = /(^|\.)(state|contact|closed|occupancy|output|POWER\d*)$/;
+/** @type {Record<string, {onLabel: string, offLabel: string}>} For values that no announcement describes. */
+const STATE_WORDS = {
+  closed: { onLabel: "Closed", offLabel: "Open" },
+  occupancy: { onLabel: "Detected", offLabel: "Clear" },
+  water_leak: { onLabel: "Wet", offLabel: "Dry" },
+};
+const MB_PER_GB = 1000;
+
+/** Ignores case and accents, and puts 2 before 10. */
+export const compareNames = new Intl.Collator("en", { numeric: true, sensitivity: "base" }).compare;
 
 /**
  * Rounds to this many digits or decimals, whichever is more precise.
@@ -39,10 +51,14 @@ export function valueFormat(digits, decimals = 0) {
 }
 
 const formatNumber = valueFormat(7);
+const formatShort = valueFormat(3, 1);
 
-/** @param {Value["value"]} value */
-export function valueText(value) {
-  if (typeof value === "boolean") return value ? "On" : "Off";
+/**
+ * @param {Value["value"]} value
+ * @param {{onLabel?: string, offLabel?: string}} [words]
+ */
+export function valueText(value, { onLabel = "On", offLabel = "Off" } = {}) {
+  if (typeof value === "boolean") return value ? onLabel : offLabel;
   return typeof value === "number" ? formatNumber(value) : value || "(empty)";
 }
 
@@ -58,10 +74,23 @@ export function valueName(fragment, series) {
  * Rounds as the device has announced, or else with `format`.
  * @param {Value} reading
  */
-export function readingText({ value, decimals }, format = formatNumber) {
-  if (typeof value !== "number") return value === undefined ? "–" : valueText(value);
+export function readingText(reading, format = formatNumber) {
+  const { value, decimals } = reading;
+  if (typeof value !== "number") return value === undefined ? "–" : valueText(value, reading);
   if (decimals === undefined || decimals > MAX_DECIMALS || withExponent(value, 1)) return format(value);
   return value.toLocaleString("en", { minimumFractionDigits: decimals, maximumFractionDigits: decimals });
+}
+
+/**
+ * The text and the unit of a reading, rounded for a glance.
+ * @param {Value} reading
+ * @returns {[text: string, unit?: string]}
+ */
+export function shortReading(reading) {
+  const { value, unit } = reading;
+  if (typeof value !== "number") return [readingText(reading), unit];
+  if (unit === "MB" && value >= MB_PER_GB) return [formatShort(value / MB_PER_GB), "GB"];
+  return [readingText(reading, Math.abs(value) >= 1000 ? number : formatShort), unit];
 }
 
 /** @param {Value} reading */
@@ -85,6 +114,15 @@ export function breakable(name) {
   return name.split(/(?<=[._/])/).flatMap((part, index) => (index > 0 ? [h("wbr"), part] : part));
 }
 
+/** @param {string} name */
+function plainLabel(name) {
+  // Tasmota's `POWER` is the relay, and its `ENERGY.Power` the consumption.
+  const words = name.replace(/^POWER(?=\d*$)/, "Switch ").replace(/^c8y_|^ENERGY\.|_|\.(?!\d)/g, " ").trim();
+  // Units such as `kWh` and `dBm` are not split.
+  const spaced = words.replace(/(?<=[a-z]{3})[A-Z](?=[a-z]{2})/g, (letter) => ` ${letter.toLowerCase()}`);
+  return capitalize(spaced.replace(/^cpu\b/, "CPU")) || name;
+}
+
 /**
  * A value with its description. If it has not been reported, it lacks `value` and `time`.
  * @param {any} device
@@ -94,7 +132,20 @@ export function breakable(name) {
 export function describedValue(device, name, reported = device.values?.[name]) {
   const { diagnostic, unannounced, ...description } = device.descriptions?.[name] ?? { unannounced: true };
   const isDiagnostic = unannounced ? DIAGNOSTIC.test(name) || SUPPLY.test(name) : diagnostic;
-  return { name, label: name.replace(/^c8y_/, ""), isDiagnostic, ...description, ...reported };
+  const words = unannounced && Object.hasOwn(STATE_WORDS, name) ? STATE_WORDS[name] : {};
+  return { name, label: plainLabel(name), isDiagnostic, ...words, ...description, ...reported };
+}
+
+/**
+ * Turns the 1 and 0 of a state into on and off.
+ * @param {any} device
+ * @param {Value} reading
+ * @returns {Value}
+ */
+export function withState(device, reading) {
+  const { name, value, unit, onLabel } = reading;
+  const isState = onLabel || device.settable?.[name]?.kind === "boolean" || STATE.test(name);
+  return isState && !unit && (value === 0 || value === 1) ? { ...reading, value: value === 1 } : reading;
 }
 
 /** @param {Value} value */
@@ -105,7 +156,7 @@ function rankOf({ name, isDiagnostic }) {
 }
 
 /** @type {(a: Value, b: Value) => number} */
-export const byImportance = (a, b) => rankOf(a) - rankOf(b) || compare(a.label, b.label);
+export const byImportance = (a, b) => rankOf(a) - rankOf(b) || compareNames(a.label, b.label);
 
 /** @param {Value} value */
 export const isAvailability = ({ name, value }) => name === "online" && typeof value === "boolean";
@@ -129,12 +180,12 @@ export function orderedValues(device) {
  * @param {any} device
  */
 export function valueSummary(device) {
-  const values = orderedValues(device);
+  const values = orderedValues(device).map((value) => withState(device, value));
   const rest = values.length - MAX_SUMMARY_VALUES;
   return h("div", { class: "values" },
     values.slice(0, MAX_SUMMARY_VALUES).map((value) => h("span", { title: dateTime(value.time) },
       h("span", { class: "muted" }, shorten(value.label, MAX_SUMMARY_CHARS)), " ",
-      h("strong", null, shorten(`${readingText(value)} ${value.unit ?? ""}`.trim(), MAX_SUMMARY_CHARS)),
+      h("strong", null, shorten(shortReading(value).join(" ").trim(), MAX_SUMMARY_CHARS)),
       value.quality && [" ", qualityBadge(value)])),
     rest > 0 && h("span", { class: "muted" }, `+${number(rest)} more`));
 }

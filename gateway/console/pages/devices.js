@@ -9,6 +9,6 @@ import { renderRegistrations } from "./devices/registrations.js";
 export async function render(page) {
   const [section, id] = page.segments;
   if (section === "alarms") return renderAlarms(page);
-  if (id === "registrations") return renderRegistrations(page);
+  if (section === "registrations" || id === "registrations") return renderRegistrations(page);
   return id ? renderDevice(page, id) : renderDeviceList(page);
 }

@@ -11,7 +11,7 @@ import { hasRole } from "../lib/session.js";
 import { card, emptyState, notice, pageHeader, stat } from "../lib/ui.js";
 import { createCharts } from "./overview/charts.js";
 import { createDiagram, queuesAddress } from "./overview/diagram.js";
-import { checksCard, healthBadge, problemsCard } from "./overview/health.js";
+import { checksCard, healthBadge, problemsCard, statusProblems } from "./overview/health.js";
 import { lossesCard } from "./overview/losses.js";
 import { alarmsCard, diskCard } from "./overview/totals.js";
 
@@ -68,7 +68,7 @@ export async function render(page) {
     patch(status, health && healthBadge(health));
     patch(description, version && `Tidegate ${version}, running for ${duration(uptimeSeconds)}`);
     patch(warning);
-    patch(problems, problemsCard(overview));
+    patch(problems, problemsCard(statusProblems(overview)));
     patch(figures, tiles(overview));
     const seesAllLosses = hasRole(...METRICS_ROLES);
     const cards = [losses && lossesCard(losses, seesAllLosses), alarms && alarmsCard(alarms), disk && diskCard(disk)];

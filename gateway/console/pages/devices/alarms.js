@@ -7,6 +7,7 @@ import { select } from "../../lib/form.js";
 import { count, number, sentenceCase } from "../../lib/format.js";
 import { keepLoaded } from "../../lib/live.js";
 import { replaceQuery } from "../../lib/page.js";
+import { ruleLabel } from "../../lib/rules.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { badge, button, card, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
@@ -15,6 +16,12 @@ import { jsonButton } from "./common.js";
 /** @import { Page } from "../../lib/page.js" */
 
 const STATUSES = ["ACTIVE", "ACKNOWLEDGED", "CLEARED"];
+
+/** @param {string} type That of a rule's alarm has the rule's name. */
+function origin(type) {
+  const rule = /^(?:rule:|rule-command:|tidegate_Problem_rule )([\w-]+)/.exec(type)?.[1];
+  return rule ? ["Rule ", ruleLabel(rule)] : type;
+}
 
 /**
  * @param {string[]} constants
@@ -59,7 +66,7 @@ export async function alarmCard({ query, signal }, source, onChange) {
       { title: "Alarm", cell: (alarm) => [
         h("strong", null, alarm.text),
         h("small", { class: "detail" },
-          h("span", null, alarm.type), alarm.count > 1 && ` · ${number(alarm.count)} times`),
+          h("span", null, origin(alarm.type)), alarm.count > 1 && ` · ${number(alarm.count)} times`),
       ] },
       { title: "Severity", cell: (alarm) =>
         badge(sentenceCase(alarm.severity), alarm.status === "CLEARED" ? "neutral" : SEVERITIES[alarm.severity]) },

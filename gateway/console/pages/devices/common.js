@@ -1,10 +1,11 @@
 // What the device pages share.
 
 import { SEVERITIES } from "../../lib/devices.js";
+import { h, isolate } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
 import { indentJson } from "../../lib/json.js";
-import { hasRole } from "../../lib/session.js";
-import { badge, button, copyable, infoDialog, tabs } from "../../lib/ui.js";
+import { badge, button, copyable, infoDialog } from "../../lib/ui.js";
+import { compareNames } from "../../lib/values.js";
 
 /**
  * @param {any} object A managed object. Clients can write any JSON into its fragments.
@@ -33,10 +34,25 @@ export function modelOf({ manufacturer = "", model = "" }) {
   return model.startsWith(manufacturer) ? model : `${manufacturer} ${model}`;
 }
 
-/** @param {string} currentHref */
-export function sectionTabs(currentHref) {
-  return hasRole("DEVICE_CONTROL_READ") &&
-    tabs([["Devices", "#/devices"], ["Registrations", "#/devices/registrations"]], currentHref);
+/**
+ * The heading before the first device of each area. A list without areas has none.
+ * @param {any} device
+ * @param {number} index
+ * @param {any[]} devices Sorted by area.
+ */
+export function areaHeading({ area }, index, devices) {
+  const isFirst = compareNames(area ?? "", devices[index - 1]?.area ?? "") !== 0;
+  return isFirst && (area ?? "Other devices");
+}
+
+/**
+ * What the device has announced that the gateway cannot use, with the reasons on request.
+ * @param {{unusable?: {name: string, reason: string}[]}} device
+ */
+export function unusableList({ unusable = [] }) {
+  return unusable.length > 0 && h("details", { class: "devices-unusable", "data-key": "unusable" },
+    h("summary", null, `${count(unusable.length, "function")} cannot be used`),
+    unusable.map(({ name, reason }) => h("p", null, h("strong", null, name), ": ", isolate(reason))));
 }
 
 /**

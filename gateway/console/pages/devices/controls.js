@@ -1,9 +1,7 @@
 // The values that a device lets users set, each with its last command.
-//
-// A switch shows what the device has reported, never what was requested.
 
 import { get, path, request } from "../../lib/api.js";
-import { commandBadge, setValue, valueControl } from "../../lib/commands.js";
+import { commandBadge, setValue } from "../../lib/commands.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { capitalize, shorten } from "../../lib/format.js";
 import { isSameJson } from "../../lib/json.js";
@@ -11,88 +9,31 @@ import { link } from "../../lib/links.js";
 import { every } from "../../lib/live.js";
 import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
+import { ruleLabel } from "../../lib/rules.js";
 import { hasRole } from "../../lib/session.js";
-import { button, card, showError, timeAgo, whileBusy } from "../../lib/ui.js";
+import { button, card, timeAgo } from "../../lib/ui.js";
 import { breakable, describedValue, valueText } from "../../lib/values.js";
+import { createControl } from "./widgets.js";
 
 /** @import { Settable } from "../../lib/commands.js" */
-/** @typedef {(value: unknown) => Promise<void>} SetValue */
 
 export const PENDING_REFRESH_MS = 700;
 const RECENT_COMMANDS = 100;
 const MAX_VALUE_CHARS = 40;
 
 /**
- * @param {string} name
- * @param {SetValue} set
- */
-export function switchControl(name, set) {
-  /** @type {HTMLElement} */
-  const toggle = button("", () => set(toggle.ariaChecked !== "true"), { label: name });
-  Object.assign(toggle, { role: "switch", className: "devices-switch" });
-  // A switch would claim a state that the device has not reported.
-  const buttons = h("div", { class: "row" }, [true, false].map((value) =>
-    button(valueText(value), () => set(value), { label: `${name} ${valueText(value)}` })));
-  return {
-    element: h("div", { class: "row" }, toggle, buttons),
-    /** @param {unknown} value */
-    show(value) {
-      buttons.hidden = typeof value === "boolean" || typeof value === "number";
-      toggle.hidden = !buttons.hidden;
-      toggle.ariaChecked = String(Boolean(value));
-    },
-  };
-}
-
-/**
- * @param {string} name
- * @param {Settable} settable
- * @param {SetValue} set
- */
-function entryControl(name, settable, set) {
-  let isEdited = false;
-  const control = valueControl(settable, "", { "aria-label": name, oninput: () => (isEdited = true) });
-  const submit = h("button", { class: "button", "aria-label": `Set ${name}` }, "Set");
-  /** @param {Event} event */
-  function onsubmit(event) {
-    event.preventDefault();
-    // The gateway knows whether the step is binding.
-    if (!control.validity.stepMismatch && !control.reportValidity()) return;
-    isEdited = false;
-    whileBusy(submit, () => set(settable.kind === "number" ? Number(control.value) : control.value)).catch(showError);
-  }
-  return {
-    element: h("form", { class: "row", novalidate: true, onsubmit }, control, settable.unit, submit),
-    /** @param {unknown} value */
-    show(value) {
-      if (!isEdited && document.activeElement !== control) control.value = String(value ?? "");
-    },
-  };
-}
-
-/**
- * @param {string} name
- * @param {Settable} settable
- * @param {SetValue} set
- * @returns {{element: HTMLElement, show?: (value: unknown) => void}}
- */
-function createControl(name, settable, set) {
-  if (settable.kind === "button") return { element: button("Press", () => set(true), { label: `Press ${name}` }) };
-  return settable.kind === "boolean" ? switchControl(name, set) : entryControl(name, settable, set);
-}
-
-/**
  * @param {any} command
  * @param {Settable} settable
+ * @param {import("../../lib/values.js").Value} described
  * @param {() => unknown} cancel
  */
-function commandStatus({ id, name, value, state, reason, created, deadline, by }, { kind }, cancel) {
+function commandStatus({ id, name, value, state, reason, created, deadline, by }, { kind }, described, cancel) {
   const isPending = state === "pending";
-  const author = by.rule ? link(path`#/rules/${by.rule}`, null, by.rule) : isolate(by.user ?? by.uplink);
+  const author = by.rule ? link(path`#/rules/${by.rule}`, null, ruleLabel(by.rule)) : isolate(by.user ?? by.uplink);
   return h("div", { class: "row", "data-key": id },
     h("span", { role: "status" }, commandBadge(state)),
     h("small", { class: "muted" },
-      isolate(kind === "button" ? "Pressed" : `Set to ${shorten(valueText(value), MAX_VALUE_CHARS)}`),
+      isolate(kind === "button" ? "Pressed" : `Set to ${shorten(valueText(value, described), MAX_VALUE_CHARS)}`),
       " by ", author, ", ", isPending ? ["expires ", timeAgo(deadline)] : timeAgo(created),
       reason && h("span", { class: "detail" }, capitalize(reason))),
     isPending && button("Cancel", cancel, { small: true, label: `Cancel setting ${name}` }));
@@ -117,8 +58,9 @@ export function controlCard(id, signal) {
 
   /** @param {[string, Settable]} entry */
   function createRow([name, settable]) {
-    const { label, isDiagnostic } = describedValue(device, name);
-    const control = createControl(label, settable, (value) =>
+    const described = describedValue(device, name);
+    const { label, isDiagnostic } = described;
+    const control = createControl(label, settable, described, (value) =>
       setValue(target + path`/values/${name}`, value).then(refresh));
     const status = h("div");
     return {
@@ -128,8 +70,8 @@ export function controlCard(id, signal) {
         const command = commands.find((command) => command.name === name);
         const cancel = () => request("DELETE", target + path`/commands/${command.id}`).finally(refresh);
         const isEntered = command?.state === "pending" && settable.kind !== "boolean";
-        control.show?.(isEntered ? command.value : device.values?.[name]?.value);
-        patch(status, command && commandStatus(command, settable, cancel));
+        control.show(isEntered ? command.value : device.values?.[name]?.value);
+        patch(status, command && commandStatus(command, settable, described, cancel));
       },
     };
   }

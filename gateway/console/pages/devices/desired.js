@@ -5,18 +5,23 @@ import { h, isolate } from "../../lib/dom.js";
 import { capitalize, shorten } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { patch } from "../../lib/patch.js";
+import { ruleLabel } from "../../lib/rules.js";
 import { badge, card, facts, timeAgo } from "../../lib/ui.js";
 import { describedValue, valueText } from "../../lib/values.js";
 
 const MAX_VALUE_CHARS = 40;
 
-/** @param {any} desired */
-function describe({ value, by, since, differsSince, safe, pending, reason }) {
-  const author = by.rule ? ["the rule ", link(path`#/rules/${by.rule}`, null, by.rule)] : isolate(by.user ?? by.uplink);
+/**
+ * @param {any} desired
+ * @param {import("../../lib/values.js").Value} described
+ */
+function describe({ value, by, since, differsSince, safe, pending, reason }, described) {
+  const author = by.rule ? ["the rule ", link(path`#/rules/${by.rule}`, null, ruleLabel(by.rule))]
+    : isolate(by.user ?? by.uplink);
   const difference = pending ? badge("Still trying", reason ? "bad" : "info") : badge("Manual change", "warning");
   return [
     h("div", { class: "row" },
-      h("strong", null, shorten(valueText(value), MAX_VALUE_CHARS)),
+      h("strong", null, shorten(valueText(value, described), MAX_VALUE_CHARS)),
       safe && badge("Safe state"),
       differsSince ? difference : badge("Reached", "good")),
     h("small", { class: "detail" }, "Requested by ", author, ", ", timeAgo(since), ".",
@@ -36,7 +41,10 @@ export function desiredCard() {
       if (device.desiredIncomplete) return;
       const entries = Object.entries(device.desired ?? {});
       element.hidden = entries.length === 0;
-      patch(list, facts(entries.map(([name, desired]) => [describedValue(device, name).label, describe(desired)])));
+      patch(list, facts(entries.map(([name, desired]) => {
+        const described = describedValue(device, name);
+        return [described.label, describe(desired, described)];
+      })));
     },
   };
 }

@@ -14,7 +14,7 @@ import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { button, card, codeBlock, disclosure, emptyState, facts, pageHeader, tabs, timeAgo } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
 import { alarmCard } from "./alarms.js";
-import { jsonButton, modelOf, statusBadges } from "./common.js";
+import { jsonButton, modelOf, statusBadges, unusableList } from "./common.js";
 import { controlCard } from "./controls.js";
 import { desiredCard } from "./desired.js";
 import { deviceTable, rowsOfObjects } from "./list.js";
@@ -29,8 +29,9 @@ import { valueCards } from "./values.js";
 const MAX_LISTED_IDS = 20;
 const STANDARD_FIELD =
   /^(id|self|name|type|owner|creationTime|lastUpdated|child(Devices|Assets|Additions)|(device|asset|addition)Parents)$/;
+const GENERATED_TYPE = "c8y_GeneratedDeviceType";
 /** The gateway gives these types to every device and ID that an input creates, so they say nothing. */
-const DEFAULT_TYPES = ["c8y_GeneratedDeviceType", "c8y_Serial"];
+const DEFAULT_TYPES = [GENERATED_TYPE, "c8y_Serial"];
 const CHILD_KINDS = { childDevices: "Child devices", childAssets: "Child assets", childAdditions: "Additions" };
 
 /**
@@ -109,7 +110,7 @@ function detailCards(device, externalIds) {
       ["Serial number", text(hardware?.serialNumber)],
       ["Firmware", text(firmware?.name, firmware?.version)],
       ["Position", text(position?.lat, position?.lng)],
-      ["Availability", Number(interval) > 0 ? `Must send every ${interval} min` : "Not monitored"],
+      ["Availability", Number(interval) > 0 && `Must send every ${interval} min`],
       ["Last message", lastMessage && dateTime(lastMessage)],
       ["Created", dateTime(device.creationTime)],
       ["Updated", dateTime(device.lastUpdated)],
@@ -156,17 +157,20 @@ export async function renderDevice(page, id) {
     hasRole("IDENTITY_READ") && get(path`/identity/globalIds/${id}/externalIds`, {}, signal).catch(() => {}),
   ]);
   const externalIds = identity?.externalIds?.slice(0, MAX_LISTED_IDS) ?? [];
-  const values = valueCards(page, id);
+  const values = valueCards(page);
   const controls = controlCard(id, signal);
   const desired = desiredCard();
+  // A device that an input has created takes commands instead.
+  const takesOperations =
+    device.type !== GENERATED_TYPE || "c8y_SupportedOperations" in device || segments[2] === "operations";
 
   /** @type {[title: string, isShown: boolean, content: () => Promise<Child> | Child][]} */
   const views = [
     ["Values", hasRole("MEASUREMENT_READ", "TIDEGATE_VALUE_SET"), () =>
-      [controls.element, desired.element, hasRole("MEASUREMENT_READ") && values.elements]],
+      [unusableList(current), controls.element, desired.element, hasRole("MEASUREMENT_READ") && values.elements]],
     ["Alarms", hasRole("ALARM_READ"), () => alarmCard(page, id, refreshStatus)],
     ["Events", hasRole("EVENT_READ"), () => eventCard(page, device)],
-    ["Operations", hasRole("DEVICE_CONTROL_READ"), () => operationCard(page, device)],
+    ["Operations", hasRole("DEVICE_CONTROL_READ") && takesOperations, () => operationCard(page, device)],
     ["Children", childKinds(device).length > 0, () => childCards(page, device)],
     ["Settings", hasRole("INVENTORY_ADMIN"), () => settingsCard(page, current)],
     ["Details", true, () => detailCards(device, externalIds)],

@@ -12,7 +12,7 @@ import { hasRole } from "../../lib/session.js";
 import { PAGE_SIZE, pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { card, emptyState, linkButton, pageHeader, showError, timeAgo } from "../../lib/ui.js";
 import { followValues, valueSummary } from "../../lib/values.js";
-import { sectionTabs, statusBadges } from "./common.js";
+import { areaHeading, statusBadges } from "./common.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { PageOfRows } from "../../lib/table.js" */
@@ -66,12 +66,16 @@ async function rowsOfDevices(devices, signal) {
  * @param {(page: number) => Promise<PageOfRows<any>>} load
  * @param {() => Child} empty
  * @param {AbortSignal} signal
+ * @param {() => boolean} [isByArea] Whether `load` sorts by area.
  */
-export function deviceTable(load, empty, signal) {
+export function deviceTable(load, empty, signal, isByArea = () => false) {
   const list = pagedTable({
     columns: [
-      { title: "Name",
-        cell: ({ object, area }) => [deviceLink(object), area && h("small", { class: "detail" }, area)] },
+      { title: "Name", cell: ({ object, area, hidden }) => [
+        deviceLink(object),
+        area && !isByArea() && h("small", { class: "detail" }, area),
+        hidden && h("small", { class: "detail" }, "Hidden on Home"),
+      ] },
       hasRole("MEASUREMENT_READ") &&
         { title: "Values", cell: (row) => h("div", { "data-values": row.objectId }, valueSummary(row)) },
       { title: "Status", cell: ({ object, online }) => {
@@ -82,6 +86,7 @@ export function deviceTable(load, empty, signal) {
     ],
     load,
     empty,
+    headingOf: (row, index, rows) => isByArea() && areaHeading(row, index, rows),
   });
   list.element.classList.add("devices-list");
   every(REFRESH_MS, signal, list.refresh);
@@ -97,11 +102,15 @@ export async function renderDeviceList({ root, query, signal }) {
     onchange: () => applyFilter().catch(showError),
   });
 
+  // The other views need the inventory's queries, which know no areas.
+  const isByArea = () => ["", "offline"].includes(view.value);
+
   /** @param {number} page */
   async function readPage(page) {
     const offline = view.value === "offline";
-    if (view.value === "" || offline) {
-      const found = pageFrom(await get(DEVICES, { search, offline, ...pageQuery(page) }, signal), "devices");
+    if (isByArea()) {
+      const query = { search, offline, byArea: true, ...pageQuery(page) };
+      const found = pageFrom(await get(DEVICES, query, signal), "devices");
       return { ...found, rows: await rowsOfDevices(found.rows, signal) };
     }
     const filter = [VIEWS[view.selectedIndex][2], search && searchCondition(search)].filter(Boolean).join(" and ");
@@ -138,9 +147,9 @@ export async function renderDeviceList({ root, query, signal }) {
       "A device appears when an input decodes its first message, or when it connects with Cumulocity's protocols.", [
         hasRole("TIDEGATE_INPUT_ADMIN") && linkButton("Create an input", "#/workbench", { kind: "primary" }),
         hasRole("DEVICE_CONTROL_READ") && hasRole("DEVICE_CONTROL_ADMIN") &&
-          linkButton("Register a device", "#/devices/registrations"),
+          linkButton("Register a device", "#/registrations"),
       ]);
-  const list = deviceTable(load, empty, signal);
+  const list = deviceTable(load, empty, signal, isByArea);
   const track = followValues({}, signal, redraw, () => firstLoad.then(() => list.refresh()));
 
   function applyFilter(text = search) {
@@ -153,7 +162,6 @@ export async function renderDeviceList({ root, query, signal }) {
   await firstLoad;
   fill(root,
     pageHeader("Devices", { description: "Everything that sends data to this gateway." }),
-    sectionTabs("#/devices"),
     card({},
       h("div", { class: "row" }, searchBox("Search by name, area or ID", applyFilter, search), view, total),
       list.element));

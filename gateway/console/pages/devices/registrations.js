@@ -9,7 +9,6 @@ import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { badge, button, card, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
-import { sectionTabs } from "./common.js";
 
 const REQUESTS = "/devicecontrol/newDeviceRequests";
 
@@ -102,6 +101,5 @@ export async function renderRegistrations({ root, signal }) {
       actions: mayRegister &&
         [button("Accept all", acceptAll), button("Register a device", register, { kind: "primary", icon: "plus" })],
     }),
-    sectionTabs("#/devices/registrations"),
     card({}, list.element));
 }

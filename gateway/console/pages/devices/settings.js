@@ -89,7 +89,7 @@ export async function settingsCard(page, device) {
     const values = Object.fromEntries(names
       .map((name, index) => [name, `${index}.label` in entered ? enteredValue(entered, index) : stored.get(name) ?? {}])
       .filter(([, value]) => Object.keys(value).length > 0));
-    const own = withoutBlanks({ name: entered.name.trim(), area: entered.area.trim() });
+    const own = withoutBlanks({ name: entered.name.trim(), area: entered.area.trim(), hidden: entered.hidden });
     if (Object.keys({ ...own, ...values }).length > 0) {
       savedWarnings = (await request("PUT", target, { json: { ...own, values } })).warnings;
     } else if (opened.device) {
@@ -105,7 +105,8 @@ export async function settingsCard(page, device) {
     muted("These settings win over what the device announces. They stay if the device is deleted."),
     fields(
       field("Name", input("name", opened.name, { placeholder: device.name }), "Its ID stays the same."),
-      field("Area", input("area", opened.area), "Where the device is, such as Cellar.")),
+      field("Area", input("area", opened.area, { placeholder: device.area }), "Where the device is, such as Cellar.")),
+    checkbox("hidden", "Hide the device on Home", opened.hidden),
     names.length > 0 && h("h2", null, "Values"),
     names.map((name, index) => {
       const value = stored.get(name) ?? {};

@@ -8,7 +8,7 @@ import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { button, card, emptyState, infoDialog, stat } from "../../lib/ui.js";
-import { ageOf, breakable, orderedValues, qualityBadge, readingText, valueText } from "../../lib/values.js";
+import { ageOf, breakable, orderedValues, qualityBadge, readingText, valueText, withState } from "../../lib/values.js";
 import { historyCard } from "./history.js";
 
 const VALUES_PER_PAGE = 12;
@@ -17,32 +17,35 @@ const MAX_TEXT_CHARS = 40;
 /**
  * On/off and text values have a list of changes.
  * @param {string} id
- * @param {string} name
+ * @param {import("../../lib/values.js").Value} reading
  */
-async function showChanges(id, name) {
+async function showChanges(id, reading) {
+  const { name, label } = reading;
   const list = pagedTable({
     columns: [
       { title: "Time", cell: ({ time }) => dateTime(time) },
-      { title: "Value", cell: ({ value }) => valueText(value) },
+      { title: "Value", cell: ({ value }) => valueText(value, reading) },
     ],
     load: async (page) =>
       pageFrom(await get(DEVICES + path`/id:${id}/changes`, { value: name, ...pageQuery(page) }), "changes"),
     empty: () => "No changes are stored.",
   });
   await list.refresh();
-  infoDialog(`History of ${name}`, list.element);
+  infoDialog(`History of ${label}`, list.element);
 }
 
 /**
- * @param {string} id
+ * @param {any} device
  * @param {import("../../lib/values.js").Value} reading
- * @param {{count: number, value: number}} [outOfRange]
  */
-function tile(id, reading, outOfRange) {
+function tile(device, reading) {
+  const outOfRange = device.outOfRange?.[reading.name];
   const { name, label, value, unit } = reading;
   const changes = typeof value !== "number" &&
-    button("History", () => showChanges(id, name), { small: true, kind: "quiet", label: `History of ${name}` });
-  const element = stat(breakable(label), [shorten(readingText(reading), MAX_TEXT_CHARS), " ", h("small", null, unit)],
+    button("History", () => showChanges(device.objectId, reading),
+      { small: true, kind: "quiet", label: `History of ${label}` });
+  const text = shorten(readingText(withState(device, reading)), MAX_TEXT_CHARS);
+  const element = stat(breakable(label), [text, " ", h("small", null, unit)],
     { detail: [ageOf(reading), qualityBadge(reading), changes] });
   element.dataset.key = name;
   element.title = name;
@@ -53,11 +56,8 @@ function tile(id, reading, outOfRange) {
   return element;
 }
 
-/**
- * @param {import("../../lib/page.js").Page} page
- * @param {string} id
- */
-export function valueCards(page, id) {
+/** @param {import("../../lib/page.js").Page} page */
+export function valueCards(page) {
   const history = historyCard(page);
   /** @type {any} */
   let device;
@@ -90,7 +90,7 @@ export function valueCards(page, id) {
     ]);
     const [main, diagnostic] = [false, true].map((kind) => {
       const elements = shown.filter(({ isDiagnostic }) => isDiagnostic === kind)
-        .map((value) => tile(id, value, device.outOfRange?.[value.name]));
+        .map((value) => tile(device, value));
       return elements.length > 0 && h("div", { class: "stats devices-tiles" }, elements);
     });
     patch(tiles, shown.length > 0 ? [main, diagnostic && h("h2", null, "Diagnostics"), diagnostic] : card({}, filter

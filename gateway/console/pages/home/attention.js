@@ -1,55 +1,119 @@
-// The open alarms and the offline devices of the whole site, in a few lines.
+// What needs attention: open alarms, offline devices and the gateway's problems.
+//
+// A user can dismiss a problem in this browser until it changes or ends. The system's page always shows all of them.
 
 import { get } from "../../lib/api.js";
-import { SEVERITIES, deviceLink } from "../../lib/devices.js";
+import { SEVERITIES, deviceLink, deviceName } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { count, sentenceCase, shorten } from "../../lib/format.js";
+import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
-import { hasRole } from "../../lib/session.js";
-import { timeAgo } from "../../lib/ui.js";
-import { attentionItem } from "../overview/health.js";
+import { currentLogin, hasRole } from "../../lib/session.js";
+import { button, muted, row, timeAgo } from "../../lib/ui.js";
+import { awaitsApproval, problemsCard, statusProblems } from "../overview/health.js";
+
+/** @import { Problem } from "../overview/health.js" */
 
 const SHOWN = 3;
-const FIRST_PAGE = { pageSize: SHOWN, withTotalElements: true };
-const MAX_TEXT_CHARS = 200;
+const MAX_TEXT_CHARS = 100;
+const MAX_DISMISSED = 100;
+const TONES = ["bad", "warning", "info"];
 
-/** @param {AbortSignal} signal */
-async function alarmItems(signal) {
-  const load = (severity = "") => get("/alarm/alarms", { resolved: false, severity, ...FIRST_PAGE }, signal);
+/**
+ * @param {number} limit
+ * @param {AbortSignal} signal
+ * @returns {Promise<Problem[]>}
+ */
+async function alarmProblems(limit, signal) {
+  const query = { resolved: false, pageSize: limit, withTotalElements: true };
+  const load = (severity = "") => get("/alarm/alarms", { ...query, severity }, signal);
   const total = (await load()).statistics.totalElements;
   // The API sorts by time, and new warnings must not hide an older critical alarm.
   const alarms = [];
   for (const severity of Object.keys(SEVERITIES)) {
-    if (alarms.length < Math.min(total, SHOWN)) alarms.push(...(await load(severity)).alarms);
+    if (alarms.length < Math.min(total, limit)) alarms.push(...(await load(severity)).alarms);
   }
-  return alarms.slice(0, SHOWN).map(({ id, severity, status, text, source, time }, index) => attentionItem({
-    key: id,
+  return alarms.slice(0, limit).map(({ id, severity, status, text, source, time }) => ({
+    key: `alarm ${id} ${severity}`,
     symbol: "alarm",
     tone: SEVERITIES[severity],
-    title: shorten(text.trim() || "Alarm", MAX_TEXT_CHARS),
-    state: sentenceCase(status === "ACTIVE" ? severity : status),
-    action: index === 0 ? [`Show ${count(total, "alarm")}`, "#/alarms"] : [],
-  }, h("p", { class: "muted" }, deviceLink(source), " · ", timeAgo(time))));
+    sentence: shorten(`${deviceName(source)}: ${text.trim() || "Alarm"}`, MAX_TEXT_CHARS),
+    details: [muted(sentenceCase(status === "ACTIVE" ? severity : status), " · ", deviceLink(source), " · ", timeAgo(time))],
+    action: [`Show ${count(total, "alarm")}`, "#/alarms"],
+  }));
 }
 
-/** @param {AbortSignal} signal */
-async function offlineItems(signal) {
+/**
+ * @param {AbortSignal} signal
+ * @returns {Promise<Problem[]>}
+ */
+async function offlineProblems(signal) {
   /** @type {{devices: any[], statistics: any}} */
-  const { devices, statistics: { totalElements } } = await get(DEVICES, { offline: true, ...FIRST_PAGE }, signal);
-  const names = devices.map((device, index) => [index > 0 && ", ", deviceLink(device)]);
-  return devices.length === 0 ? [] : [attentionItem({
-    key: "offline",
+  const { devices, statistics: { totalElements: total } } =
+    await get(DEVICES, { offline: true, pageSize: SHOWN, withTotalElements: true }, signal);
+  const links = devices.map((device, index) => [index > 0 && ", ", deviceLink(device)]);
+  return devices.length === 0 ? [] : [{
+    // One more device that is offline is a change.
+    key: `offline ${total} ${devices.map(({ objectId }) => objectId)}`,
     symbol: "device",
     tone: "warning",
-    title: count(totalElements, "device"),
-    state: "Offline",
+    sentence: total === 1
+      ? `${shorten(deviceName(devices[0]), MAX_TEXT_CHARS)} is offline.`
+      : `${count(total, "device")} are offline.`,
+    details: [h("p", null, links, total > SHOWN && ", …")],
     action: ["Show offline devices", "#/devices?view=offline"],
-  }, h("p", null, names, totalElements > SHOWN && ", …"))];
+  }];
 }
 
 /** @param {AbortSignal} signal */
-export async function loadDeviceProblems(signal) {
-  const alarms = hasRole("ALARM_READ") ? alarmItems(signal) : [];
-  const offline = hasRole("INVENTORY_READ") ? offlineItems(signal) : [];
-  return (await Promise.all([alarms, offline])).flat();
+export function attentionSection(signal) {
+  const element = h("div", { class: "overview-part" });
+  const storageKey = `tidegate:dismissed:${currentLogin()?.tenant}/${currentLogin()?.user}`;
+  /** @type {Problem[]} */
+  let problems = [];
+  /** @type {string[]} */
+  let dismissed = [];
+
+  function load() {
+    try {
+      dismissed = [...JSON.parse(localStorage.getItem(storageKey) ?? "[]")];
+    } catch {
+      // The browser forbids storage.
+    }
+  }
+
+  /** @param {string[]} keys */
+  function show(keys) {
+    dismissed = keys.slice(-MAX_DISMISSED);
+    try {
+      localStorage.setItem(storageKey, JSON.stringify(dismissed));
+    } catch {
+      // They stay dismissed until the user leaves the page.
+    }
+    const open = problems.filter(({ key }) => !dismissed.includes(key));
+    patch(element, problemsCard(open, (key) => show([...dismissed, key])), dismissed.length > 0 &&
+      row(button(`Show ${count(dismissed.length, "dismissed problem")}`, () => show([]), { kind: "quiet", small: true })));
+  }
+
+  /** Returns the overview that it has read. */
+  async function refresh() {
+    // Another tab may have dismissed something.
+    load();
+    const alarmLimit = SHOWN + dismissed.filter((key) => key.startsWith("alarm ")).length;
+    /** @type {[import("../overview/types.js").Overview, Problem[], Problem[]]} */
+    const [overview, alarms, offline] = await Promise.all([
+      get("/tidegate/v1/overview", {}, signal),
+      hasRole("ALARM_READ") ? alarmProblems(alarmLimit, signal) : [],
+      hasRole("INVENTORY_READ") ? offlineProblems(signal) : [],
+    ]);
+    // Approvals have their own notice.
+    if (overview.health) overview.health.parts = overview.health.parts.filter((check) => !awaitsApproval(check));
+    problems = [...alarms, ...offline, ...statusProblems(overview)];
+    problems.sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
+    // A problem that has ended is new when it returns.
+    show(dismissed.filter((key) => problems.some((problem) => problem.key === key)));
+    return overview;
+  }
+
+  return { element, refresh };
 }

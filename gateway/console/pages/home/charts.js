@@ -40,7 +40,12 @@ function chartCard(spec, signal, refresh) {
     await refresh();
   }
 
-  const actions = [period,
+  // On a phone, an open chart would push the switches off the first screen.
+  /** @type {HTMLElement} */
+  const unfold = button("", () => (unfold.ariaExpanded = String(unfold.ariaExpanded !== "true")),
+    { icon: "chevron", kind: "quiet", label: `Show ${name}` });
+  unfold.ariaExpanded = "false";
+  const actions = [period, unfold,
     hasRole("INVENTORY_ADMIN") && button("", unpin, { icon: "close", kind: "quiet", label: `Unpin ${name}` })];
   return card({ title: h("a", { href: chartAddress(spec) }, name), actions }, view.elements, caption);
 }

@@ -1,7 +1,6 @@
-// The cards of the devices, one page at a time, below the pinned values.
+// The cards of the devices by area, one page at a time, below the pinned values.
 
-import { get, path } from "../../lib/api.js";
-import { deviceLink, deviceName } from "../../lib/devices.js";
+import { get } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { searchBox } from "../../lib/form.js";
 import { count, number } from "../../lib/format.js";
@@ -10,52 +9,18 @@ import { replaceQuery } from "../../lib/page.js";
 import { patch } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { badge, button, card, emptyState, timeAgo } from "../../lib/ui.js";
+import { button, card, emptyState, linkButton } from "../../lib/ui.js";
 import { followValues } from "../../lib/values.js";
-import { modelOf } from "../devices/common.js";
+import { areaHeading } from "../devices/common.js";
 import { usersPath } from "../users/form.js";
+import { deviceCard } from "./card.js";
 import { pinnedCharts } from "./charts.js";
 import { PINS, choosePins, pinnedSection } from "./pins.js";
-import { readingView, readingsOf } from "./readings.js";
+import { readingView } from "./readings.js";
 
 export const REFRESH_MS = 5000;
 /** Fills rows of two, three and four cards. */
 const PAGE_SIZE = 24;
-/** A card has this many values, and as many switches. */
-const MAX_MAIN = 4;
-const MAX_DIAGNOSTIC = 8;
-const LOW_BATTERY_PERCENT = 15;
-
-/**
- * @param {any} device
- * @param {import("./readings.js").ShowReading} show
- * @param {() => void} choose Opens the choice of pins.
- */
-function deviceCard(device, show, choose) {
-  const readings = readingsOf(device);
-  const all = readings.filter(({ hidden }) => !hidden);
-  const subtitle = [device.area, modelOf(device)].filter(Boolean).join(" · ");
-  const main = all.filter(({ isDiagnostic }) => !isDiagnostic);
-  const shown = [false, true].flatMap((kind) => main.filter(({ isSwitch }) => isSwitch === kind).slice(0, MAX_MAIN));
-  const diagnostic = all.filter(({ isDiagnostic }) => isDiagnostic).slice(0, MAX_DIAGNOSTIC);
-  const rest = all.length - shown.length - diagnostic.length;
-  const isOffline = device.online === false;
-  const hasLowBattery = readings.some(({ name, unit, value }) =>
-    /battery/i.test(name) && unit === "%" && Number(value) <= LOW_BATTERY_PERCENT);
-  return h("li", { class: `card home-device ${isOffline ? "home-offline" : ""}`, "data-key": device.objectId },
-    h("header", null,
-      h("div", null, h("h3", null, deviceLink(device)), h("small", { class: "muted truncate" }, subtitle)),
-      isOffline ? badge("Offline", "bad") : hasLowBattery && badge("Low battery", "warning"),
-      all.length > 0 && hasRole("INVENTORY_ADMIN") &&
-        button("", choose, { icon: "pin", kind: "quiet", label: `Pin values of ${deviceName(device)}` })),
-    h("div", { class: "home-values" }, shown.map((reading) => show(device, reading)),
-      readings.length === 0 && h("p", { class: "muted" }, device.values ? "No values yet" : "Your roles hide values")),
-    h("footer", { class: "muted" },
-      h("small", null, rest > 0 && h("a", { href: path`#/devices/${device.objectId}` }, `${number(rest)} more`), " ",
-        device.lastSeen ? timeAgo(device.lastSeen) : all.some(({ retained }) => retained) && "Last known"),
-      diagnostic.length > 0 && h("details", null,
-        h("summary", null, "Diagnostics"), diagnostic.map((reading) => show(device, reading)))));
-}
 
 /**
  * An import leaves users besides the first administrator.
@@ -66,18 +31,26 @@ async function shouldSuggestImport(signal) {
 }
 
 /**
+ * Returns a function that draws what stands in for an empty list.
  * @param {string} search
- * @param {boolean} suggestsImport
+ * @param {AbortSignal} signal
  */
-function noDevices(search, suggestsImport) {
-  return card({}, search ? emptyState("search", "No device matches") : emptyState("device", "No devices yet", [
+async function noDevices(search, signal) {
+  if (search) return () => emptyState("search", "No device matches");
+  /** @type {{devices: any[]}} */
+  const { devices } = await get(DEVICES, {}, signal);
+  if (devices.some(({ hidden }) => hidden)) {
+    return () => emptyState("device", "All devices are hidden", "", linkButton("Show the devices", "#/devices"));
+  }
+  const suggestsImport = await shouldSuggestImport(signal);
+  return () => emptyState("device", "No devices yet", [
     "Devices appear here with their values and switches, once an input reads their messages. ",
     hasRole("TIDEGATE_INPUT_ADMIN")
       ? "Those that announce themselves need only one click."
       : "An administrator can add one.",
     suggestsImport && [" To take over the logins of a Mosquitto broker, run ",
       h("code", { class: "nowrap" }, "tidegate import mosquitto"), "."],
-  ]));
+  ]);
 }
 
 /**
@@ -87,15 +60,17 @@ function noDevices(search, suggestsImport) {
  * @param {AbortSignal} signal
  */
 async function loadSite(search, currentPage, signal) {
+  // A search also finds hidden devices.
+  const filter = { search, visible: !search, byArea: true };
   /** @type {[{pins: import("./pins.js").Pin[]}, {devices: any[], statistics: any}]} */
   const [{ pins }, { devices: listed, statistics }] = await Promise.all([
     get(PINS, {}, signal),
-    get(DEVICES, { search, currentPage, pageSize: PAGE_SIZE, withTotalElements: true }, signal),
+    get(DEVICES, { ...filter, currentPage, pageSize: PAGE_SIZE, withTotalElements: true }, signal),
   ]);
   const ids = pins.map(({ objectId }) => objectId).filter((id) => !listed.some(({ objectId }) => objectId === id));
   const others = ids.length > 0 ? (await get(DEVICES, { ids: ids.join(), pageSize: ids.length }, signal)).devices : [];
-  const suggestsImport = listed.length === 0 && await shouldSuggestImport(signal);
-  return { pins, listed, devices: [...listed, ...others], total: statistics.totalElements, suggestsImport };
+  const empty = listed.length === 0 && await noDevices(search, signal);
+  return { pins, listed, devices: [...listed, ...others], total: statistics.totalElements, empty };
 }
 
 /** @param {import("../../lib/page.js").Page} page */
@@ -104,11 +79,11 @@ export async function deviceSections({ query, signal }) {
   let page = 1;
   let lastRequest = 0;
   /** @type {Awaited<ReturnType<typeof loadSite>>} */
-  let site = { pins: [], listed: [], devices: [], total: 0, suggestsImport: false };
+  let site = { pins: [], listed: [], devices: [], total: 0, empty: false };
   const show = readingView(signal, draw);
   const pinned = pinnedSection(signal, show, draw, refresh);
   const heading = h("h2");
-  const toolbar = h("div", { class: "card-header" }, heading, searchBox("Find a device", (text) => {
+  const toolbar = h("div", { class: "card-header home-toolbar" }, heading, searchBox("Find a device", (text) => {
     search = text;
     page = 1;
     replaceQuery({ search });
@@ -135,12 +110,21 @@ export async function deviceSections({ query, signal }) {
     // `patch` keeps the first listener of a button, so it must look up the current device.
     const choose = (/** @type {string} */ id) => () =>
       choosePins(site.listed.find(({ objectId }) => objectId === id), site.pins, refresh);
-    const cards = site.listed.map((device) => deviceCard(device, show, choose(device.objectId)));
+    /** @type {{title: string | false, cards: HTMLElement[]}[]} */
+    const groups = [];
+    site.listed.forEach((device, index, devices) => {
+      const title = areaHeading(device, index, devices);
+      if (title || index === 0) groups.push({ title, cards: [] });
+      groups.at(-1)?.cards.push(deviceCard(device, show, choose(device.objectId)));
+    });
     pinned.draw(site.pins, site.devices);
     toolbar.hidden = site.total === 0 && !search;
-    patch(heading, count(site.total, "device"));
+    // The first heading shares its row with the search.
+    patch(heading, groups[0]?.title || count(site.total, "device"));
     patch(list,
-      cards.length > 0 ? h("ul", { class: "plain home-grid" }, cards) : noDevices(search, site.suggestsImport),
+      groups.map(({ title, cards }, index) =>
+        [index > 0 && h("h2", null, title), h("ul", { class: "plain home-grid" }, cards)]),
+      site.empty && card({}, site.empty()),
       pageCount > 1 && h("div", { class: "row end" }, `Page ${number(page)} of ${number(pageCount)}`,
         pageButton("Previous", -1, page === 1), pageButton("Next", 1, page >= pageCount)));
   }

@@ -1,27 +1,28 @@
-// Shows a value on Home: with a plain label, rounded, and as a switch if it can be switched.
+// Shows a value on Home: rounded, and with a control if it can be set.
 
 import { get, path } from "../../lib/api.js";
 import { setValue } from "../../lib/commands.js";
 import { deviceName } from "../../lib/devices.js";
-import { h } from "../../lib/dom.js";
-import { capitalize, shorten } from "../../lib/format.js";
+import { fill, h } from "../../lib/dom.js";
+import { shorten } from "../../lib/format.js";
 import { every } from "../../lib/live.js";
+import { keepState } from "../../lib/patch.js";
 import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { toast } from "../../lib/ui.js";
-import { describedValue, orderedValues, qualityBadge, readingText, valueFormat } from "../../lib/values.js";
-import { PENDING_REFRESH_MS, switchControl } from "../devices/controls.js";
+import { describedValue, orderedValues, qualityBadge, shortReading, withState } from "../../lib/values.js";
+import { PENDING_REFRESH_MS } from "../devices/controls.js";
+import { controlKind, createControl, sliderControl } from "../devices/widgets.js";
 
 /** @import { Value } from "../../lib/values.js" */
-/** @typedef {Value & {isSwitch: boolean}} Reading */
+/** @typedef {Value & {control?: string}} Reading `control` is one of `CONTROLS`. */
 /** @typedef {(device: any, reading: Reading) => HTMLElement} ShowReading */
 
+/** The controls that Home has, in the order of a card. Fields are only on the device's page. */
+export const CONTROLS = ["switch", "slider", "colour", "choice", "button"];
 const MAX_TEXT_CHARS = 40;
 /** A longer value takes both columns of its card, so that it does not break inside a word or number. */
 const COLUMN_CHARS = 8;
-/** Inputs with a `family` store these states as 1 and 0. */
-const STATE = /(^|\.)(state|contact|closed|occupancy|output|POWER\d*)$/;
-const formatNumber = valueFormat(3, 1);
 
 /**
  * @param {any} device
@@ -29,25 +30,52 @@ const formatNumber = valueFormat(3, 1);
  * @returns {Reading}
  */
 export function toReading(device, value) {
-  const isSwitch = device.settable?.[value.name]?.kind === "boolean";
-  const isState = (isSwitch || STATE.test(value.name)) && !value.unit && (value.value === 0 || value.value === 1);
-  // Tasmota's `POWER` is the relay, and its `ENERGY.Power` the consumption.
-  const words = value.label.replace(/^POWER(?=\d*$)/, "Switch ").replace(/^ENERGY\.|_|\.(?!\d)/g, " ").trim();
-  // Units such as `kWh` and `dBm` are not split.
-  const spaced = words.replace(/(?<=[a-z]{3})[A-Z](?=[a-z]{2})/g, (letter) => ` ${letter.toLowerCase()}`);
-  const label = device.descriptions?.[value.name]?.label ?? capitalize(spaced.replace(/^cpu\b/, "CPU"));
-  return { ...value, label, isSwitch, value: isState ? value.value === 1 : value.value };
+  const settable = device.settable?.[value.name];
+  const kind = settable && controlKind(settable, value);
+  const isShown = kind === "switch" || (CONTROLS.includes(kind) && hasRole("TIDEGATE_VALUE_SET"));
+  return { ...withState(device, value), control: isShown ? kind : undefined };
 }
 
 /**
- * The values of a device, and the switches whose state it has not reported.
+ * The values of a device, and the controls whose value it has not reported.
  * @param {any} device
  */
 export function readingsOf(device) {
   const unreported = Object.keys(device.settable ?? {}).filter((name) => !device.values?.[name]);
   return [...orderedValues(device), ...unreported.map((name) => describedValue(device, name))]
     .map((value) => toReading(device, value))
-    .filter(({ time, isSwitch }) => time || isSwitch);
+    .filter(({ time, control }) => time || control);
+}
+
+/**
+ * @param {Value} reading
+ * @param {import("../../lib/commands.js").Settable} [settable]
+ */
+function readout(reading, { max = 0, unit: settableUnit } = { kind: "" }) {
+  const { name, value, unit = settableUnit } = reading;
+  // Lamps count to 254 or 255, which means nothing to people.
+  const isLevel = name.includes("brightness") && typeof value === "number" && !unit && max > 100;
+  const [text, shownUnit] = isLevel ? [String(Math.round(value / max * 100)), "%"] : shortReading({ ...reading, unit });
+  return { text: shorten(text, MAX_TEXT_CHARS), unit: h("small", null, shownUnit) };
+}
+
+/**
+ * Returns an element that keeps its state while the page is redrawn.
+ * @param {string} title
+ * @param {import("../../lib/commands.js").Settable} settable
+ * @param {Reading} reading
+ * @param {import("../devices/widgets.js").SetValue} set
+ */
+function controlElement(title, settable, reading, set) {
+  const number = reading.control === "slider" && h("strong");
+  const { element, show } = number
+    ? sliderControl(title, settable, set, (value) => {
+      const { text, unit } = readout({ ...reading, value: /** @type {number} */ (value) }, settable);
+      fill(number, text, " ", unit);
+    })
+    : createControl(title, settable, reading, set);
+  const key = JSON.stringify([title, settable, reading.unit, reading.onLabel]);
+  return keepState(h("div", { class: "home-widget", "data-key": key }, number, element), show, reading.value);
 }
 
 /**
@@ -57,7 +85,7 @@ export function readingsOf(device) {
  * @returns {ShowReading}
  */
 export function readingView(signal, redraw) {
-  /** @type {Map<string, {url: string, title: string}>} By the URL of the value. */
+  /** @type {Map<string, {url: string, title: string, value: any}>} By the URL of the value. */
   const pending = new Map();
 
   every(PENDING_REFRESH_MS, signal, async () => {
@@ -75,24 +103,32 @@ export function readingView(signal, redraw) {
   });
 
   return (device, reading) => {
-    const { name, label, value, unit, isSwitch } = reading;
+    const { name, label, value, control } = reading;
+    const settable = device.settable?.[name];
     const target = DEVICES + path`/id:${device.objectId}`;
     const key = target + path`/values/${name}`;
     const title = `${deviceName(device)}: ${label}`;
-    const control = isSwitch && hasRole("TIDEGATE_VALUE_SET") ? switchControl(title, async (value) => {
+    /** @param {unknown} value */
+    async function set(value) {
       const { id } = await setValue(key, value);
-      pending.set(key, { url: `${target}/commands/${id}`, title });
+      pending.set(key, { url: `${target}/commands/${id}`, title, value });
       redraw();
-    }) : null;
-    control?.show(value);
-    const kind = isSwitch ? "switch" : typeof value;
-    const text = shorten(readingText(reading, formatNumber), MAX_TEXT_CHARS);
+    }
+    const { text, unit } = readout(reading, settable);
+    const isControlled = control && hasRole("TIDEGATE_VALUE_SET");
+    // A slider would otherwise jump back until the device has answered.
+    const requested = control === "switch" ? undefined : pending.get(key)?.value;
+    // A cover is told to `OPEN`, and reports `opening`.
+    const isNoChoice = control === "choice" && value !== undefined && !settable.choices.includes(value);
     // The card of an offline device says that once for all its values.
     const mark = (device.online !== false || reading.quality !== "stale") && qualityBadge(reading);
-    const classes = `home-value home-${kind} ${reading.quality ? "doubtful" : ""}`;
-    return h("div", { class: classes, "data-key": name, "data-wide": text.length > COLUMN_CHARS },
-      h("span", { class: "muted", title: name }, label, mark && [" ", mark]),
-      control && h("small", { role: "status" }, pending.has(key) && "Waiting…"),
-      control?.element ?? h("strong", null, text, " ", h("small", null, unit)));
+    const classes = `home-value home-${control ?? typeof value} ${control ? "home-control" : ""}`;
+    return h("div", {
+      class: `${classes} ${reading.quality ? "doubtful" : ""}`, "data-key": name, "data-wide": text.length > COLUMN_CHARS,
+    },
+    h("span", { class: "muted", title: name }, label, mark && [" ", mark]),
+    isControlled && h("small", { role: "status" }, pending.has(key) && "Waiting…"),
+    (!isControlled || isNoChoice) && h("strong", null, text, " ", unit),
+    isControlled && controlElement(title, settable, { ...reading, value: requested ?? value }, set));
   };
 }

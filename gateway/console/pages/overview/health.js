@@ -1,14 +1,23 @@
-// Shows the lines of the gateway's status, each problem with what to do about it.
+// Shows the lines of the gateway's status, each problem as one sentence, with details and advice on request.
 
 import { path } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
-import { capitalize } from "../../lib/format.js";
+import { dateTime } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { mayOpen } from "../../lib/links.js";
 import { topicPath } from "../../lib/resources.js";
-import { badge, card, linkButton } from "../../lib/ui.js";
+import { badge, button, card, linkButton, muted } from "../../lib/ui.js";
 
 /** @import { Check, Health, Overview } from "./types.js" */
+/**
+ * @typedef {object} Problem
+ * @property {string} key Stays the same until the problem changes.
+ * @property {import("../../lib/icons.js").IconName} symbol
+ * @property {import("../../lib/ui.js").Tone} tone
+ * @property {string} sentence
+ * @property {import("../../lib/dom.js").Leaf[]} details
+ * @property {(string | undefined)[]} action A text and an address.
+ */
 
 /** @type {Record<string, [title: string, action?: string, address?: string]>} */
 const PARTS = {
@@ -54,7 +63,7 @@ const ADVICE = {
 };
 
 /** More would push the rest of the page off the screen. */
-const MAX_OPEN_PROBLEMS = 3;
+const MAX_OPEN_PROBLEMS = 4;
 /** In these states, messages are being lost or cannot move on. */
 const SEVERE_STATES = ["unready", "lost", "failing", "dropped", "refused", "expiring", "offline", "silent"];
 
@@ -82,11 +91,13 @@ export function healthBadge(health) {
 }
 
 /**
+ * Gives the times in the browser's zone, and leaves out the numbers of errors.
  * The status puts commands and single words between backticks. A quoted error can contain a stray one.
  * @param {string} text
  */
 function withCode(text) {
-  return text.split(/`(tidegate [^`]*|[^`\s]+)`/).map((part, index) => h(index % 2 ? "code" : "span", null, part));
+  const local = text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, dateTime).replace(/ \(os error \d+\)/g, "");
+  return local.split(/`(tidegate [^`]*|[^`\s]+)`/).map((part, index) => h(index % 2 ? "code" : "span", null, part));
 }
 
 /**
@@ -114,43 +125,60 @@ function subjectOf({ part, about }, { inputs, topics }) {
 }
 
 /**
- * @param {Check} problem
+ * @param {Check[]} checks The lines of the status that have the same sentence.
  * @param {Overview} overview
+ * @returns {Problem}
  */
-function problemItem(problem, overview) {
-  const { state, about } = problem;
+function toProblem(checks, overview) {
+  const [first] = checks;
+  const { state, about, summary = about } = first;
   // The advice for a consumer's client does not suit an output.
-  const part = problem.part === "consumers" && /^output \w+:/.test(about) ? "endpoints" : problem.part;
-  const [title, ...list] = PARTS[part] ?? [part];
-  const action = subjectOf(problem, overview) ?? list;
-  const advice = !/^and \d+ more$/.test(about) && !awaitsApproval(problem) && ADVICE[`${part} ${state}`];
-  return attentionItem({ key: part, symbol: "warning", tone: toneOf(state), title, state: capitalize(state), action },
-    h("p", null, withCode(about)), advice && h("p", { class: "muted" }, advice));
+  const part = first.part === "consumers" && /^output \w+:/.test(about) ? "endpoints" : first.part;
+  const advice = !/^and \d+ more$/.test(about) && !awaitsApproval(first) && ADVICE[`${part} ${state}`];
+  return {
+    key: keyOf(first),
+    symbol: "warning",
+    tone: toneOf(state),
+    sentence: summary,
+    details: [advice && h("p", null, advice), ...checks.map(({ about }) => muted(withCode(about)))],
+    action: subjectOf(first, overview) ?? PARTS[part]?.slice(1) ?? [],
+  };
+}
+
+/** @param {Check} check */
+function keyOf({ part, state, summary }) {
+  return `${part} ${state} ${summary}`;
+}
+
+/** @param {Overview} overview */
+export function statusProblems(overview) {
+  const checks = overview.health ? problemsOf(overview.health) : [];
+  return [...new Set(checks.map(keyOf))].map((key) => toProblem(checks.filter((one) => keyOf(one) === key), overview));
 }
 
 /**
- * @param {{key: string, symbol: import("../../lib/icons.js").IconName, tone: import("../../lib/ui.js").Tone,
- *   title: string, state: string, action: (string | undefined)[]}} item `action` has a text and an address.
- * @param {import("../../lib/dom.js").Leaf[]} details
+ * @param {Problem} problem
+ * @param {(key: string) => void} [dismiss]
  */
-export function attentionItem({ key, symbol, tone, title, state, action: [text = "", address = ""] }, ...details) {
+function problemItem({ key, symbol, tone, sentence, details, action: [text = "", address = ""] }, dismiss) {
   return h("li", { class: tone, "data-key": key },
-    icon(symbol),
-    h("div", null, h("div", { class: "row" }, h("h3", null, title), badge(state, tone)), details),
-    mayOpen(address) && linkButton(text, address, { small: true }));
+    h("details", null,
+      h("summary", null, icon(symbol), h("span", null, sentence), icon("chevron")),
+      h("div", null, details, mayOpen(address) && linkButton(text, address, { small: true }))),
+    dismiss && button("", () => dismiss(key), { icon: "close", kind: "quiet", label: `Dismiss: ${sentence}` }));
 }
 
 /**
- * @param {Overview} overview
- * @param {HTMLElement[]} leading They come first, and are never folded away.
+ * @param {Problem[]} problems
+ * @param {(key: string) => void} [dismiss]
  */
-export function problemsCard(overview, leading = []) {
-  const problems = overview.health ? problemsOf(overview.health).map((problem) => problemItem(problem, overview)) : [];
-  const list = (/** @type {HTMLElement[]} */ items) => h("ul", { class: "plain overview-problems" }, items);
-  const open = [...leading, ...problems.slice(0, MAX_OPEN_PROBLEMS)];
+export function problemsCard(problems, dismiss) {
+  const list = (/** @type {Problem[]} */ some) =>
+    h("ul", { class: "plain overview-problems" }, some.map((problem) => problemItem(problem, dismiss)));
   const rest = problems.slice(MAX_OPEN_PROBLEMS);
-  return open.length > 0 && card({ title: "What needs attention" },
-    list(open), rest.length > 0 && h("details", null, h("summary", null, `Show ${rest.length} more`), list(rest)));
+  return problems.length > 0 && card({ title: "What needs attention", class: "overview-attention" },
+    list(problems.slice(0, MAX_OPEN_PROBLEMS)),
+    rest.length > 0 && h("details", null, h("summary", null, `Show ${rest.length} more`), list(rest)));
 }
 
 /** @param {Health} health */

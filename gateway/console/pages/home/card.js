@@ -1,0 +1,89 @@
+// The card of one device on Home.
+
+import { path } from "../../lib/api.js";
+import { deviceLink, deviceName } from "../../lib/devices.js";
+import { h } from "../../lib/dom.js";
+import { number } from "../../lib/format.js";
+import { icon } from "../../lib/icons.js";
+import { hasRole } from "../../lib/session.js";
+import { badge, button, timeAgo } from "../../lib/ui.js";
+import { modelOf, unusableList } from "../devices/common.js";
+import { CONTROLS, readingsOf } from "./readings.js";
+
+/** @import { Reading } from "./readings.js" */
+
+/** A card has this many values, as many switches, and as many other controls. */
+const MAX_MAIN = 4;
+const MAX_DIAGNOSTIC = 8;
+const LOW_BATTERY_PERCENT = 15;
+/** What a lamp remembers while it is off. */
+const LAMP_SETTING = /^(brightness|color|effect)/;
+/** @type {[import("../../lib/icons.js").IconName, RegExp][]} The first that matches a name or label applies. */
+const SYMBOLS = [
+  ["heating", /setpoint|target.temp|heat|radiator|boiler/i],
+  ["lamp", /brightness|lamp|\blights?\b/i],
+  ["drop", /pump|valve|leak/i],
+  ["cover", /position|cover|blind/i],
+  ["door", /contact|door|window|closed/i],
+  ["lock", /^lock/im],
+  ["fan", /\bfan/i],
+  ["power", /^(switch|relay|state)|^POWER/m],
+  ["thermometer", /temperature/i],
+  ["rule", /power|energy/i],
+];
+
+/**
+ * No device says what it is, so this guesses from its name, and then from its values.
+ * @param {any} device
+ * @param {Reading[]} main
+ */
+function symbolOf(device, main) {
+  const find = (/** @type {string} */ text) => SYMBOLS.find(([, pattern]) => pattern.test(text))?.[0];
+  return find(deviceName(device)) ?? find(main.flatMap(({ name, label }) => [name, label]).join("\n")) ?? "device";
+}
+
+/**
+ * Switches come first, so that a phone shows them without scrolling.
+ * @param {Reading[]} main
+ */
+function selectShown(main) {
+  const isOff = main.some(({ name, value }) => /^(state|light)$/.test(name) && value === false);
+  const current = main.filter(({ name }) => !(isOff && LAMP_SETTING.test(name)));
+  const [switches, ...others] = CONTROLS.map((kind) => current.filter(({ control }) => control === kind));
+  return [switches, current.filter(({ control }) => !control), others.flat()].flatMap((some) => some.slice(0, MAX_MAIN));
+}
+
+/**
+ * @param {any} device
+ * @param {import("./readings.js").ShowReading} show
+ * @param {() => void} choose Opens the choice of pins.
+ */
+export function deviceCard(device, show, choose) {
+  const readings = readingsOf(device);
+  const all = readings.filter(({ hidden }) => !hidden);
+  const main = all.filter(({ isDiagnostic }) => !isDiagnostic);
+  const shown = selectShown(main);
+  // The device's page has the controls for its settings.
+  const diagnostic = all.filter(({ isDiagnostic, time }) => isDiagnostic && time).slice(0, MAX_DIAGNOSTIC)
+    .map((reading) => (reading.control === "switch" ? reading : { ...reading, control: undefined }));
+  const rest = all.length - shown.length - diagnostic.length;
+  const isOffline = device.online === false;
+  const isActive = !isOffline && shown.some(({ value, quality }) => value === true && !quality);
+  const hasLowBattery = readings.some(({ name, unit, value }) =>
+    /battery/i.test(name) && unit === "%" && Number(value) <= LOW_BATTERY_PERCENT);
+  return h("li", { class: `card home-device ${isOffline ? "home-offline" : ""}`, "data-key": device.objectId },
+    h("header", { class: isActive ? "good" : "neutral" },
+      icon(symbolOf(device, main)),
+      h("div", null, h("h3", null, deviceLink(device)), h("small", { class: "muted truncate" }, modelOf(device))),
+      isOffline ? badge("Offline", "bad") : hasLowBattery && badge("Low battery", "warning"),
+      all.length > 0 && hasRole("INVENTORY_ADMIN") &&
+        button("", choose, { icon: "pin", kind: "quiet", label: `Pin values of ${deviceName(device)}` })),
+    h("div", { class: "home-values" }, shown.map((reading) => show(device, reading)),
+      readings.length === 0 && h("p", { class: "muted" }, device.values ? "No values yet" : "Your roles hide values")),
+    unusableList(device),
+    h("footer", { class: "muted" },
+      h("small", null, rest > 0 && h("a", { href: path`#/devices/${device.objectId}` }, `${number(rest)} more`), " ",
+        device.lastSeen ? timeAgo(device.lastSeen) : all.some(({ retained }) => retained) && "Last known"),
+      diagnostic.length > 0 && h("details", null,
+        h("summary", null, "Diagnostics"), diagnostic.map((reading) => show(device, reading)))));
+}
