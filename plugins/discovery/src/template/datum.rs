@@ -27,11 +27,11 @@ impl Datum {
         }
     }
 
-    pub(super) fn null() -> Self {
+    pub(crate) fn null() -> Self {
         Self::new(Kind::Null, "None")
     }
 
-    pub(super) fn boolean(is_true: bool) -> Self {
+    pub(crate) fn boolean(is_true: bool) -> Self {
         Self::new(Kind::Boolean, if is_true { "True" } else { "False" })
     }
 
@@ -43,13 +43,9 @@ impl Datum {
         Self { kind: Kind::Number, text }
     }
 
-    pub(super) fn float(number: f64) -> Self {
-        Self { kind: Kind::Number, text: format!("{number:?}") }
-    }
-
     pub(crate) fn to_number(&self) -> Option<f64> {
         if self.kind == Kind::Boolean {
-            return Some(self.is_true().into());
+            return Some((self.text == "True").into());
         }
         self.text.trim().parse().ok().filter(|number: &f64| number.is_finite())
     }
@@ -63,15 +59,5 @@ impl Datum {
     pub(crate) fn is_not_finite(&self) -> bool {
         let is_word = !self.text.ends_with(|char: char| char.is_ascii_digit());
         is_word && number::parse(&self.text, DecimalSeparator::default()) == Err(NumberError::NotFinite)
-    }
-
-    pub(super) fn is_true(&self) -> bool {
-        match self.kind {
-            Kind::Null => false,
-            Kind::Boolean => self.text == "True",
-            Kind::Number => self.to_number() != Some(0.0),
-            Kind::String | Kind::Unquoted => !self.text.is_empty(),
-            Kind::Array | Kind::Object => self.text[1..].trim_start().len() > 1,
-        }
     }
 }
