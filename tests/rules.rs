@@ -16,6 +16,7 @@ mod random_week;
 mod repetition;
 mod restarts;
 mod safety_checks;
+mod scenes;
 mod trials;
 
 use std::fs;

@@ -121,7 +121,7 @@ pub(super) fn firing_table(firings: &[FiringRecord], times: &LocalTimes) -> Vec<
         let device = if firing.device.is_empty() { String::new() } else { format!("{}: ", firing.device) };
         vec![
             times.format(&firing.time),
-            firing.cause.clone(),
+            firing.user.as_ref().map_or_else(|| firing.cause.clone(), |user| format!("run by {user}")),
             device + &describe_values(&firing.values),
             join(firing.actions.iter().map(describe_action), "; "),
         ]
@@ -134,7 +134,7 @@ fn describe_values(values: &BTreeMap<String, impl Serialize>) -> String {
 }
 
 /// For example, `set fan/POWER true (failed: no client subscribes)`.
-fn describe_action(action: &ActionRecord) -> String {
+pub(super) fn describe_action(action: &ActionRecord) -> String {
     let mut words = vec![action.kind.clone(), action.target.clone()];
     words.extend(action.value.as_ref().map(|value| json!(value).to_string()));
     if let Some(result) = &action.outcome.result {

@@ -9,13 +9,15 @@ use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tidegate_admin::api::rules::{RULES_PATH, RuleResponse, SITE_SETTINGS_PATH, SiteTimeZone, spec_fields};
+use tidegate_input::command::CommandState;
+use tidegate_rules::runtime::RuleRun;
 use tidegate_server::http::request::encode_path_segment;
 
-use self::display::{LocalTimes, print_warnings, rule_lines, rule_table};
+use self::display::{LocalTimes, describe_action, print_warnings, rule_lines, rule_table};
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
 use super::client::{ClientArgs, GatewayClient, decode, has_status, json_body};
-use super::terminal::{print, print_pages};
+use super::terminal::{eprint, print, print_pages};
 
 /// `tidegate rule`
 #[derive(Args, Debug)]
@@ -46,6 +48,8 @@ enum RuleCommand {
         #[command(flatten)]
         options: Box<RuleOptions>,
     },
+    /// Run a rule's actions once, as its trigger would
+    Run(RuleName),
     /// Start a disabled rule
     Enable(RuleName),
     /// Stop a rule as `delete` does, but keep its definition
@@ -83,6 +87,7 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
             options.apply(&mut fields)?;
             store(&client, &name, &fields, verb, json).await
         }
+        RuleCommand::Run(RuleName { name }) => run_once(&client, &name, json).await,
         RuleCommand::Enable(RuleName { name }) => set_enabled(&client, &name, true, json).await,
         RuleCommand::Disable(RuleName { name }) => set_enabled(&client, &name, false, json).await,
         RuleCommand::Delete(RuleName { name }) => {
@@ -108,6 +113,25 @@ async fn list(client: &GatewayClient, problems: bool, json: bool) -> anyhow::Res
     let notice =
         if problems { "no rule has a problem" } else { "there are no rules; add one with `tidegate rule set`" };
     print_pages(json, "rules", rules, |rules: &[RuleResponse]| rule_table(rules, &times), notice)
+}
+
+async fn run_once(client: &GatewayClient, name: &str, json: bool) -> anyhow::Result<()> {
+    let path = format!("{}/run", rule_path(name));
+    let response: Value = client.send_unlimited(Method::POST, &path, json_body(&json!({}))).await?;
+    let RuleRun { firing, recorded } = decode(&response)?;
+    if json {
+        print(&[response])?;
+    } else {
+        let mut lines = vec![format!("ran the rule {name}")];
+        lines.extend(firing.actions.iter().map(describe_action));
+        print(&lines)?;
+    }
+    if !recorded {
+        eprint("warning: the run is not recorded, because the store is full or failing");
+    }
+    let has_failed = firing.actions.iter().any(|action| action.outcome.result == Some(CommandState::Failed.into()));
+    anyhow::ensure!(!has_failed, "an action has failed");
+    Ok(())
 }
 
 async fn stored_fields(client: &GatewayClient, name: &str) -> anyhow::Result<Value> {

@@ -9,6 +9,9 @@ use crate::cli::field_assignments::FieldAssignments;
 // Not a doc comment, which clap would show as the description of the command.
 #[derive(Args, Debug)]
 pub(super) struct RuleOptions {
+    /// What people call the rule, such as 'Fan when hot'
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
     /// A value that the rule reads, such as t=inside/temperature. Can be repeated
     #[arg(long = "value", value_name = "ALIAS=DEVICE/VALUE")]
     values: Vec<String>,
@@ -42,7 +45,14 @@ impl RuleOptions {
             let (alias, value) = assignment.split_once('=').context("--value needs ALIAS=DEVICE/VALUE")?;
             rule["values"][alias] = value.into();
         }
-        for (field, text) in [("when", &self.when), ("for", &self.duration), ("until", &self.until), ("at", &self.at)] {
+        let texts = [
+            ("label", &self.label),
+            ("when", &self.when),
+            ("for", &self.duration),
+            ("until", &self.until),
+            ("at", &self.at),
+        ];
+        for (field, text) in texts {
             if let Some(text) = text {
                 rule[field] = text.as_str().into();
             }

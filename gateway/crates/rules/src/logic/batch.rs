@@ -80,11 +80,7 @@ impl RuleEngine {
     }
 
     fn announce_manual_set(&mut self, command: &Report) {
-        for (rule, is_wildcard) in command.find_rules(&self.index) {
-            for key in self.rules[&rule].keys(is_wildcard.then_some(&command.device)) {
-                self.step(&key, &[], |step| step.yield_to(command));
-            }
-        }
+        self.suspend_for(command, None);
         self.environment.reconciler.on_manual_set(command, self.environment.now_ms);
     }
 
@@ -239,6 +235,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
             }
             Event::Started { doubt, is_clock_trusted } => self.engine.review_after_start(*doubt, *is_clock_trusted),
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
+            Event::Run(rule) => self.run_by_hand(rule).await,
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {
@@ -301,6 +298,17 @@ impl<E: Evaluator> EventBatch<'_, E> {
                 break;
             }
         }
+    }
+
+    async fn run_by_hand(&mut self, rule: &Name) {
+        let engine = &mut *self.engine;
+        let key = InstanceKey { rule: rule.clone(), instance: Name::default() };
+        let Some(running) = engine.rules.get(rule) else { return };
+        let Some(instance) = running.instances.get(&key.instance) else { return };
+        let row = engine.environment.row(&running.rule, instance);
+        let results = self.cache.get(&running.rule, &row, self.evaluator).await;
+        engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
+        engine.environment.outcome.run_refusal = engine.run_by_hand(&key, results).err();
     }
 
     /// Announces the commands of the new firings, and queues their stored values for the rules that read them.

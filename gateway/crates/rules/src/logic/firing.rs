@@ -21,6 +21,8 @@ pub(crate) struct Outcome {
     pub(crate) faults: Vec<&'static str>,
     /// The sandbox is stopping. The caller must discard the outcome and the engine.
     pub(crate) is_interrupted: bool,
+    /// Why a run by hand has done nothing.
+    pub(crate) run_refusal: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -48,6 +50,8 @@ pub(crate) enum Cause {
     Unknown,
     Arrival,
     Schedule,
+    /// A user has run the rule.
+    Manual,
     Delay,
     Repeat,
     /// A command is sent again, because it has failed or the device has another value.
@@ -121,6 +125,8 @@ pub(crate) struct DeliveryOptions {
     pub(crate) is_computed: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) upkeep: Upkeep,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) retains: bool,
 }
 
 /// What a command changes.

@@ -31,6 +31,8 @@ pub(crate) enum Event {
     },
     /// A user or an uplink has asked for this value.
     ManualSet(Report),
+    /// A user runs the rule with this name.
+    Run(Name),
     /// A user has acknowledged or cleared the rule's alarm.
     Acknowledged {
         rule: Name,

@@ -50,6 +50,8 @@ pub(super) struct Instance {
     scheduled_before_jump_ms: Option<i64>,
     pub(crate) rate_window_end_ms: i64,
     pub(crate) rate_window_firings: u32,
+    /// When a user last ran the rule.
+    pub(crate) run_ms: Option<i64>,
     pub(crate) watched: Vec<WatchedTarget>,
     /// Why the condition or the plugin failed in its last evaluation.
     pub(crate) fault: Option<String>,
@@ -83,6 +85,7 @@ impl Instance {
             scheduled_before_jump_ms: None,
             rate_window_end_ms: now_ms,
             rate_window_firings: 0,
+            run_ms: None,
             watched,
             fault: None,
             incident: None,

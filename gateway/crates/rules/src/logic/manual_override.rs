@@ -2,13 +2,14 @@
 
 use tidegate_plugin::DeviceValue;
 
+use super::engine::RuleEngine;
 use super::firing::Target;
 use super::input::{Freshness, Report};
 use super::instance::WatchedTarget;
 use super::reconciler::DesiredValue;
 use super::step::InstanceStep;
 use super::values::MINUTE_MS;
-use crate::spec::ValueRef;
+use crate::spec::{Name, ValueRef};
 
 /// Limit on the unconfirmed commands that are remembered for a target.
 const MAX_EXPECTED: usize = 16;
@@ -28,6 +29,20 @@ impl WatchedTarget {
     }
 }
 
+impl RuleEngine {
+    /// Lets the rules give way to a person's command, except for the one that the person runs.
+    pub(super) fn suspend_for(&mut self, command: &Report, running: Option<&Name>) {
+        for (rule, is_wildcard) in command.find_rules(&self.index) {
+            if Some(&rule) == running {
+                continue;
+            }
+            for key in self.rules[&rule].keys(is_wildcard.then_some(&command.device)) {
+                self.step(&key, &[], |step| step.yield_to(command));
+            }
+        }
+    }
+}
+
 impl InstanceStep<'_> {
     /// Notes a command of any rule, so that its confirmation does not count as a manual change.
     pub(super) fn expect_command(&mut self, target: &ValueRef, to: &DeviceValue, timeout_ms: Option<i64>) {
@@ -40,7 +55,7 @@ impl InstanceStep<'_> {
     }
 
     /// Gives way to the command of a user or an uplink, unless it asks for what the instance has set.
-    pub(super) fn yield_to(&mut self, command: &Report) {
+    fn yield_to(&mut self, command: &Report) {
         let mut targets = self.instance.watched.iter().map(|watched| &watched.target);
         let Some((target, to)) = targets.find_map(|target| Some((target.clone(), command.value_of(target, "")?)))
         else {

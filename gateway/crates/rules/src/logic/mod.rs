@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! - The firings depend only on the inputs and their times, not on how they are split into batches.
-//! - Only a live reading or a timer triggers a rule. Retained, late and stored readings only update its values. The
-//!   last one of a backlog triggers only what is harmless when late: alarms, events and safe commands.
+//! - Only a live reading, a timer or a user fires a rule. Retained, late and stored readings only update its values.
+//!   The last one of a backlog triggers only what is harmless when late: alarms, events and safe commands.
 //! - No limit and no downtime drops a safe command; it is postponed at most.
 //! - A rule asks for a value once. Only the reconciler sends it again.
 //! - The stored state leaves out what the next readings restore, so an ordinary reading writes nothing.
@@ -22,6 +22,7 @@ mod index;
 mod input;
 mod instance;
 mod manual_override;
+mod manual_run;
 mod plugin;
 mod reconciler;
 mod removal;

@@ -160,7 +160,7 @@ impl InstanceStep<'_> {
     }
 
     /// `None` is unknown.
-    fn truth(&mut self, expression: usize) -> Option<bool> {
+    pub(super) fn truth(&mut self, expression: usize) -> Option<bool> {
         let reason = match self.results.get(expression)? {
             Ok(DeviceValue::OnOff(is_true)) => return Some(*is_true),
             Ok(DeviceValue::Number(number)) => return Some(*number != 0.0),

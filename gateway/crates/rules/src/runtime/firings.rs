@@ -29,6 +29,9 @@ pub struct FiringRecord {
     branch: Branch,
     /// Why the rule fired, such as `activated` or `schedule`.
     pub cause: String,
+    /// The user who has run the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     /// The known values, by alias.
     pub values: BTreeMap<String, DeviceValue>,
     /// What the rule did.
@@ -80,6 +83,7 @@ impl FiringRecord {
             device: firing.instance.to_string(),
             branch: firing.branch,
             cause: OpenEnum::from(firing.cause).to_string(),
+            user: None,
             values: firing.values.iter().map(|(alias, value)| (alias.to_string(), value.clone())).collect(),
             actions: firing.effects.iter().map(ActionRecord::new).collect(),
         }

@@ -24,7 +24,7 @@ use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
 use super::store_outage::{StoreOutage, UnsavedWork};
 use super::watched::WatchedValues;
-use super::{current_values, firing_times};
+use super::{current_values, firing_times, names};
 use crate::logic::{
     Cause, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine, SandboxEvaluator, TimedEvent,
 };
@@ -52,6 +52,13 @@ fn limits(context: &RuleContext, tenant: &Tenant) -> Limits {
     }
 }
 
+/// A user's run of a rule, during its step.
+pub(super) struct PendingRun {
+    pub(super) user: String,
+    /// The firing, or why there is none.
+    pub(super) result: Result<FiringRecord, String>,
+}
+
 pub(super) struct LiveRules {
     context: Arc<RuleContext>,
     tenant: Tenant,
@@ -71,6 +78,7 @@ pub(super) struct LiveRules {
     pub(super) failed_actions: HashMap<Name, String>,
     /// The stored commands whose results the next step handles.
     finished_commands: Vec<u64>,
+    pub(super) run: Option<PendingRun>,
     /// Present while steps run only in memory.
     pub(super) unsaved: Option<UnsavedWork>,
 }
@@ -111,6 +119,7 @@ impl LiveRules {
             firings: Vec::new(),
             failed_actions: HashMap::new(),
             finished_commands: Vec::new(),
+            run: None,
             unsaved: None,
         };
         for address in addresses {
@@ -269,7 +278,10 @@ impl LiveRules {
             self.events.push(Event::ManualSet(command));
         }
         for _ in 0..MAX_ROUNDS {
-            let firings = self.decide(now_ms).await?;
+            let mut firings = self.decide(now_ms).await?;
+            for firing in firings.iter_mut().filter(|firing| firing.cause == Cause::CommandFailed) {
+                names::rewrite_failure(&self.context.app, &self.tenant, set, firing).await;
+            }
             let outcomes = actions.stage(&firings, self.unsaved.as_mut()).await?;
             let mut fired: Vec<_> = firings.into_iter().zip(outcomes).collect();
             for (firing, outcomes) in &fired {
@@ -310,6 +322,9 @@ impl LiveRules {
         }
         for reason in outcome.faults {
             rule_faults(reason).increment(1);
+        }
+        if let (Some(run), Some(refusal)) = (&mut self.run, outcome.run_refusal) {
+            run.result = Err(refusal);
         }
         self.firings.extend(outcome.firings);
         Ok(mem::take(&mut self.firings))
@@ -364,6 +379,10 @@ impl LiveRules {
                 let mut record = FiringRecord::new(firing);
                 for (action, outcome) in record.actions.iter_mut().zip(outcomes) {
                     action.outcome = outcome.clone();
+                }
+                if let Some(run) = self.run.as_mut().filter(|_| firing.cause == Cause::Manual) {
+                    record.user = Some(run.user.clone());
+                    run.result = Ok(record.clone());
                 }
                 self.states.add_firing(&firing.rule, &record);
             }

@@ -29,6 +29,8 @@ mod edits;
 mod firing_times;
 mod firings;
 mod live;
+mod manual_run;
+mod names;
 mod observer;
 mod registry;
 pub(crate) mod results;
@@ -41,6 +43,7 @@ mod unstored;
 mod watched;
 
 pub use self::firings::{ActionRecord, FiringRecord};
+pub use self::manual_run::RuleRun;
 pub use self::registry::Rules;
 pub use self::status::RuleStatus;
 pub use crate::logic::{DesiredStatus, InstanceStatus, RuleSummary, TimerStatus};

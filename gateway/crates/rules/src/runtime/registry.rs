@@ -177,6 +177,11 @@ impl Rules {
         Some(self.committed(tenant).definitions.get(name)?.spec.clone())
     }
 
+    /// The validated form of one rule, also if it is disabled.
+    pub fn get_compiled(&self, tenant: &Tenant, name: &str) -> Option<Arc<Rule>> {
+        self.committed(tenant).definitions.get(name)?.rule.clone().ok()
+    }
+
     /// The tenant's time zone and location, as the user wrote them.
     pub fn site_settings(&self, tenant: &Tenant) -> SiteSettings {
         self.committed(tenant).settings.clone()

@@ -38,6 +38,9 @@ pub struct RuleStatus {
     /// What the rule treats as safe.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safe: Option<SafeState>,
+    /// Present if the caller can run the rule by hand.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runnable: bool,
     /// The time of the newest firing.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
@@ -94,7 +97,7 @@ impl<'a> Snapshot<'a> {
         summary.problem = summary.problem.or_else(|| orphaned.get(name).cloned());
         let last_fired = self.firings(name).next().map(|firing| firing.time);
         let safe = definition.rule.as_ref().ok().and_then(|rule| rule.safe_state());
-        RuleStatus { summary, safe, last_fired, firings: None }
+        RuleStatus { summary, safe, runnable: false, last_fired, firings: None }
     }
 }
 

@@ -95,8 +95,10 @@ pub fn find_shared_targets(rules: &[&Rule], device_ids: &HashMap<Name, u64>) -> 
     let mut found = Vec::new();
     let mut writers = HashMap::new();
     for (position, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.enabled) {
+        // Scenes are meant to share their targets.
+        let actions = rule.actions.iter().filter(|action| !rule.is_scene() || action.upkeep.enforces);
         let commands: Vec<_> =
-            rule.actions.iter().filter_map(|action| Some((Target::of(rule, action, device_ids)?, action))).collect();
+            actions.filter_map(|action| Some((Target::of(rule, action, device_ids)?, action))).collect();
         let mut shared: Vec<(&Target, SharedTarget)> = Vec::new();
         for (target, action) in &commands {
             let Some(entry) = compare(position, target, action, &writers) else { continue };

@@ -12,7 +12,7 @@ use tidegate_plugin::DeviceValue;
 /// Limit on each of `then`, `else` and `actions`.
 pub(super) const MAX_ACTIONS: usize = 64;
 
-/// Acts when a condition holds, a value arrives or a time comes.
+/// Acts when a condition holds, a value arrives or a time comes. Without a trigger, it is a scene that users run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(deny_unknown_fields, extend("x-suggest" = true))]
@@ -20,6 +20,13 @@ pub struct RuleSpec {
     /// Whether the rule runs. Default: `true`.
     #[serde(default = "enabled_by_default", skip_serializing_if = "Clone::clone")]
     pub enabled: bool,
+    /// What people call the rule, such as `Fan when hot`. Default: its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 80))]
+    pub label: Option<String>,
+    /// Whether the console's first page has a button that runs the rule. Default: only if it has no trigger.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) pinned: Option<bool>,
     /// A note on what the rule is for.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1000))]
@@ -245,6 +252,9 @@ pub(super) struct ActionSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8192))]
     pub(super) payload: Option<String>,
+    /// Has the broker retain the message, so that each later subscriber gets it too. Not for a button or a toggle.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) retain: bool,
     /// The alarm's severity. Default: `major`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) severity: Option<Severity>,

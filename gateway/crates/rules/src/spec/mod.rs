@@ -10,6 +10,7 @@ mod fields;
 mod loops;
 mod rule;
 mod safety;
+mod scene;
 mod template;
 #[cfg(test)]
 pub(super) mod tests;

@@ -45,6 +45,10 @@ pub(crate) enum OnUnavailable {
 pub struct Rule {
     /// Unique within the tenant.
     pub name: Name,
+    /// What people call the rule, if not by its name.
+    pub label: Option<String>,
+    /// Whether the console's first page has a button for it.
+    pub is_pinned: bool,
     /// Whether the rule runs.
     pub enabled: bool,
     /// Decides in place of `when`, `then` and `else`.
@@ -84,6 +88,9 @@ impl Rule {
     /// Validates `spec`. The expressions are not evaluated yet.
     pub fn new(name: &str, spec: &RuleSpec) -> Result<Self, InvalidInput> {
         check_name(name)?;
+        if spec.label.as_ref().is_some_and(|label| label.trim().is_empty() || label.contains(char::is_control)) {
+            return Err(InvalidInput::new("label", "must be one line of text"));
+        }
         let sources = ValueSource::parse_all(spec)?;
         let trigger = Trigger::parse(spec, &sources)?;
         let mut parser = ActionParser::new(spec, &sources);
@@ -95,6 +102,8 @@ impl Rule {
         let max_late_ms = parse_duration("maxLate", &spec.max_late)?;
         let mut rule = Self {
             name: name.into(),
+            label: spec.label.clone(),
+            is_pinned: spec.pinned.unwrap_or(matches!(trigger, Trigger::Manual)),
             enabled: spec.enabled,
             plugin: spec.plugin.clone(),
             fingerprint: fingerprint(spec),
@@ -122,6 +131,7 @@ impl Rule {
         rule.choose_safe_branch(spec)?;
         rule.check_effectiveness()?;
         rule.check_leases()?;
+        rule.check_scene()?;
         Ok(rule)
     }
 
@@ -250,7 +260,7 @@ fn parameters(sources: &[ValueSource], expressions: &[(String, &str)]) -> Vec<St
 }
 
 fn fingerprint(spec: &RuleSpec) -> u32 {
-    let behaviour = RuleSpec { description: None, ..spec.clone() };
+    let behaviour = RuleSpec { label: None, pinned: None, description: None, ..spec.clone() };
     let text = serde_json::to_vec(&behaviour).expect("invariant: a rule is serializable");
     SipHasher13::new().hash(&text) as u32
 }

@@ -67,7 +67,8 @@ impl Rule {
         if let Some(branch) = declared.filter(|_| can_be_unknown && spec.on_unknown.is_none()) {
             self.on_unknown = Some(branch == Branch::Then);
         }
-        let decides_by_values = !self.expressions().is_empty() && !matches!(self.trigger, Trigger::Silence { .. });
+        let decides_by_values =
+            !self.expressions().is_empty() && !matches!(self.trigger, Trigger::Silence { .. } | Trigger::Manual);
         let declared = declared.filter(|_| decides_by_values);
         self.on_unavailable = match (self.on_unknown, spec.on_unknown, declared) {
             (Some(is_active), ..) => OnUnavailable::Take(Branch::of(is_active)),

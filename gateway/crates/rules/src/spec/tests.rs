@@ -63,6 +63,9 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         ("on = 'tmep'", "on", "did you mean 'temp'"),
         ("on = 'temp'; at = '07:00'", "at", "one rule for each trigger"),
         ("on = 'temp'; for = '1m'", "for", "only trigger"),
+        ("label = ' '", "label", "one line"),
+        ("pinned = true", "pinned", "whether it is active"),
+        ("pinned = true; on = 'temp'; values.temp = '*/t'", "pinned", "which device"),
         ("days = ['mon']", "days", "needs `at`"),
         ("every = '1ms'", "every", "at least 100ms"),
         ("onUnknown = 'else'", "onUnknown", "needs `maxAge`"),
@@ -75,7 +78,6 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         ("then = [{ set = 'a/b', to = 1, alarm = 'x' }]", "then[0].alarm", "its own braces"),
         ("then = [{ set = 'a/b', to = 1, timeout = '8d' }]", "then[0].timeout", "at most 7d"),
         ("then = [{ alarm = '{tmep}' }]", "then[0].alarm", "did you mean 'temp'"),
-        ("then = [{ publish = 'a', retain = true }]", "then[0].retain", "never retain"),
         ("then = [{ publish = 'a/#' }]", "then[0].publish", "wildcards"),
         ("then = [{ publish = 's/us' }]", "then[0].publish", "reserved"),
         ("then = [{ publish = 'a', payload = '{t:{temp}}' }]", "then[0].payload", "like JSON"),
@@ -103,8 +105,14 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         let error = changed(changes).unwrap_err();
         assert!(error.field == field && error.reason.contains(reason), "{changes}: {error}");
     }
-    let forgotten = parse("rule", &fields("values.t = 'a/t'; then = [{ set = 'a/b', to = 1 }]")).unwrap_err();
-    assert_eq!(forgotten.field, "when");
+    for (without_trigger, field) in [
+        ("values.t = 'a/t'; then = [{ set = 'a/b', to = 1 }]", "when"),
+        ("values.t = '*/t'; then = [{ event = '{t}' }]", "when"),
+        ("manualOverride = '1h'; then = [{ set = 'a/b', to = 1 }]", "manualOverride"),
+        ("plugin = { plugin = 'p' }; actions.a = { event = 'x' }", "plugin"),
+    ] {
+        assert_eq!(parse("rule", &fields(without_trigger)).unwrap_err().field, field, "{without_trigger}");
+    }
 }
 
 #[test]

@@ -22,6 +22,8 @@ pub(crate) enum Trigger {
     Interval {
         every_ms: i64,
     },
+    /// Only a user runs the rule.
+    Manual,
 }
 
 impl Trigger {
@@ -85,7 +87,10 @@ impl Trigger {
         if !sources.is_empty() && spec.then.iter().all(|action| action.store.is_some()) {
             return Ok(Self::Arrival((0..sources.len()).collect()));
         }
-        Err(InvalidInput::new("when", "is missing; a rule needs one of `when`, `on`, `silent`, `at` and `every`"))
+        if spec.plugin.is_some() {
+            return Err(InvalidInput::new("plugin", "needs `values`, `at` or `every`"));
+        }
+        Ok(Self::Manual)
     }
 
     fn check_options(&self, spec: &RuleSpec) -> Result<(), InvalidInput> {

@@ -34,6 +34,9 @@ struct FiringList {
 struct Firing {
     time: String,
     rule: String,
+    /// What people call the rule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    label: Option<String>,
     branch: Branch,
 }
 
@@ -72,7 +75,9 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
     let times = app.rules.firing_times(tenant, &values, range).await?;
     let mut firings = Vec::new();
     for firing in times.firings {
-        firings.push(Firing { time: format_ms(firing.time_ms), rule: firing.rule.to_string(), branch: firing.branch });
+        let label = app.rules.get(tenant, &firing.rule).and_then(|spec| spec.label.clone());
+        let rule = firing.rule.to_string();
+        firings.push(Firing { time: format_ms(firing.time_ms), rule, label, branch: firing.branch });
     }
     Ok(ok(&FiringList { firings, incomplete_until: times.incomplete_until_ms.map(format_ms) }))
 }

@@ -24,6 +24,7 @@ use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::range_checks::ValueRanges;
+use super::rights::may_run;
 use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
@@ -82,7 +83,9 @@ pub struct SiteTimeZone {
 }
 
 impl RuleResponse {
-    fn new(caller: &Caller, name: &str, spec: &RuleSpec, status: RuleStatus) -> Self {
+    fn new(app: &AdminState, caller: &Caller, name: &str, spec: &RuleSpec, mut status: RuleStatus) -> Self {
+        let rule = app.rules.get_compiled(&caller.principal.tenant, name);
+        status.runnable = rule.is_some_and(|rule| may_run(app, &caller.principal, &rule));
         let url = format!("{}{RULES_PATH}/{name}", caller.base_url);
         Self { name: name.to_owned(), url, spec: Some(spec.clone()), status, warnings: None }
     }
@@ -102,7 +105,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
     ]
 }
 
-fn rule_name() -> Parameter {
+pub(super) fn rule_name() -> Parameter {
     let name = json!({"type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$"});
     Parameter::path("name", "The name of the rule.").schema(name)
 }
@@ -135,9 +138,9 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
     }
     let names: Vec<_> = paginate(&rules, page).map(|(name, _)| name.clone()).collect();
     let statuses = app.rules.summaries(tenant, &names).await;
-    let rendered = paginate(&rules, page)
-        .zip(statuses)
-        .filter_map(|((name, spec), status)| Some(to_text(&caller, &RuleResponse::new(&caller, name, spec, status?))));
+    let rendered = paginate(&rules, page).zip(statuses).filter_map(|((name, spec), status)| {
+        Some(to_text(&caller, &RuleResponse::new(&app, &caller, name, spec, status?)))
+    });
     let url = format!("{}{RULES_PATH}", caller.base_url);
     Ok(page_response(&url, &query, "rules", page, rules.len(), rendered.map(raw_json)))
 }
@@ -170,7 +173,7 @@ async fn find(app: &AdminState, caller: &Caller, name: &str) -> Result<RuleRespo
         app.rules.summaries(tenant, &[name.into()]).await.pop().flatten()
     };
     let status = status.ok_or_else(no_such_rule)?;
-    Ok(RuleResponse::new(caller, name, &spec, status))
+    Ok(RuleResponse::new(app, caller, name, &spec, status))
 }
 
 fn describe_put() -> Operation {

@@ -6,6 +6,7 @@ pub(crate) mod handlers;
 mod likely_mistakes;
 pub(crate) mod range_checks;
 pub(crate) mod rights;
+pub(crate) mod runs;
 mod safety_checks;
 pub(crate) mod trials;
 pub(crate) mod validation;

@@ -1,4 +1,4 @@
-//! A rule can read and do only what its author could through the API.
+//! A rule can read and do only what its author, or the user who runs it, could through the API.
 //!
 //! Owning a device does not replace a role here, because `*` and an address can later stand for another user's device.
 
@@ -6,6 +6,11 @@ use tidegate_core::App;
 use tidegate_rules::spec::{Rule, Write};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::problem::{Problem, ProblemKind};
+
+/// Whether the rule can be run by hand, and by this user.
+pub(super) fn may_run(app: &App, principal: &Principal, rule: &Rule) -> bool {
+    rule.enabled && rule.run_obstacle().is_none() && check_rights(app, principal, rule).is_ok()
+}
 
 pub(crate) fn check_rights(app: &App, principal: &Principal, rule: &Rule) -> Result<(), Problem> {
     let require = |role| if principal.allows(role) { Ok(()) } else { Err(format!("This needs the role {role}.")) };

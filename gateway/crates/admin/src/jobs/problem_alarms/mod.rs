@@ -153,7 +153,7 @@ impl ProblemJob {
     ) -> Result<(), ApiError> {
         let caller = Caller::internal(tenant, &self.base_url);
         while let Some(change) = next(planner) {
-            storage::store(&self.app.core, &caller, &change).await?;
+            storage::store(&self.app, &caller, &change).await?;
             planner.confirm(change);
         }
         Ok(())

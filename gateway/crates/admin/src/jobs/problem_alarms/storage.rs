@@ -20,8 +20,9 @@ use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
 use super::planner::{AlarmChange, OpenAlarms};
-use super::problem::{Cause, Subject};
+use super::problem::{Cause, SiteProblem, Subject};
 use super::texts;
+use crate::AdminState;
 use crate::jobs::gateway_object;
 use crate::monitoring::status::device_name;
 
@@ -56,11 +57,17 @@ pub(super) async fn load_open_alarms(app: &App) -> sqlx::Result<HashMap<Tenant, 
 }
 
 /// Commits a change in the caller's tenant.
-pub(super) async fn store(app: &Arc<App>, caller: &Caller, change: &AlarmChange) -> Result<(), ApiError> {
+pub(super) async fn store(state: &AdminState, caller: &Caller, change: &AlarmChange) -> Result<(), ApiError> {
+    let app = &state.core;
     match change {
-        AlarmChange::Put(subject, causes) => put(app, caller, subject, causes).await,
+        AlarmChange::Put(subject, causes) => put(state, caller, subject, causes).await,
         AlarmChange::PutSummary { added, earlier } => {
-            let text = texts::summarize(added, *earlier, |id| device_name(app, id));
+            let label = |problem: &SiteProblem| SiteProblem {
+                subject: with_label(state, caller, &problem.subject),
+                cause: problem.cause.clone(),
+            };
+            let added: Vec<_> = added.iter().map(label).collect();
+            let text = texts::summarize(&added, *earlier, |id| device_name(app, id));
             let source = gateway_object::find_or_create(app, caller).await?;
             raising::put_internal(app, caller, source, SUMMARY_TYPE, json!({"text": text})).await
         }
@@ -78,7 +85,19 @@ fn alarm_type(subject: &Subject) -> String {
     }
 }
 
-async fn put(app: &Arc<App>, caller: &Caller, subject: &Subject, causes: &BTreeSet<Cause>) -> Result<(), ApiError> {
+/// The subject for an alarm's text, which calls a rule as people do.
+fn with_label(state: &AdminState, caller: &Caller, subject: &Subject) -> Subject {
+    if let Subject::Part(part) = subject
+        && let Some(rule) = part.strip_prefix("rule ").and_then(|name| state.rules.get(&caller.principal.tenant, name))
+        && let Some(label) = &rule.label
+    {
+        return Subject::Part(format!("rule \"{label}\""));
+    }
+    subject.clone()
+}
+
+async fn put(state: &AdminState, caller: &Caller, subject: &Subject, causes: &BTreeSet<Cause>) -> Result<(), ApiError> {
+    let app = &state.core;
     let tenant = &caller.principal.tenant;
     let source = match subject {
         // Its alarm was deleted with it.
@@ -91,7 +110,8 @@ async fn put(app: &Arc<App>, caller: &Caller, subject: &Subject, causes: &BTreeS
         let label = description.values.get(name).and_then(|value| value.label.as_deref());
         label.unwrap_or(name).to_owned()
     };
-    let fields = json!({"text": texts::describe(subject, causes, label_of), "tidegate_Problem": {"causes": causes}});
+    let text = texts::describe(&with_label(state, caller, subject), causes, label_of);
+    let fields = json!({"text": text, "tidegate_Problem": {"causes": causes}});
     raising::put_internal(app, caller, source, &alarm_type(subject), fields).await
 }
 

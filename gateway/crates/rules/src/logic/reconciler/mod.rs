@@ -30,7 +30,7 @@ use super::firing::{COMMAND_TYPE, Cause, Effect, Target, alarm_type};
 use super::index::InstanceKey;
 use super::input::{CommandResult, FinishedCommand, Report};
 use super::values::MINUTE_MS;
-use crate::spec::{Branch, Severity, ValueRef, is_off};
+use crate::spec::{Branch, Severity, Upkeep, ValueRef, is_off};
 
 /// No user can cancel a publication or a refused command, so those of a deleted rule are given up at this age.
 const MAX_ORPHAN_AGE_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
@@ -91,6 +91,13 @@ impl Reconciler {
         }
         self.replace(&target, Some(desired), Cause::Replaced);
         Admission::Accepted
+    }
+
+    /// The value that another instance enforces, refreshes or leases on the target of `command`.
+    pub(super) fn kept_by_other(&self, command: &Effect, owner: &InstanceKey) -> Option<&DesiredValue> {
+        let desired = self.table.get(&command.target()?)?;
+        let is_kept = desired.is_held() && !desired.has_given_way() && desired.options().upkeep != Upkeep::default();
+        (is_kept && desired.owner != *owner).then_some(desired)
     }
 
     fn note_displacement(&mut self, target: &Target, successor: &DesiredValue) {

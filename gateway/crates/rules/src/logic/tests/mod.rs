@@ -4,6 +4,7 @@
 
 mod bad_nights;
 mod faults;
+mod manual_runs;
 mod patterns;
 mod properties;
 mod restarts;

@@ -97,6 +97,7 @@ pub(super) struct Site {
     pub(crate) stored: BTreeMap<(Name, Name), Bytes>,
     pub(crate) desired: BTreeMap<String, Bytes>,
     pub(crate) writes: usize,
+    run_refusal: Option<String>,
     rules: BTreeMap<Name, Arc<Rule>>,
     current: BTreeMap<(Name, Name), Report>,
 }
@@ -111,6 +112,7 @@ impl Site {
             stored: BTreeMap::new(),
             desired: BTreeMap::new(),
             writes: 0,
+            run_refusal: None,
             rules: BTreeMap::new(),
             current: BTreeMap::new(),
         };
@@ -167,6 +169,7 @@ impl Site {
         assert!(self.engine.next_wake_ms().is_none_or(|wake_ms| wake_ms > until_ms));
         self.firings.extend(outcome.firings);
         self.faults.extend(outcome.faults);
+        self.run_refusal = outcome.run_refusal;
         for change in self.engine.take_changes() {
             self.writes += 1;
             self.stored.insert((change.rule, change.instance), change.bytes);
@@ -178,6 +181,12 @@ impl Site {
 
     pub(super) fn send(&mut self, minute: i64, event: Event) {
         self.process(&[TimedEvent { at_ms: ms(minute), event }], ms(minute));
+    }
+
+    /// Runs a rule by hand, and returns why it has refused.
+    pub(super) fn run(&mut self, minute: i64, rule: &str) -> Option<String> {
+        self.send(minute, Event::Run(rule.into()));
+        self.run_refusal.take()
     }
 
     pub(super) fn deliver(&mut self, minute: i64, report: Report) {

@@ -1,0 +1,96 @@
+//! Rules that a user runs.
+
+use super::site::{DAY, LIMITS, Site};
+use crate::logic::{Limits, StoreCondition};
+use crate::spec::tests::fields;
+
+const STAIRS: &str = "then = [{ set = 'lamp/POWER', to = true }, { set = 'lamp/POWER', to = false, after = '5m' }]";
+
+#[track_caller]
+fn assert_refused(site: &mut Site, minute: i64, rule: &str, reason: &str) {
+    let refusal = site.run(minute, rule).unwrap();
+    assert!(refusal.contains(reason), "{refusal}");
+    site.expect(minute, &[]);
+}
+
+fn put_scene(site: &mut Site, name: &str, device: &str, is_on: bool) {
+    site.put(0, name, &fields(&format!("then = [{{ set = '{device}/POWER', to = {is_on} }}]")));
+}
+
+#[test]
+fn a_scene_runs_once_for_a_double_tap_and_its_delay_restarts_and_survives_a_restart() {
+    let mut site = Site::with(STAIRS);
+    assert_eq!(site.run(1, "rule"), None);
+    site.expect(1, &["1 lamp on"]);
+    assert_refused(&mut site, 1, "rule", "just run");
+    assert_eq!(site.run(3, "rule"), None);
+    site.restart(4);
+    site.expect(8, &["3 lamp on", "8 lamp off"]);
+}
+
+#[test]
+fn readings_never_fire_a_scene() {
+    let mut site = Site::with("values.t = 'room/t'; then = [{ set = 'valve/level', compute = 't - 1' }]");
+    assert_refused(&mut site, 0, "rule", "reading of room/t");
+    site.read("room/t", &[(1, 20)]);
+    site.expect(DAY, &[]);
+    assert_eq!(site.run(DAY, "rule"), None);
+    site.expect(DAY, &["1440 valve 19"]);
+}
+
+#[test]
+fn a_run_obeys_the_condition_and_the_cooldown_and_leaves_the_schedule() {
+    let mut site = Site::with(
+        "values.level = 'tank/level'; at = '07:00'; when = 'level > 10'; cooldown = '1h'; then = [{ event = 'water' }]",
+    );
+    site.read("tank/level", &[(0, 5)]);
+    assert_refused(&mut site, 1, "rule", "condition does not hold");
+    site.read("tank/level", &[(2, 50)]);
+    assert_eq!(site.run(3, "rule"), None);
+    site.expect(3, &["3 water"]);
+    assert_refused(&mut site, 33, "rule", "cooldown lasts another 30m");
+    site.expect(DAY, &["420 water"]);
+}
+
+#[test]
+fn a_run_that_would_lose_actions_does_nothing() {
+    let mut site = Site::with(STAIRS);
+    put_scene(&mut site, "off", "fan", false);
+    site.put(0, "broken", &fields("then = [{ event = 'x' }, { set = 'a/b', compute = 'nothing' }]"));
+    assert_refused(&mut site, 0, "broken", "cannot be evaluated");
+
+    site.engine.set_limits(Limits { timers: 0, ..LIMITS });
+    assert_refused(&mut site, 1, "rule", "rules.max_timers");
+    site.engine.set_limits(Limits { firings_per_minute: 0, ..LIMITS });
+    assert_refused(&mut site, 2, "rule", "rules.firings_per_minute");
+    site.engine.set_limits(LIMITS);
+
+    site.engine.set_store_condition(StoreCondition::Failing);
+    assert_refused(&mut site, 3, "rule", "store is full or failing");
+    assert_eq!(site.run(4, "off"), None);
+    site.expect(4, &["4 fan off"]);
+}
+
+#[test]
+fn a_scene_cannot_end_what_another_rule_enforces() {
+    let mut site = Site::from_guide(&["frost"]);
+    put_scene(&mut site, "on", "pipes", true);
+    put_scene(&mut site, "off", "pipes", false);
+    site.read("cellar/temperature", &[(1, 2)]);
+    site.expect(1, &["1 pipes on"]);
+    assert_eq!(site.run(2, "on"), None);
+    assert_refused(&mut site, 3, "off", "another rule enforces the value of pipes/POWER");
+}
+
+#[test]
+fn a_scene_is_a_manual_change_for_other_rules() {
+    let mut site = Site::from_guide(&["humid"]);
+    put_scene(&mut site, "quiet", "extractor", false);
+    let timed = "at = '23:00'; manualOverride = '1h'; then = [{ set = 'extractor/POWER', to = true }]";
+    site.put(0, "timed", &fields(timed));
+    site.read("bath/humidity", &[(1, 80)]);
+    assert_eq!(site.run(2, "quiet"), None);
+    site.expect(2, &["1 extractor on", "2 extractor off"]);
+    assert_refused(&mut site, 3, "timed", "suspended it for another 59m");
+    site.expect(62, &["62 extractor on"]);
+}
