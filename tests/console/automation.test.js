@@ -98,11 +98,10 @@ test("a greenhouse is automated without code", async (t) => {
   });
 
   await t.test("numbers and choices are set, and commands wait, are cancelled and fail", async () => {
-    await label("brightness").fill("200");
-    await click("Set brightness");
+    await label("Brightness").fill("200");
+    await click("Set Brightness");
     await receives(zigbee, '{"brightness":200}');
-    await label("effect").selectOption("blink");
-    await click("Set effect");
+    await click("Blink");
     await receives(zigbee, '{"effect":"blink"}');
     await see("Confirmed", control("effect"));
 
@@ -112,7 +111,7 @@ test("a greenhouse is automated without code", async (t) => {
     await see("Pending", control("state"));
     await see("Failed", control("brightness"));
     await seeSwitch(true);
-    assert.equal(await label("brightness").inputValue(), "200");
+    assert.equal(await label("Brightness").inputValue(), "200");
     await checkPage(page, "device-controls");
     await click("Cancel setting state");
     await see("Cancelled", control("state"));
@@ -160,8 +159,8 @@ test("a greenhouse is automated without code", async (t) => {
     await report("inside", { temperature: 26.5 });
     await receives(fan, "POWER OFF");
     await reload();
-    await see("Confirmed", row(/31\.5.*Set fan\/POWER to On/));
-    await see("Confirmed", row(/26\.5.*Set fan\/POWER to Off/));
+    await see("Confirmed", row(/31\.5.*Set fan: Switch to On/));
+    await see("Confirmed", row(/26\.5.*Set fan: Switch to Off/));
     await checkPage(page, "rule");
 
     await fan.send("stat/fan/RESULT", { POWER: "ON" });

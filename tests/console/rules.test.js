@@ -136,7 +136,7 @@ test("rules", async (t) => {
     await see("2nd floor", page.locator(".notice.warning"));
     await checkPage(page, "rule-unknown");
 
-    await click("Disable");
+    await page.getByRole("switch", { name: "Enable unusual" }).click();
     await see("The rule does not run.");
     assert.deepEqual(await stored("unusual"), { ...expected, enabled: false });
     await click("Delete");

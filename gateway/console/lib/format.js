@@ -98,6 +98,15 @@ export function sentenceCase(constant) {
   return capitalize(constant.toLowerCase().replaceAll("_", " "));
 }
 
+/**
+ * The letters and digits of a name, for deriving an identifier from it. `Küche 1` gives `Kuche` and `1`.
+ * @param {string} text
+ * @returns {string[]}
+ */
+export function asciiWords(text) {
+  return text.normalize("NFKD").replace(/\p{M}/gu, "").replaceAll("ß", "ss").match(/[A-Za-z0-9]+/g) ?? [];
+}
+
 /** @param {string} text */
 export function capitalize(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);

@@ -26,9 +26,9 @@ async function loadFirings({ tracks, span, timeZone, signal }) {
     await get(`/tidegate/v1/firings?${new URLSearchParams(values)}`, timeParameters(span), signal);
   const until = Date.parse(incompleteUntil);
   return {
-    marks: firings.map(({ time, rule, branch }) => (branch === "then"
-      ? { time: Date.parse(time), tone: "warning", text: `Rule ${rule} fired` }
-      : { time: Date.parse(time), tone: "neutral", text: `Rule ${rule} cleared` })),
+    marks: firings.map(({ time, rule, label = rule, branch }) => (branch === "then"
+      ? { time: Date.parse(time), tone: "warning", text: `Rule ${label} fired` }
+      : { time: Date.parse(time), tone: "neutral", text: `Rule ${label} cleared` })),
     note: !isNaN(until) && `Not all rule firings before ${periodText(until, until, timeZone)} are marked.`,
   };
 }

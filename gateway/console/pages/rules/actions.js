@@ -1,17 +1,16 @@
 // The parts of the form that say what a rule does.
 
-import { get, path } from "../../lib/api.js";
 import { valueControl } from "../../lib/commands.js";
 import { h } from "../../lib/dom.js";
 import { boundFields, focusLast, onEdit } from "../../lib/form-model.js";
 import { field, input, select } from "../../lib/form.js";
 import { link } from "../../lib/links.js";
-import { DEVICES } from "../../lib/resources.js";
 import { button, card, row } from "../../lib/ui.js";
 import { CALCULATION, expressionEditor, literalText, parseLiteral } from "./expression.js";
+import { settableOf, valueTitle, valueWord } from "./names.js";
 import { pickValue, pickerField } from "./picker.js";
 import { actionSafetyFields } from "./safety.js";
-import { ACTION_TITLES, aliasesOf, describeValue, kindOfAction, parseRef, refFields, refText } from "./spec.js";
+import { ACTION_TITLES, addressOf, aliasesOf, kindOfAction, refFields, sourceRef, targetRef } from "./spec.js";
 import { addValue } from "./values.js";
 
 /** @import { Settable } from "../../lib/commands.js" */
@@ -26,27 +25,13 @@ const TEXT_ACTIONS = {
       type: [["", "Major"], ["critical", "Critical"], ["minor", "Minor"], ["warning", "Warning"]] },
     ...DEVICE,
   } },
-  publish: { label: "Publish on", example: "house/mode", fields: { payload: { label: "Payload" } } },
+  publish: { label: "Publish on", example: "house/mode", fields: {
+    payload: { label: "Payload" },
+    retain: { label: "Retain", type: "boolean", example: "No", hint: "Later subscribers get it too. Not for a toggle." },
+  } },
   store: { label: "Store as", example: "DEVICE/VALUE", fields: { unit: { label: "Unit" } } },
   event: { label: "Event text", fields: DEVICE },
 };
-
-/** @type {Map<string, Settable | undefined>} By `DEVICE/VALUE`. */
-const settables = new Map();
-
-/**
- * Finds out what the rule's targets can be set to. An unknown target gets a text field.
- * @param {any} rule
- * @param {AbortSignal} signal
- */
-export function loadSettables(rule, signal) {
-  const actions = [...rule.then ?? [], ...rule.else ?? []].filter((action) => action.set);
-  return Promise.all(actions.map(async (action) => {
-    const { device, value } = parseRef(action.set, action.device);
-    const found = await get(DEVICES + path`/${device}`, {}, signal).catch(() => null);
-    settables.set(refText(value, device), found?.settable?.[value]);
-  }));
-}
 
 /**
  * @param {FormModel} model
@@ -54,9 +39,8 @@ export function loadSettables(rule, signal) {
  * @param {(fields: object, to: unknown, kind?: string) => unknown} apply
  */
 function pickTarget(model, isOn, apply) {
-  const hasInstances = Object.values(model.value.rule.values ?? {}).some((one) => describeValue(one).startsWith("*/"));
+  const hasInstances = Object.values(model.value.rule.values ?? {}).some((one) => sourceRef(one).device === "*");
   return pickValue(true, hasInstances, (ref, settable) => {
-    settables.set(refText(ref.value, ref.device), settable);
     /** @type {Settable} */
     const { kind = "boolean", min = 0, choices } = settable ?? {};
     const to = { boolean: isOn, button: true, number: min, choice: choices?.[0] }[kind] ?? "";
@@ -70,20 +54,24 @@ function pickTarget(model, isOn, apply) {
  */
 function switchField(model, action) {
   const { rule, trigger } = model.value;
-  const target = refText(action.set, action.device);
-  const alias = aliasesOf(rule).find((name) => describeValue(rule.values[name]) === target);
+  const target = targetRef(action);
+  const isTarget = (/** @type {any} */ source) =>
+    addressOf(sourceRef(source)) === addressOf(target) && !(source.rate || source.increase || source.integrate);
+  const alias = aliasesOf(rule).find((name) => isTarget(rule.values[name]));
   if (action.compute && action.compute !== `!${alias}`) return null;
 
   function toggle() {
     // The target's own reports must not trigger the rule.
     if (trigger === "on") rule.on ??= aliasesOf(rule);
-    return { to: undefined, compute: `!${alias ?? addValue(rule, parseRef(action.set, action.device))}` };
+    return { to: undefined, compute: `!${alias ?? addValue(rule, target)}` };
   }
 
   const choose = (/** @type {string} */ choice) => model.change(() =>
     Object.assign(action, choice === "toggle" ? toggle() : { to: choice === "on", compute: undefined }));
   const current = action.compute ? "toggle" : parseLiteral(String(action.to)) ? "on" : "off";
-  return field("To", select("", ["on", "off", ["toggle", "the opposite"]], current, onEdit(choose)));
+  /** @type {[string, string][]} */
+  const options = [["on", valueWord(target, true)], ["off", valueWord(target, false)], ["toggle", "the opposite"]];
+  return field("To", select("", options, current, onEdit(choose)));
 }
 
 /**
@@ -92,7 +80,7 @@ function switchField(model, action) {
  * @param {any} action
  */
 function operandField(model, action) {
-  const settable = settables.get(refText(action.set, action.device));
+  const settable = action.set ? settableOf(targetRef(action)) : undefined;
   const kind = settable?.kind ?? "";
   if (kind === "boolean") return switchField(model, action);
   if (kind === "button" || action.to === undefined) return null;
@@ -114,7 +102,7 @@ function targetField(model, action) {
     const keepsValue = kind !== "button" && typeof to === (action.compute ? "number" : typeof action.to);
     Object.assign(action, fields, !keepsValue && { to, compute: undefined });
   });
-  return pickerField("Set", refText(action.set, action.device), open);
+  return pickerField("Set", valueTitle(targetRef(action)), open);
 }
 
 /**
@@ -141,9 +129,11 @@ function actionControls(model, action) {
   const kind = kindOfAction(action);
   const hasOperand = kind === "set" || kind === "store";
   const operand = operandField(model, action);
-  const placeholders = [...aliasesOf(model.value.rule), "device"].map((name) => `{${name}}`);
+  // `{device}` is the device's ID, which suits a topic. An alarm is shown with its device's name anyway.
+  const aliases = aliasesOf(model.value.rule);
+  const placeholders = [...aliases, ...kind === "publish" ? ["device"] : []].map((name) => `{${name}}`);
   const hints = [
-    placeholders.length > 1 && `Texts can contain ${placeholders.join(", ")}. `,
+    aliases.length > 0 && `Texts can contain ${placeholders.join(", ")}. `,
     kind === "alarm" && ["An ", link("#/outputs/new", null, "output"), " sends alarms to a phone."],
   ];
   return [
@@ -184,7 +174,7 @@ function addAction(model, branch, kind) {
 function switchBackButton(model) {
   const { rule } = model.value;
   const opposites = /** @type {any[]} */ (rule.then ?? [])
-    .filter(({ set, device, to }) => typeof to === "boolean" && settables.get(refText(set, device))?.kind === "boolean")
+    .filter((action) => action.set && typeof action.to === "boolean" && settableOf(targetRef(action))?.kind === "boolean")
     .map(({ set, device, to }) => ({ set, device, to: !to }));
   const add = () => model.change(() => (rule.else = opposites));
   return opposites.length > 0 && button("Switch back", add, { icon: "plus", small: true });

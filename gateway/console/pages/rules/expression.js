@@ -4,7 +4,8 @@ import { fill, h, uniqueId } from "../../lib/dom.js";
 import { onEdit } from "../../lib/form-model.js";
 import { input, select, textArea } from "../../lib/form.js";
 import { button, row } from "../../lib/ui.js";
-import { aliasesOf } from "./spec.js";
+import { aliasTitle, knownTexts } from "./names.js";
+import { aliasesOf, sourceRef } from "./spec.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
 /** @typedef {{join: string, left: string, operator: string, right: string}} Term `right` is as the user types it. */
@@ -111,8 +112,9 @@ export function checkLimits({ when = "", until = "" }) {
  * @param {Grammar} grammar
  * @param {boolean} isJoined
  * @param {() => void} store
+ * @param {any} rule
  */
-function termControls(term, grammar, isJoined, store) {
+function termControls(term, grammar, isJoined, store, rule) {
   const bind = (/** @type {keyof Term} */ part, /** @type {string} */ label) => ({
     "aria-label": label,
     ...onEdit((text) => {
@@ -122,6 +124,7 @@ function termControls(term, grammar, isJoined, store) {
     }),
   });
   const list = uniqueId();
+  const suggestions = h("datalist", { id: list });
   const right = input("", term.right, { ...bind("right", "Second value"), required: true, list });
 
   function constrain() {
@@ -129,15 +132,21 @@ function termControls(term, grammar, isJoined, store) {
     right.pattern = takesText ? ".*" : ` *(${operandPattern(grammar)}) *`;
     right.title = right.placeholder = takesText ? "on, off, a number or text" : "A number or a value's name";
     right.hidden = right.disabled = term.operator === "";
+    const source = takesText && rule.values?.[term.left];
+    const others = grammar.names.filter((name) => name !== term.left);
+    fill(suggestions, [...source ? knownTexts(sourceRef(source)) : [], ...others].map((value) =>
+      h("option", { value }, aliasTitle(rule, value))));
   }
 
   constrain();
+  /** @type {[string, string][]} */
+  const names = [...new Set([...grammar.names, term.left])].map((name) => [name, aliasTitle(rule, name)]);
   return [
     isJoined && select("", [["&&", "and"], ["||", "or"]], term.join, { ...bind("join", "Join"), class: "rules-join" }),
-    select("", [...new Set([...grammar.names, term.left])], term.left, bind("left", "First value")),
+    select("", names, term.left, { ...bind("left", "First value"), class: "rules-wide" }),
     select("", grammar.operators, term.operator, bind("operator", "Operator")),
     right,
-    h("datalist", { id: list }, grammar.names.map((value) => h("option", { value }))),
+    suggestions,
   ];
 }
 
@@ -173,7 +182,7 @@ export function expressionEditor(model, object, key, { label, grammar: base, opt
   function showRows(terms) {
     const replace = (/** @type {Term[]} */ changed) => model.change(() => write(toSource(changed, grammar)));
     const termRow = (/** @type {Term} */ term, /** @type {number} */ index) => h("div", { class: "rules-line" },
-      termControls(term, grammar, index > 0, () => write(toSource(terms, grammar))),
+      termControls(term, grammar, index > 0, () => write(toSource(terms, grammar)), model.value.rule),
       (optional || terms.length > 1) && button("", () => replace(terms.filter((other) => other !== term)),
         { icon: "close", kind: "quiet", label: `Remove condition ${index + 1}` }));
     fill(content, terms.map(termRow), row(

@@ -9,10 +9,12 @@ import { DEVICES } from "../../lib/resources.js";
 import { button, dialog, errorNotice, muted, row } from "../../lib/ui.js";
 import { byImportance, describedValue, isAvailability, orderedValues, valueText } from "../../lib/values.js";
 import { toReading } from "../home/readings.js";
+import { loadDevices, rememberDevice } from "./names.js";
 import { parseRef } from "./spec.js";
 
 /** @import { Value } from "../../lib/values.js" */
-/** @typedef {(ref: import("./spec.js").ValueRef, settable?: any, described?: Value) => void} Pick */
+/** @import { ValueRef } from "./spec.js" */
+/** @typedef {(ref: ValueRef, settable?: any, described?: Value) => void} Pick */
 
 const MAX_DEVICES = 50;
 const MAX_VALUES = 40;
@@ -27,7 +29,12 @@ const MAX_READING_CHARS = 20;
 function deviceChoices(device, isTarget, pick, text) {
   const available = (isTarget ? device.settable : device.values) ?? {};
   const all = Object.keys(available).map((name) => describedValue(device, name));
-  const ordered = isTarget ? all.sort(byImportance) : [...orderedValues(device), ...all.filter(isAvailability)];
+  // A button that has never been pressed is announced, but has no reading yet.
+  const unreported = Object.keys(device.descriptions ?? {})
+    .filter((name) => !available[name] && device.settable?.[name]?.kind !== "button")
+    .map((name) => describedValue(device, name));
+  const ordered = isTarget ? all.sort(byImportance)
+    : [...[...orderedValues(device), ...unreported].sort(byImportance), ...all.filter(isAvailability)];
   const values = ordered.filter((value) => {
     const names = `${device.id} ${device.name} ${value.name} ${toReading(device, value).label}`.toLowerCase();
     return text.toLowerCase().split(" ").every((word) => names.includes(word));
@@ -37,7 +44,7 @@ function deviceChoices(device, isTarget, pick, text) {
     const { label } = toReading(device, described);
     const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name], described));
     choice.title = name;
-    const reading = !isTarget && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
+    const reading = !isTarget && value !== undefined && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
     if (reading) choice.append(h("strong", null, reading));
     return choice;
   });
@@ -60,7 +67,15 @@ export function pickValue(isTarget, allowsEach, onPick) {
   /** @type {Pick} */
   function pick(ref, settable, described) {
     element.close();
-    onPick(each.querySelector(":checked") ? { ...ref, device: "*" } : ref, settable, described);
+    const address = each.querySelector(":checked") ? "*" : ref.device;
+    if (seen.has(ref.device)) rememberDevice(address, seen.get(ref.device));
+    onPick({ ...ref, device: address }, settable, described);
+  }
+
+  /** @param {ValueRef} ref */
+  async function pickEntered(ref) {
+    await loadDevices([ref.device]);
+    pick(ref);
   }
 
   /** @param {string} text */
@@ -83,7 +98,7 @@ export function pickValue(isTarget, allowsEach, onPick) {
     searchBox("Search devices and values", search),
     allowsEach && each,
     results,
-    form({ submitText: "Use this name", submit: ({ name }) => pick(parseRef(name.trim())), cancel },
+    form({ submitText: "Use this name", submit: ({ name }) => pickEntered(parseRef(name.trim())), cancel },
       field("Or enter its name", input("name", "", { required: true, pattern: ".+/.+" }),
         "DEVICE/VALUE, also for a device that has not appeared yet.")),
   ]);

@@ -6,13 +6,14 @@ import { boundFields } from "../../lib/form-model.js";
 import { folded } from "../../lib/form.js";
 import { RULES } from "../../lib/resources.js";
 import { card, facts } from "../../lib/ui.js";
-import { describeAction, kindOfAction } from "./spec.js";
+import { actionsOf, kindOfAction } from "./spec.js";
 import { warningNotice } from "./status.js";
 import { elseTitle, withTrigger } from "./triggers.js";
+import { describeAction } from "./words.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
 
-/** Stands in for the name until the user has entered one. */
+/** Stands in for the name until the rule is saved. */
 const UNNAMED = "new-rule";
 const CHECK_DELAY_MS = 400;
 
@@ -43,8 +44,7 @@ export function actionSafetyFields(model, action) {
 
 /** @param {any} rule */
 function hasCommands(rule) {
-  const actions = [...rule.then ?? [], ...rule.else ?? [], ...Object.values(rule.actions ?? {})];
-  return actions.some((action) => kindOfAction(action) in ACTION_FIELDS);
+  return actionsOf(rule).some((action) => kindOfAction(action) in ACTION_FIELDS);
 }
 
 /**
@@ -56,7 +56,7 @@ export function safeStateText(rule, safe) {
   // A path is `else[0]` or `actions.NAME`.
   const actions = safe.actions.map((name) => {
     const [, list, index, key] = /^(\w+)(?:\[(\d+)\]|\.(.*))$/.exec(name) ?? [];
-    return h("div", null, describeAction(rule[list][index ?? key]));
+    return h("div", null, describeAction(rule[list][index ?? key], rule));
   });
   const origin = safe.declared ? "Declared." : "Guessed, because the rule declares none.";
   return [actions, h("small", { class: "detail" }, origin, safe.branch && ` The safe branch is “${safe.branch}”.`)];
@@ -90,7 +90,7 @@ export function safetySection(model, signal) {
     const result = await checkRule(model, rule, signal).catch(() => null);
     if (text !== checkedText) return;
     fill(safeState, result && facts([["Safe actions", safeStateText(rule, result.safe)]]));
-    fill(warnings, warningNotice(result?.warnings));
+    fill(warnings, warningNotice(result?.warnings, rule));
     warnings.hidden = !warnings.firstChild;
   }
 
@@ -102,7 +102,7 @@ export function safetySection(model, signal) {
       const hint = "Its commands are repeated until they arrive, and no limit drops them.";
       const choice = boundFields(model, rule, { safe: { label: "Safe branch", type: branches, hint } });
       return [
-        (hasCommands(rule) || rule.safe) &&
+        ((hasCommands(rule) && model.value.trigger !== "manual") || rule.safe) &&
           card({ title: "Safe state" }, !rule.plugin && h("div", { class: "fields" }, choice), safeState),
         warnings,
       ];

@@ -1,8 +1,7 @@
-// Reads the fields of a rule, and describes them in words.
+// Reads the fields of a rule.
 
 import { path, requestExactly } from "../../lib/api.js";
 import { RULES } from "../../lib/resources.js";
-import { valueText } from "../../lib/values.js";
 
 /** @typedef {{device: string, value: string}} ValueRef */
 
@@ -17,7 +16,7 @@ export const ACTION_TITLES = {
 
 /**
  * @param {string} name
- * @param {AbortSignal} signal
+ * @param {AbortSignal} [signal]
  */
 export async function loadSpec(name, signal) {
   const rule = await requestExactly("GET", RULES + path`/${name}`, { signal });
@@ -31,10 +30,12 @@ export function aliasesOf(rule) {
 
 /**
  * @param {any} rule
- * @returns {string} The name of the trigger's field. Without one, a rule runs when its values arrive.
+ * @returns {string} The name of the trigger's field, or `manual`. Rules that only compute, and plugins, imply `on`.
  */
 export function triggerOf(rule) {
-  return ["on", "silent", "at", "every", "when"].find((name) => rule[name] !== undefined) ?? "on";
+  const field = ["on", "silent", "at", "every", "when"].find((name) => rule[name] !== undefined);
+  const onlyStores = (rule.then ?? []).every((/** @type {any} */ action) => "store" in action);
+  return field ?? (aliasesOf(rule).length > 0 && onlyStores ? "on" : "manual");
 }
 
 /** @param {any} action */
@@ -62,62 +63,30 @@ export function refFields(key, { device, value }) {
   return value.includes("/") ? { [key]: value, device } : { [key]: `${device}/${value}`, device: undefined };
 }
 
-/**
- * @param {string} text
- * @param {string} [device]
- */
-export function refText(text, device) {
-  return device === undefined ? text : `${device}/${text}`;
-}
+/** @param {ValueRef} ref */
+export const addressOf = ({ device, value }) => `${device}/${value}`;
 
 /** @param {any} source An entry of `values`. */
-export function describeValue(source) {
-  if (typeof source === "string") return source;
-  const { value, device, rate, increase, integrate } = source;
-  const options = [rate && `change per ${rate}`, increase && "increase today", integrate && "times hours today"];
-  return [refText(value, device), ...options].filter(Boolean).join(", ");
+export function sourceRef(source) {
+  return typeof source === "string" ? parseRef(source) : parseRef(source.value, source.device);
 }
 
-/** @param {any} rule */
-export function describeTrigger(rule) {
-  const trigger = triggerOf(rule);
-  const start = {
-    when: `When ${rule.when}`,
-    on: `When ${[rule.on ?? aliasesOf(rule)].flat().join(" or ")} arrives`,
-    silent: `When nothing arrives for ${rule.silent}`,
-    at: `At ${rule.at}`,
-    every: `Every ${rule.every}`,
-  }[trigger];
-  return [
-    start,
-    rule.days && ` on ${rule.days.join(", ")}`,
-    trigger !== "when" && rule.when && `, if ${rule.when}`,
-    rule.for && ` for ${rule.for}`,
-    rule.until && `, until ${rule.until}`,
-  ].filter(Boolean).join("");
+/** @param {any} action A `set` or a `store`. */
+export const targetRef = (action) => parseRef(action.set ?? action.store, action.device);
+
+/**
+ * @param {any} rule
+ * @returns {any[]}
+ */
+export function actionsOf(rule) {
+  return [...rule.then ?? [], ...rule.else ?? [], ...Object.values(rule.actions ?? {})];
 }
 
 /**
- * @param {{kind: string, target?: string, value?: any}} action As in a firing.
+ * The values that a rule reads and writes.
+ * @param {any} rule
  */
-export function describeEffect({ kind, target, value = "" }) {
-  const text = valueText(value);
-  return {
-    set: `Set ${target} to ${text}`,
-    store: `Store ${text} as ${target}`,
-    publish: `Publish ${text} on ${target}`,
-    alarm: `Alarm: ${text}`,
-    clearAlarm: "Clear the alarm",
-    event: `Event: ${text}`,
-  }[kind] ?? kind;
-}
-
-/** @param {any} action As in a rule. */
-export function describeAction(action) {
-  const kind = kindOfAction(action);
-  const { to, compute, payload, alarm, event, after, enforce, refresh, lease } = action;
-  const value = kind === "publish" ? payload : to ?? compute ?? alarm ?? event ?? "the plugin's value";
-  const text = describeEffect({ kind, target: refText(action[kind], action.device), value });
-  const upkeep = [enforce && "enforced", refresh && `refreshed every ${refresh}`, lease && `with a lease of ${lease}`];
-  return [text, after && `after ${after}`, ...upkeep].filter(Boolean).join(", ");
+export function refsOf(rule) {
+  const targets = actionsOf(rule).filter((action) => action.set || action.store).map(targetRef);
+  return [...Object.values(rule.values ?? {}).map(sourceRef), ...targets];
 }

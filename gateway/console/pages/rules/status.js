@@ -1,12 +1,16 @@
-// Shows the states, timers, firings and warnings of rules.
+// Shows the states, timers, firings and warnings of rules, and their controls.
 
+import { path, request } from "../../lib/api.js";
 import { commandBadge } from "../../lib/commands.js";
 import { h, isolate } from "../../lib/dom.js";
 import { ago, capitalize, dateTime, number } from "../../lib/format.js";
+import { RULES } from "../../lib/resources.js";
+import { ruleTitle, runRule } from "../../lib/rules.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
-import { badge, notice } from "../../lib/ui.js";
-import { valueText } from "../../lib/values.js";
-import { describeEffect } from "./spec.js";
+import { badge, button, notice } from "../../lib/ui.js";
+import { aliasTitle, deviceTitle, loadDevices, valueWord, withNames } from "./names.js";
+import { loadSpec, sourceRef } from "./spec.js";
+import { describeEffect } from "./words.js";
 
 /** @type {Record<string, import("../../lib/ui.js").Tone>} */
 const TONES = { active: "good", pending: "info", unknown: "warning", overridden: "warning", failed: "bad" };
@@ -34,9 +38,35 @@ function inWords(name) {
 }
 
 /** @param {any} status Of a rule, or of one of its instances. */
-export function stateBadge({ state, instanceCount, activeCount }) {
+export function stateBadge({ state, problem, instanceCount, activeCount }) {
+  if (problem) return badge("Failing", "bad");
   const share = state === "active" && instanceCount > 1 ? `: ${number(activeCount)} of ${number(instanceCount)}` : "";
   return badge(state === "inactive" ? "Watching" : inWords(state) + share, TONES[state]);
+}
+
+/**
+ * The switch that enables a rule.
+ * @param {any} rule
+ * @param {() => Promise<unknown>} refresh
+ */
+export function enableSwitch(rule, refresh) {
+  /** @type {HTMLElement} */
+  const toggle = button("", async () => {
+    const enabled = toggle.ariaChecked !== "true";
+    await request("PUT", RULES + path`/${rule.name}`, { json: { ...(await loadSpec(rule.name)), enabled } });
+    await refresh();
+  }, { label: `Enable ${ruleTitle(rule)}` });
+  const ariaChecked = String(rule.enabled !== false);
+  return Object.assign(toggle, { role: "switch", className: "devices-switch", ariaChecked });
+}
+
+/**
+ * @param {any} rule
+ * @param {() => Promise<unknown>} refresh
+ */
+export function runButton(rule, refresh) {
+  const options = { icon: /** @type {const} */ ("play"), label: `Run ${ruleTitle(rule)}` };
+  return rule.status.runnable && button("Run", () => runRule(rule).then(refresh), options);
 }
 
 /** @param {{time: string, reason: string}} [timer] */
@@ -47,11 +77,17 @@ export function timerText(timer) {
   ];
 }
 
-/** @param {Record<string, any>} values */
-export function valueList(values = {}) {
+/**
+ * @param {any} rule
+ * @param {Record<string, any>} values
+ */
+export function valueList(rule, values = {}) {
   const entries = Object.entries(values);
+  // A firing can be older than the rule's aliases.
+  const word = (/** @type {string} */ alias) => valueWord(sourceRef(rule.values?.[alias] ?? ""), values[alias]);
   return entries.length > 0 && h("div", { class: "values" }, entries.map(([alias, value]) => h("span", null,
-    h("span", { class: "muted" }, alias), " ", h("strong", null, value === null ? "unknown" : valueText(value)))));
+    h("span", { class: "muted" }, aliasTitle(rule, alias)), " ",
+    h("strong", null, value === null ? "unknown" : word(alias)))));
 }
 
 /** @param {any} action */
@@ -61,19 +97,33 @@ function effectLine(action) {
 }
 
 /**
+ * A page of instances or firings, once the names of their devices are known.
+ * @param {any[]} rows
+ * @param {number} page
+ */
+export async function pageWithDevices(rows, page) {
+  const shown = pageOf(rows, page);
+  await loadDevices(shown.rows.map(({ device }) => device));
+  return shown;
+}
+
+/**
+ * @param {() => any} rule
  * @param {() => any[]} firings
  * @param {() => import("../../lib/dom.js").Child} empty
  */
-export function firingTable(firings, empty) {
+export function firingTable(rule, firings, empty) {
   const list = pagedTable({
     columns: [
       { title: "Time", cell: ({ time }) => h("span", { class: "nowrap" }, dateTime(time)) },
-      { title: "Cause", cell: ({ cause, device }) =>
-        [h("span", { class: "nowrap" }, inWords(cause)), h("small", { class: "detail" }, device)] },
-      { title: "Values", cell: ({ values }) => valueList(values) },
+      { title: "Cause", cell: ({ cause, device, user }) => [
+        h("span", { class: "nowrap" }, user ? "Run by hand" : inWords(cause)),
+        h("small", { class: "detail" }, device ? deviceTitle(device) : user),
+      ] },
+      { title: "Values", cell: ({ values }) => valueList(rule(), values) },
       { title: "Actions", cell: ({ actions }) => actions.map(effectLine) },
     ],
-    load: (page) => pageOf(firings(), page),
+    load: (page) => pageWithDevices(firings(), page),
     empty,
   });
   list.element.classList.add("rules-firings");
@@ -81,14 +131,17 @@ export function firingTable(firings, empty) {
 }
 
 /** @param {{path: string[], message: string}} issue */
-function issueText({ path, message }) {
-  const isSentence = path.length === 0 || message.startsWith("the ");
-  return isSentence ? capitalize(message) : `${path.join(".")}: ${message}`;
+function issueText({ path: field, message }) {
+  const isSentence = field.length === 0 || message.startsWith("the ");
+  return isSentence ? capitalize(message) : `${field.join(".")}: ${message}`;
 }
 
-/** @param {any[]} warnings */
-export function warningNotice(warnings = []) {
-  const lines = [...new Set(warnings.map(issueText))].map((text) => h("p", null, text));
+/**
+ * @param {any[] | undefined} warnings
+ * @param {any} [rule]
+ */
+export function warningNotice(warnings, rule) {
+  const lines = [...new Set(warnings?.map(issueText))].map((text) => h("p", null, withNames(text, rule ?? {})));
   return lines.length > 0 && notice("warning", lines);
 }
 

@@ -7,6 +7,7 @@ import { fill, h } from "../../lib/dom.js";
 import { field, fields, folded, input, linesOf, select, spreadsheetText, textArea } from "../../lib/form.js";
 import { count, dateTime, number } from "../../lib/format.js";
 import { badge, button, card, errorNotice, muted } from "../../lib/ui.js";
+import { loadDevices, valueTitle } from "./names.js";
 import { parseRef } from "./spec.js";
 import { firingTable, warningNotice } from "./status.js";
 
@@ -43,14 +44,15 @@ function charts(result) {
   const groups = [...new Set(drawn.map(keyOf))].map((key) => drawn.filter((series) => keyOf(series) === key));
   if (groups.length === 0 && result.firingCount > 0) groups.push([]);
   return groups.map((group) => {
+    const titleOf = (/** @type {string} */ name) => valueTitle(parseRef(name));
     const isOnOff = group.every(({ kind }) => kind === "boolean");
     /** @type {import("../../lib/chart/shapes.js").Series[]} */
     const series = group.map(({ name, computed, points }) => ({
-      name: computed ? `${name}, by the rule` : name,
+      name: titleOf(name) + (computed ? ", by the rule" : ""),
       style: isOnOff ? "steps" : "line",
       points: isOnOff ? [...points, [end, points.at(-1)[1]]].map(([time, state]) => [time, Number(state)]) : points,
     }));
-    const label = `Chart of ${[...group.map(({ name }) => name), "firings"].join(", ")}`;
+    const label = `Chart of ${[...group.map(({ name }) => titleOf(name)), "firings"].join(", ")}`;
     const format = (/** @type {number} */ value) => (group.length === 0 ? "" : value ? "On" : "Off");
     const { element, update } = chart(label);
     update({ series, start, end, marks, ...(isOnOff && { format, fixedTicks: [0, 1] }) });
@@ -58,13 +60,17 @@ function charts(result) {
   });
 }
 
-/** @param {any} result */
-async function report(result) {
+/**
+ * @param {any} result
+ * @param {any} rule
+ */
+async function report(result, rule) {
   const { from, to, valueCount, firingCount, firings, warnings } = result;
-  const list = firingTable(() => firings, () => null);
-  await list.refresh();
+  const list = firingTable(() => rule, () => firings, () => null);
+  const charted = /** @type {any[]} */ (result.series).map(({ name }) => parseRef(name).device);
+  await Promise.all([list.refresh(), loadDevices(charted)]);
   return [
-    warningNotice(warnings),
+    warningNotice(warnings, rule),
     h("div", { class: "card-header" },
       h("p", { role: "status" }, h("strong", null, `The rule would have fired ${count(firingCount, "time")}.`),
         h("small", { class: "detail" }, `${count(valueCount, "value")} from ${dateTime(from)} to ${dateTime(to)}`)),
@@ -99,9 +105,9 @@ function csvFormat() {
 }
 
 /**
- * @param {() => object} subject The name of a stored rule, or an unsaved rule.
+ * @param {() => {name?: string, rule: any}} subject
  * @param {AbortSignal} signal
- * @param {HTMLElement} [editor] An edit in it removes the result, which no longer applies.
+ * @param {HTMLElement} [editor] The form of an unsaved rule. An edit removes the result, which no longer applies.
  */
 export function trialCard(subject, signal, editor) {
   const file = input("", null, { type: "file", accept: ".csv,.txt" });
@@ -124,8 +130,9 @@ export function trialCard(subject, signal, editor) {
 
   async function run() {
     try {
-      const json = { ...subject(), ...(await data()) };
-      fill(output, await report(await request("POST", "/tidegate/v1/rule-trials", { json, signal })));
+      const { name, rule } = subject();
+      const json = { name, rule: editor && rule, ...(await data()) };
+      fill(output, await report(await request("POST", "/tidegate/v1/rule-trials", { json, signal }), rule));
     } catch (error) {
       fill(output, errorNotice(error));
     }

@@ -7,7 +7,8 @@ import { boundFields, onEdit } from "../../lib/form-model.js";
 import { checkbox, field, folded, select } from "../../lib/form.js";
 import { card, muted } from "../../lib/ui.js";
 import { CONDITION, expressionEditor } from "./expression.js";
-import { aliasesOf, kindOfAction } from "./spec.js";
+import { aliasTitle } from "./names.js";
+import { aliasesOf, kindOfAction, sourceRef } from "./spec.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
 /** @typedef {Record<string, FieldSpec & {only?: string[]}>} TriggerFields `only` lists the triggers that have it. */
@@ -19,7 +20,9 @@ const TRIGGERS = [
   ["silent", "A device falls silent"],
   ["at", "A time of day"],
   ["every", "An interval"],
+  ["manual", "By hand, as a scene"],
 ];
+const AUTOMATIC = ["when", "on", "silent", "at", "every"];
 const WITH_STATE = ["when", "silent"];
 const DURATION = "Such as 30s, 2m or 1h.";
 
@@ -41,7 +44,7 @@ const OPTIONS = {
   minOff: { label: "Shortest time cleared", only: WITH_STATE },
   cooldown: { label: "Act at most every" },
   repeat: { label: "Repeat every", only: WITH_STATE, hint: "Until it clears. Acknowledging never stops a set." },
-  manualOverride: { label: "Suspend after manual change for" },
+  manualOverride: { label: "Suspend after manual change for", only: AUTOMATIC },
   maxAge: { label: "Values expire after", example: "Never" },
   onUnknown: { label: "If a value has expired", only: ["when"], hint: "By default, a declared safe state applies.",
     type: [["", "Default"], ["keep", "Keep the state"], ["else", "Clear the rule"], ["then", "Activate the rule"]] },
@@ -70,7 +73,22 @@ export function optionFacts(rule) {
  */
 export function elseTitle({ rule, trigger }) {
   if (WITH_STATE.includes(trigger)) return "When it clears";
-  return (rule.when || rule.else?.length > 0) && "Otherwise";
+  return trigger !== "manual" && (rule.when || rule.else?.length > 0) && "Otherwise";
+}
+
+/** @param {{rule: any, trigger: string}} edited */
+function canBeRun({ rule, trigger }) {
+  const hasInstances = Object.values(rule.values ?? {}).some((source) => sourceRef(source).device === "*");
+  return !WITH_STATE.includes(trigger) && !hasInstances;
+}
+
+/** @param {FormModel} model */
+function pinChoice(model) {
+  const { rule, trigger } = model.value;
+  const byDefault = trigger === "manual";
+  const isPinned = rule.pinned ?? byDefault;
+  const toggle = () => model.change(() => (rule.pinned = isPinned === byDefault ? !isPinned : undefined));
+  return checkbox("", "Show a button on Home that runs it", isPinned, onEdit(toggle));
 }
 
 /**
@@ -84,7 +102,9 @@ export function withTrigger({ rule, trigger }) {
   for (const [key, { only }] of Object.entries(fields)) {
     if (only && !only.includes(trigger)) delete spec[key];
   }
-  if (trigger === "silent") delete spec.when;
+  if (trigger === "silent" || trigger === "manual") delete spec.when;
+  if (trigger === "manual") delete spec.else;
+  if (!canBeRun({ rule, trigger })) delete spec.pinned;
   const impliesOn = !rule.when && rule.then?.every((/** @type {any} */ action) => kindOfAction(action) === "store");
   if (trigger === "on" && !impliesOn) spec.on ??= aliasesOf(rule);
   return spec;
@@ -97,7 +117,7 @@ function arrivalChoices(model) {
   return h("fieldset", null, h("legend", null, "On each report of"), aliasesOf(rule).map((alias) => {
     const isChosen = chosen.includes(alias);
     const toggled = isChosen ? chosen.filter((other) => other !== alias) : [...chosen, alias];
-    return checkbox("", alias, isChosen, onEdit(() => model.change(() => (rule.on = toggled))));
+    return checkbox("", aliasTitle(rule, alias), isChosen, onEdit(() => model.change(() => (rule.on = toggled))));
   }));
 }
 
@@ -113,14 +133,15 @@ export function triggerCard(model, site) {
   const options = fieldsFor(OPTIONS, trigger);
   const more = folded("More settings", h("div", { class: "fields" }, boundFields(model, rule, options)));
   more.open = Object.keys(options).some((key) => rule[key]);
-  const lacksValue = aliasesOf(rule).length === 0 && !rule.when && !["at", "every"].includes(trigger);
+  const lacksValue = aliasesOf(rule).length === 0 && !rule.when && !["at", "every", "manual"].includes(trigger);
   return card({ title: "When" },
     h("div", { class: "fields" }, field("Trigger", choice), boundFields(model, rule, fieldsFor(MAIN_FIELDS, trigger))),
     lacksValue ? muted("This trigger needs a value. Add one above.") : [
       trigger === "at" && site,
       trigger === "on" && arrivalChoices(model),
       trigger === "when" && [condition("when", "Condition"), condition("until", "Until", "It no longer holds.")],
-      !WITH_STATE.includes(trigger) && condition("when", "Only if", "Always."),
+      !WITH_STATE.includes(trigger) && trigger !== "manual" && condition("when", "Only if", "Always."),
+      canBeRun(model.value) && pinChoice(model),
     ],
     more);
 }

@@ -3,9 +3,11 @@
 import { h } from "../../lib/dom.js";
 import { boundFields, onEdit } from "../../lib/form-model.js";
 import { field, select } from "../../lib/form.js";
+import { asciiWords } from "../../lib/format.js";
 import { button, card, muted } from "../../lib/ui.js";
+import { aliasTitle, deviceTitle, valueLabel, valueTitle } from "./names.js";
 import { pickValue, pickerField } from "./picker.js";
-import { aliasesOf, refFields, refText } from "./spec.js";
+import { aliasesOf, refFields, sourceRef } from "./spec.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
 
@@ -24,8 +26,9 @@ const USES = [
  * @param {import("./spec.js").ValueRef} ref
  */
 export function addValue(rule, ref) {
-  const parts = [ref.device === "*" ? "device" : ref.device, ref.value].map((part) => part.slice(0, MAX_PART_CHARS));
-  const name = parts.join("_").replace(/\W+/g, "_").replace(/^[\d_]/, "v$&");
+  const parts = [ref.device === "*" ? "device" : deviceTitle(ref.device), valueLabel(ref)];
+  const name = parts.map((part) => asciiWords(part).join("_").slice(0, MAX_PART_CHARS)).join("_").toLowerCase()
+    .replace(/^[\d_]/, "v$&");
   let alias = name;
   for (let number = 2; aliasesOf(rule).includes(alias); number++) alias = `${name}_${number}`;
   rule.values = { ...rule.values, [alias]: simplify(refFields("value", ref)) };
@@ -53,12 +56,13 @@ function valueRow(model, alias) {
     delete rule.values[alias];
     rule.on &&= [rule.on].flat().filter((other) => other !== alias);
   });
-  return h("fieldset", { class: "rules-line rules-item", "aria-label": alias },
-    pickerField(alias, refText(source.value, source.device),
+  const title = aliasTitle(rule, alias);
+  return h("fieldset", { class: "rules-line rules-item", "aria-label": title },
+    pickerField("Value", valueTitle(sourceRef(source)),
       () => pickValue(false, true, (ref) => update(refFields("value", ref)))),
     field("Use", select("", USES, use, onEdit(changeUse))),
     use === "rate" && boundFields(model, source, { rate: { label: "Per", required: true } }),
-    button("", remove, { icon: "close", kind: "quiet", label: `Remove ${alias}` }));
+    button("", remove, { icon: "close", kind: "quiet", label: `Remove ${title}` }));
 }
 
 /** @param {FormModel} model */
@@ -67,5 +71,5 @@ export function valuesCard(model) {
   const add = () => pickValue(false, true, (ref) => model.change(() => addValue(rule, ref)));
   const rows = aliasesOf(rule).map((alias) => valueRow(model, alias));
   return card({ title: "Values", actions: button("Add a value", add, { icon: "plus", small: true }) },
-    rows.length > 0 ? rows : muted("The readings that the rule uses. A schedule needs none."));
+    rows.length > 0 ? rows : muted("The readings that the rule uses. A schedule or a scene needs none."));
 }
