@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::command::remote_outbox::RemoteOutbox;
 use super::context::InputContext;
 use super::discovery::declared_topics::{DeclaredTopic, TopicDeclarer};
+use super::discovery::requests::{BIRTH_INTERVAL, BIRTH_PERIOD, BirthReceivers};
 use super::queue::held::HeldMessage;
 use super::queue::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::queue::state::QueueState;
@@ -186,6 +187,16 @@ impl Input {
                 self.lock_idle_worker().await.on_changed(false);
                 self.queue.wakeup.notify_one();
             }
+        }
+    }
+
+    /// Has hubs repeat their announcements, including the hubs that connect only after the input has started.
+    pub(super) async fn send_birth_message(&self) {
+        let mut receivers = BirthReceivers::default();
+        let end = Instant::now() + BIRTH_PERIOD;
+        while self.queue.discovery.is_some() && !self.deleted.is_cancelled() && Instant::now() < end {
+            receivers.send_to_new(&self.context.app, &self.queue, &self.active());
+            self.deleted.run_until_cancelled(sleep(BIRTH_INTERVAL)).await;
         }
     }
 

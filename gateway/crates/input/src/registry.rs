@@ -358,7 +358,7 @@ impl Inputs {
                 input.load_plugins().await;
             }
             input.loaded.cancel();
-            tokio::join!(input.run(), input.reload_unavailable_decoder());
+            tokio::join!(input.run(), input.reload_unavailable_decoder(), input.send_birth_message());
         });
         self.context.tasks.spawn(supervised("input", async move {
             work.await;

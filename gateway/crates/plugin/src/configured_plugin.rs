@@ -141,6 +141,12 @@ impl PluginInstance {
         &self.0.commands.announcement_filters
     }
 
+    /// The topic and the payload of the message that makes devices announce themselves again.
+    #[must_use]
+    pub fn birth_message(&self) -> Option<&(String, String)> {
+        self.0.commands.birth_message.as_ref()
+    }
+
     /// What a device of this decoder can set, unless the decoder declares other values for it.
     #[must_use]
     pub fn default_settables(&self) -> &[Settable] {

@@ -4,6 +4,9 @@
 //! device: publish its states, and receive its commands. To change or remove an entity, or to add one to a device, it
 //! needs those rights for all that the device already has. Rights are compared instead of users, so that a device can
 //! get a new login. A device without active entries in this catalog stays with the publishers of its stored claims.
+//!
+//! A state topic with wildcards needs the right to publish to all topics that it matches. Few logins have that, although
+//! Bluetooth gateways announce such topics as a rule, so an approval can replace this one right.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use tidegate_broker::{TopicAccess, check_ordinary_topic};
 
 use super::catalog::Catalog;
 use super::claims::DeviceClaims;
-use super::entry::{CatalogEntry, EntryState};
+use super::entry::{CatalogEntry, EntryState, has_wildcard};
 
 /// What the publisher of an announcement may do at the broker.
 pub(super) trait TopicRights {
@@ -44,18 +47,20 @@ pub(super) fn authorize(
     rights: Option<&impl TopicRights>,
     claims: Option<&DeviceClaims>,
 ) -> Result<(), Objection> {
-    for topic in entry.state_topics().chain(entry.command_topics()) {
-        check_ordinary_topic(topic).map_err(Objection::Refusal)?;
+    for topic in entry.state_topics() {
+        // A filter has the limits of a topic. The plugin's host has checked where its wildcards are.
+        check_ordinary_topic(&topic.replace(['+', '#'], "*")).map_err(Objection::Refusal)?;
     }
+    entry.command_topics().try_for_each(check_ordinary_topic).map_err(Objection::Refusal)?;
     let Some(rights) = rights else { return check_approval(catalog, entry) };
     let user = entry.user();
-    if let Some(action) = missing_right(entry, rights) {
+    if let Some(action) = missing_right(entry, user, rights) {
         return Err(refusal_for_right(user, &action));
     }
     let owns_claims = claims.map(|claims| can_act_as(claims, user, rights));
     let devices = affected_devices(catalog, entry, owns_claims == Some(true));
     let mut of_others = devices.iter().flatten().filter(|other| other.publisher != entry.publisher);
-    if let Some(action) = of_others.find_map(|other| missing_right(other, rights)) {
+    if let Some(action) = of_others.find_map(|other| missing_right(other, user, rights)) {
         return Err(Objection::Refusal(format!(
             "it would change a device that another client has announced, and the user '{user}' may not {action}"
         )));
@@ -71,7 +76,23 @@ pub(super) fn authorize(
     if takes_claims || !devices.iter().all(is_own) {
         return Err(Objection::NeedsApproval("it would take a device that another client has announced".to_owned()));
     }
-    Ok(())
+    check_wildcards(catalog, entry, rights)
+}
+
+/// The approval of a topic holds for all entities that its user announces for the device.
+fn check_wildcards(catalog: &Catalog, entry: &CatalogEntry, rights: &impl TopicRights) -> Result<(), Objection> {
+    let user = entry.user();
+    let is_approved = |topic: &str| {
+        let siblings = entry.identity().map(|identity| catalog.of_device(EntryState::Active, identity));
+        let mut of_user = siblings.iter().flatten().filter(|sibling| sibling.user() == user);
+        of_user.any(|sibling| sibling.state_topics().any(|approved| approved == topic))
+    };
+    match entry.state_topics().find(|topic| has_wildcard(topic) && !rights.may_publish(topic) && !is_approved(topic)) {
+        Some(topic) => Err(Objection::NeedsApproval(format!(
+            "it would read all topics that match '{topic}', and the user '{user}' may not publish to all of them"
+        ))),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn refusal_for_right(user: &str, action: &str) -> Objection {
@@ -105,8 +126,10 @@ fn proves_ownership<'a>(
     command_topics.all(|topic| rights.may_publish(topic))
 }
 
-fn missing_right(entry: &CatalogEntry, rights: &impl TopicRights) -> Option<String> {
-    if let Some(topic) = entry.state_topics().find(|topic| !rights.may_publish(topic)) {
+/// Leaves the wildcards in the user's own entries to [`check_wildcards`].
+fn missing_right(entry: &CatalogEntry, user: &str, rights: &impl TopicRights) -> Option<String> {
+    let mut state_topics = entry.state_topics().filter(|topic| entry.user() != user || !has_wildcard(topic));
+    if let Some(topic) = state_topics.find(|topic| !rights.may_publish(topic)) {
         return Some(format!("publish to '{topic}'"));
     }
     entry.command_topics().find(|topic| !rights.may_receive(topic)).map(|topic| format!("subscribe to '{topic}'"))

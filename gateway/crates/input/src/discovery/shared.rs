@@ -113,9 +113,9 @@ impl Discovery {
     }
 
     /// Whether an unchanged message can change a value. Only Home Assistant's format gives a device several
-    /// availability topics: Zigbee2MQTT's will takes all devices offline, and their repeated `online` brings them back.
+    /// availability topics, so that a repeated `online` on one can follow an `offline` on another.
     pub(crate) fn needs_repetition(&self, topic: &str) -> bool {
-        self.format == DiscoveryFormat::HomeAssistant && self.catalog.read().is_only_for_whole_devices(topic)
+        self.format == DiscoveryFormat::HomeAssistant && self.catalog.read().is_only_for_availability(topic)
     }
 
     /// Call this once the catalog has what the message announces.

@@ -2,26 +2,22 @@
 //! deletions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use tidegate_broker::{Outbound, Transmission};
 use tidegate_core::error::ApiError;
-use tokio::time::{Instant, timeout_at};
+use tidegate_engine::plugin_state::StateTable;
 
+use super::availability::forget_removed_devices;
 use super::command_topics::Candidate;
 use super::devices::has_device;
 use super::edit::CatalogEdit;
 use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState};
+use super::requests::request_states;
 use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
 use super::shared::Discovery;
 use crate::spec::ActiveInput;
 use crate::worker::commit::BatchCommitter;
 use crate::worker::descriptions::StoredDescriptions;
 use crate::worker::devices::{CreatedDevices, DevicePlan};
-
-/// How long a request for a device's state stays queued.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Changes the catalog of one input.
 pub(crate) struct CatalogUpdater {
@@ -120,9 +116,10 @@ impl CatalogUpdater {
         &mut self,
         active: &ActiveInput,
         created: &mut CreatedDevices,
+        states: &mut StateTable,
     ) -> Result<usize, ApiError> {
         // An approval that directly follows the input's creation is meant for all retained announcements.
-        while self.read_retained(active, created).await? {}
+        while self.read_retained(active, created, states).await? {}
         self.forget_deleted_devices().await?;
         let count = self.discovery.counts().waiting;
         for page in self.discovery.entries(EntryState::Waiting).chunks(PAGE_SIZE) {
@@ -160,29 +157,8 @@ impl CatalogUpdater {
         if outcome.has_rivals {
             context.app.broker.notify_inputs(&queue.tenant);
         }
-        self.request_states(active, outcome.requests);
+        request_states(&context.app, &queue.tenant, &active.spec, outcome.requests);
         Ok(())
-    }
-
-    /// Asks devices for the states that they would report only minutes later. It needs the rights of a command.
-    fn request_states(&self, active: &ActiveInput, requests: Vec<(String, String)>) {
-        let app = &self.input.context.app;
-        let tenant = &self.input.queue.tenant;
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let mut transmissions = Vec::new();
-        for (topic, payload) in requests {
-            if active.spec.check_announced_topic(app, tenant, &topic).is_ok() {
-                let message = Outbound { topic, payload: payload.into(), deadline, at_most_once: true };
-                // A device that is not connected reports its state when it connects.
-                transmissions.extend(app.broker.publish(tenant, &message));
-            }
-        }
-        if !transmissions.is_empty() {
-            // Dropping a transmission withdraws its message.
-            tokio::spawn(async move {
-                let _ = timeout_at(deadline, join_all(transmissions.iter().map(Transmission::settled))).await;
-            });
-        }
     }
 
     /// Call this once the announcements and devices of a batch are committed.
@@ -196,9 +172,11 @@ impl CatalogUpdater {
         &mut self,
         active: &ActiveInput,
         created: &mut CreatedDevices,
+        states: &mut StateTable,
     ) -> Result<bool, ApiError> {
         if self.scan.is_done() && self.discovery.take_scan_request() {
             self.scan = RetainedScan::of_everything(&self.discovery, &active.decoder);
+            forget_removed_devices(&self.discovery.catalog.read(), states);
         }
         if self.scan.is_done() {
             return Ok(false);
@@ -212,7 +190,7 @@ impl CatalogUpdater {
             let decoded = retained::decode(&self.input, &active.decoder, &page).await?;
             self.apply(active, created, &decoded).await?;
             self.described.update(&self.input, &decoded).await?;
-            retained::store_values(&self.input, &decoded).await
+            retained::store_values(&self.input, states, &decoded).await
         };
         // The next scan repeats a page that has failed.
         stored.await.inspect_err(|_| self.discovery.request_scan())?;

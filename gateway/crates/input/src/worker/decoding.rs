@@ -24,6 +24,7 @@ use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, p
 use super::late_results::LateMessage;
 use super::online_reports::online_reports;
 use super::state_shares::StateShares;
+use crate::discovery::availability::AvailabilityTracker;
 use crate::queue::InputQueue;
 use crate::queue::fair_share::Origin;
 use crate::spec::{ActiveInput, InputOnFault};
@@ -242,7 +243,11 @@ impl DecodedBatch<'_> {
         }
         let arrival = Arrival { is_late: claimed.held.is_some(), ..arrival_of(message, claimed.seq) };
         self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
-        for reported in outcome.values.iter().chain(&online_reports(decoder.active, message, outcome)) {
+        let tracker = AvailabilityTracker { app: decoder.app, queue: decoder.queue, states: decoder.states };
+        let availability = tracker.track(&mut self.states, message, outcome, claimed.is_overtaken());
+        for reported in
+            outcome.values.iter().chain(&availability).chain(&online_reports(decoder.active, message, outcome))
+        {
             match self.devices.add_values(reported, !outcome.objects.is_empty(), arrival, message) {
                 Ok(report) => self.reports.extend(report),
                 // As faults, the status messages of foreign devices would fill the input with held messages.

@@ -190,14 +190,15 @@ impl InputWorker {
     async fn decode_next(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
         let next_batch_at = self.decode_waiting(active).await?;
         let Some(catalog) = &mut self.catalog else { return Ok(next_batch_at) };
-        let has_read = Box::pin(catalog.read_retained(active, &mut self.created_devices)).await?;
+        let states = &mut self.uncommitted.states;
+        let has_read = Box::pin(catalog.read_retained(active, &mut self.created_devices, states)).await?;
         Ok(if has_read { Some(Instant::now()) } else { next_batch_at })
     }
 
     /// See [`CatalogUpdater::approve`].
     pub(super) async fn approve_announcements(&mut self, active: &ActiveInput) -> Result<usize, ApiError> {
         let Some(catalog) = &mut self.catalog else { return Ok(0) };
-        catalog.approve(active, &mut self.created_devices).await
+        catalog.approve(active, &mut self.created_devices, &mut self.uncommitted.states).await
     }
 
     /// Decodes one batch of waiting messages. Returns the time at which to look for the next.

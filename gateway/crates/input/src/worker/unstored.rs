@@ -20,6 +20,7 @@ use super::decoding::arrival_of;
 use super::devices::parse_objects;
 use super::online_reports::online_reports;
 use crate::command::declarations::DeclarationRecorder;
+use crate::discovery::availability::AvailabilityTracker;
 use crate::spec::ActiveInput;
 
 const MAX_BATCH_MESSAGES: usize = 256;
@@ -93,7 +94,11 @@ impl UnstoredDecoder {
                 objects.extend(find(&id.kind, &id.value).map(|device| (device, object.with_arrival(arrival))));
             }
             queue.failed_polls.reset();
-            for reported in outcome.values.iter().chain(&online_reports(active, &message, &outcome)) {
+            let tracker = AvailabilityTracker { app, queue, states };
+            let availability = tracker.track(&mut self.scratch_states, &message, &outcome, false);
+            for reported in
+                outcome.values.iter().chain(&availability).chain(&online_reports(active, &message, &outcome))
+            {
                 let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
                 let Some(device) = find(kind, &reported.external_id) else { continue };
                 let values = reported.values.clone();

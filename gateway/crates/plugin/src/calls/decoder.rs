@@ -84,6 +84,7 @@ impl DecoderExports {
             values,
             declarations,
             acknowledgements,
+            availability: discovery.reported_availability(),
             announcements: discovery.announcements,
             descriptions: discovery.descriptions,
             messages: Vec::new(),

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tidegate_base::message::Message;
 use tidegate_base::reading::NamedDiscreteValues;
 
-use crate::model::announcement::{AnnouncedValue, Announcement};
+use crate::model::announcement::{AnnouncedValue, Announcement, Binding};
 use crate::{CommandAcknowledgement, DecoderNotices, PluginId, SettableDeclaration};
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
@@ -112,6 +112,8 @@ pub struct StatefulOutcome {
     pub acknowledgements: Vec<CommandAcknowledgement>,
     /// What a decoded message announces.
     pub announcements: Vec<Announcement>,
+    /// What a decoded message says for each binding of an availability topic.
+    pub availability: Vec<(Binding, bool)>,
     /// Values that only this message reveals, each with the external id of its device.
     pub descriptions: Vec<(String, AnnouncedValue)>,
     /// A processor's messages.

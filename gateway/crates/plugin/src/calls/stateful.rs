@@ -97,7 +97,9 @@ impl PluginCall for StatefulCall {
         let announced_bytes: usize = outcome.announcements.iter().map(Announcement::bytes).sum();
         let described_bytes: usize = outcome.descriptions.iter().map(|(id, value)| id.len() + value.bytes()).sum();
         let reported_bytes = value_bytes + declared_bytes + acknowledged_bytes + announced_bytes + described_bytes;
-        outcome.result_bytes() + outcome.state.len() + reported_bytes
+        let bindings = outcome.availability.iter().map(|(binding, _)| binding);
+        let availability_bytes: usize = bindings.map(|binding| binding.device.len() + binding.data.len()).sum();
+        outcome.result_bytes() + outcome.state.len() + reported_bytes + availability_bytes
     }
 
     fn call(

@@ -35,7 +35,8 @@ async fn invalid_entity_is_listed_and_the_others_stay() {
     assert_eq!(decoder.1.announcement_filters(), ["homeassistant/+/+/config", "homeassistant/+/+/+/config"]);
     let select = |count: u32| json!({"p": "select", "ops": Vec::from_iter(0..count)});
     let cases = [
-        ("wild", json!({"p": "sensor", "stat_t": "a/+"}), "a topic has a wildcard"),
+        ("wild", json!({"p": "button", "cmd_t": "a/+"}), "a command topic has a wildcard"),
+        ("odd", json!({"p": "sensor", "stat_t": "a+/b"}), "a topic has a misplaced wildcard"),
         ("range", json!({"p": "number", "min": 101}), "it has a min above its max"),
         ("many", select(257), "it needs 1 to 256 choices"),
         ("hub_mode", select(1), "another entity has the same name"),
@@ -49,7 +50,7 @@ async fn invalid_entity_is_listed_and_the_others_stay() {
     }
 
     // Without a usable entity, there is no device.
-    for component in [json!({"p": "sensor", "stat_t": "#"}), json!({"p": "vacuum", "stat_t": "a"})] {
+    for component in [json!({"p": "sensor", "stat_t": "#/a"}), json!({"p": "vacuum", "stat_t": "a"})] {
         let outcome = decoder.announce(&json!({"avty_t": "hub", "cmps": {"only": component}})).await;
         let Announcement { device, unusable, .. } = &outcome.announcements[0];
         assert!(device.is_none());
@@ -82,9 +83,9 @@ async fn announcements_of_a_message_are_limited() {
 async fn one_message_takes_all_devices_of_a_hub_offline() {
     let decoder = Decoder::start("homeassistant").await;
     let outcome = decoder.announce(&json!({"avty_t": "hub", "cmps": {"t": {"p": "sensor", "stat_t": "t"}}})).await;
-    let data = &outcome.announcements[0].reads[0].data;
+    let data = &outcome.announcements[0].availability[0].reads[0].data;
     let bind = |index: u32| Binding { device: index.to_string(), name: String::new(), data: data.clone() };
-    assert_eq!(decoder.decode("hub", "offline", (0..1500).map(bind).collect()).await.values.len(), 1500);
+    assert_eq!(decoder.decode("hub", "offline", (0..1500).map(bind).collect()).await.availability.len(), 1500);
 }
 
 #[tokio::test]

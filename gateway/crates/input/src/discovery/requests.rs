@@ -1,0 +1,75 @@
+//! Asks devices for their announcements and states. That needs the same rights as a command.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidegate_base::message::Tenant;
+use tidegate_broker::{Outbound, SessionId, Transmission};
+use tidegate_core::App;
+use tokio::time::{Instant, timeout_at};
+
+use crate::queue::InputQueue;
+use crate::spec::{ActiveInput, InputSpec};
+
+/// How long a request stays queued.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often and how long a new input looks for clients that have not had the birth message. After a restart of the
+/// gateway, hubs take up to a few minutes to reconnect.
+pub(crate) const BIRTH_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const BIRTH_PERIOD: Duration = Duration::from_secs(300);
+const MAX_BIRTH_RECEIVERS: usize = 10_000;
+
+/// Asks devices for the states that they would report only minutes later.
+pub(super) fn request_states(app: &App, tenant: &Tenant, spec: &InputSpec, requests: Vec<(String, String)>) {
+    let mut transmissions = Vec::new();
+    for (topic, payload) in requests {
+        if spec.check_announced_topic(app, tenant, &topic).is_ok() {
+            // A device that is not connected reports its state when it connects.
+            transmissions.extend(app.broker.publish(tenant, &to_outbound(topic, payload)));
+        }
+    }
+    keep_until_settled(transmissions);
+}
+
+/// The clients that have had an input's birth message. Each gets it once, because a hub answers with all that it has.
+#[derive(Default)]
+pub(crate) struct BirthReceivers(HashSet<SessionId>);
+
+impl BirthReceivers {
+    /// Sends the message to the clients that have subscribed since the last call.
+    pub(crate) fn send_to_new(&mut self, app: &App, queue: &InputQueue, active: &ActiveInput) {
+        let Some((topic, payload)) = active.decoder.birth_message() else { return };
+        let subscribers = app.broker.connected_subscribers(&queue.tenant, topic).into_iter();
+        let capacity = MAX_BIRTH_RECEIVERS - self.0.len();
+        let new: HashSet<_> = subscribers.filter(|id| !self.0.contains(id)).take(capacity).collect();
+        if new.is_empty() {
+            return;
+        }
+        if let Err(reason) = active.spec.check_announced_topic(app, &queue.tenant, topic) {
+            let text = format!("hubs are not asked to repeat their announcements, because {reason}");
+            queue.notices.report("discovery:birth", &text, app.clock.now_ms());
+            return;
+        }
+        let message = to_outbound(topic.clone(), payload.clone());
+        if let Ok(transmission) = app.broker.publish_to(&queue.tenant, &message, &|id| new.contains(&id)) {
+            keep_until_settled(vec![transmission]);
+            self.0.extend(new);
+        }
+    }
+}
+
+fn to_outbound(topic: String, payload: String) -> Outbound {
+    Outbound { topic, payload: payload.into(), deadline: Instant::now() + REQUEST_TIMEOUT, at_most_once: true }
+}
+
+/// Dropping a transmission withdraws its message.
+fn keep_until_settled(transmissions: Vec<Transmission>) {
+    if transmissions.is_empty() {
+        return;
+    }
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    tokio::spawn(async move {
+        let _ = timeout_at(deadline, join_all(transmissions.iter().map(Transmission::settled))).await;
+    });
+}
