@@ -41,6 +41,8 @@ pub(crate) enum ValueKind {
     OnlyOn(String),
     /// The texts for on and those for off. Others mean nothing.
     Words(Vec<String>, Vec<String>),
+    /// A text whose lack is the ordinary state `none`.
+    Preset,
     /// A number to convert.
     Scaled(Scale),
     /// On, unless this position is 0 %.
@@ -131,6 +133,7 @@ impl ValueKind {
                 Some(Reading::Unavailable)
             }
             Self::Words(..) => None,
+            Self::Preset if datum.kind == Kind::Null || text == "None" => Some(Reading::Text("none".to_owned())),
             // A valve has its states on the topic of its position.
             Self::Scaled(_) | Self::IsOpen(_) if matches!(text, "open" | "opening" | "closed" | "closing") => None,
             Self::Scaled(scale) => {
@@ -152,7 +155,7 @@ impl ValueKind {
             Self::NumberOrText if !is_string && is_number(text) && !is_hexadecimal_id(datum) => {
                 Some(read_number(text)?)
             }
-            Self::NumberOrText | Self::Text => Some(Reading::Text(text.to_owned())),
+            Self::NumberOrText | Self::Text | Self::Preset => Some(Reading::Text(text.to_owned())),
         })
     }
 }

@@ -195,10 +195,11 @@ fn fan_has_its_own_steps() {
         "stat_t": "~", "stat_val_tpl": "{{ value_json.state }}", "cmd_t": "~/set", "spd_rng_max": 2,
         "pct_stat_t": "~", "pct_val_tpl": "{{ {'low':1, 'high':2}[value_json.mode] | default('None') }}",
         "pct_cmd_t": "~/mode", "pct_cmd_tpl": "{{ {1:'low', 2:'high'}[value] | default('') }}",
-        "osc_cmd_t": "~/swing", "dir_cmd_t": "~/direction",
+        "osc_cmd_t": "~/swing", "dir_cmd_t": "~/direction", "pr_mode_stat_t": "~/preset",
     });
     let mut site = site_with("fan", "fan", options);
     assert_eq!(site.publish("d", json!({"state": "ON", "mode": "high"})), json!({"d/fan.on": true, "d/fan.speed": 2}));
+    assert_eq!(site.publish("d/preset", "None"), json!({"d/fan.preset": "none"}));
     assert_eq!(range(&site, "fan.speed"), [1.0, 2.0, 1.0]);
     assert_eq!(site.set("fan.speed", &number(1.2)), "d/mode low");
     assert_eq!(site.set("fan.oscillating", &ON), "d/swing oscillate_on");

@@ -86,7 +86,8 @@ impl<'a> Parts<'a> {
         let options = self.options;
         self.add(key, Some(&key.replace('_', " ")), |value| {
             let accepts = (!choices.is_empty()).then_some(SettableKind::Choice(choices));
-            channel.entity(options, value, ValueKind::Text, accepts, CommandWriter::Template)
+            let kind = if key == "preset" { ValueKind::Preset } else { ValueKind::Text };
+            channel.entity(options, value, kind, accepts, CommandWriter::Template)
         });
     }
 }
