@@ -123,7 +123,7 @@ pub(crate) fn decode<'a>(
         let result = results.entry(&binding.data).or_insert_with(|| evaluate(&binding.data, text, root));
         match result {
             Ok(Some(is_available)) if binding.name.is_empty() => {
-                outcome.availability_reports.push((index, *is_available))
+                outcome.availability_reports.push((index, *is_available));
             }
             Ok(Some(false)) => {
                 unavailable.insert((&binding.device, &binding.name));
