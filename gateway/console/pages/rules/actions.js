@@ -27,7 +27,7 @@ const TEXT_ACTIONS = {
   } },
   publish: { label: "Publish on", example: "house/mode", fields: {
     payload: { label: "Payload" },
-    retain: { label: "Retain", type: "boolean", example: "No", hint: "Later subscribers get it too. Not for a toggle." },
+    retain: { label: "Retain", type: "boolean", example: "No", hint: "Later subscribers get it. Not for a toggle." },
   } },
   store: { label: "Store as", example: "DEVICE/VALUE", fields: { unit: { label: "Unit" } } },
   event: { label: "Event text", fields: DEVICE },

@@ -11,6 +11,7 @@ use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::writer::Writer;
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::shared_state::SharedState;
+use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_server::mqtt::transmission::{Outbound, Transmission};
 use tidegate_store::StoreError;
 
@@ -22,6 +23,7 @@ use super::permissions::reserved_topics::{check_ordinary_topic, is_reserved};
 use super::state::BrokerState;
 use super::stored::loading::load;
 use super::topics::recent::RecentLimits;
+use super::topics::subscriptions::SessionId;
 
 /// How many of the retained messages that were lost at shutdown are named in the log.
 const MAX_LOGGED_TOPICS: usize = 10;
@@ -126,10 +128,26 @@ impl Broker {
 
     /// Queues a message of the gateway for its subscribers, without waiting for the disk. Fails if it has none.
     pub fn publish(&self, tenant: &Tenant, message: &Outbound) -> Result<Transmission, String> {
+        self.publish_to(tenant, message, &|_| true)
+    }
+
+    /// The connected sessions that would receive a message on this topic.
+    pub fn connected_subscribers(&self, tenant: &Tenant, topic: &str) -> Vec<SessionId> {
+        self.state.lock().connected_subscribers(tenant, topic)
+    }
+
+    /// Like [`Broker::publish`], for only some of the subscribers.
+    pub fn publish_to(
+        &self,
+        tenant: &Tenant,
+        message: &Outbound,
+        is_addressed: &dyn Fn(SessionId) -> bool,
+    ) -> Result<Transmission, String> {
         let topic = &message.topic;
         check_ordinary_topic(topic)?;
         let now_ms = self.now_ms();
-        let (ticket, receivers, has_direct_receiver) = self.state.lock().publish_own(tenant, message, now_ms);
+        let (ticket, receivers, has_direct_receiver) =
+            self.state.lock().publish_own(tenant, message, false, is_addressed, now_ms);
         if receivers.is_empty() {
             return Err(format!("no client subscribes to '{topic}'"));
         }
@@ -137,6 +155,61 @@ impl Broker {
         let mut transmission = Transmission::new(&ticket, move |ticket| state.lock().withdraw_own(ticket, &receivers));
         transmission.has_direct_receiver = has_direct_receiver;
         Ok(transmission)
+    }
+
+    /// Like [`Broker::publish`], and retains the message. That counts as its delivery, unless a device subscribes.
+    ///
+    /// With `awaits_disk`, the transmission is not settled before the message is stored. Otherwise a power cut could
+    /// bring back the message that it has replaced.
+    pub fn publish_retained(
+        &self,
+        tenant: &Tenant,
+        message: &Outbound,
+        awaits_disk: bool,
+    ) -> Result<Transmission, String> {
+        let retained = self.retained_message(&message.topic, &message.payload, 1)?;
+        let mut state = self.state.lock();
+        state.retain_own(tenant, &retained)?;
+        state.writes.mark_retained(tenant, message.topic.clone());
+        let (ticket, receivers, has_direct_receiver) =
+            state.publish_own(tenant, message, true, &|_| true, retained.time_ms);
+        let flushed = awaits_disk.then(|| state.writes.flush(None));
+        drop(state);
+        let state = self.state.clone();
+        let mut transmission = Transmission::new(&ticket, move |ticket| state.lock().withdraw_own(ticket, &receivers));
+        transmission.has_direct_receiver = has_direct_receiver;
+        ticket.record_sending();
+        let receipt = (!has_direct_receiver).then(|| ticket.receipt());
+        tokio::spawn(async move {
+            if let Some(flushed) = flushed {
+                // The broker repeats a write that fails.
+                let _ = flushed.await;
+            }
+            if let Some(receipt) = receipt {
+                receipt.confirm();
+            }
+            drop(ticket);
+        });
+        Ok(transmission)
+    }
+
+    /// Publishes a message that is retained only in memory. An empty payload deletes it. Inputs do not receive it.
+    pub fn publish_state(&self, tenant: &Tenant, topic: &str, payload: &str) -> Result<(), String> {
+        let message = self.retained_message(topic, payload.as_bytes(), 0)?;
+        self.state.lock().publish_state(tenant, &message)
+    }
+
+    fn retained_message(&self, topic: &str, payload: &[u8], qos: u32) -> Result<Arc<ApplicationMessage>, String> {
+        check_ordinary_topic(topic)?;
+        let (topic, payload) = (topic.to_owned(), payload.to_vec());
+        Ok(Arc::new(ApplicationMessage {
+            topic,
+            payload,
+            qos,
+            retain: true,
+            time_ms: self.now_ms(),
+            ..Default::default()
+        }))
     }
 
     /// Checks that a user may have the gateway publish to a topic, or to all topics of a filter.

@@ -26,6 +26,8 @@ impl BrokerState {
         &mut self,
         tenant: &Tenant,
         outbound: &Outbound,
+        retain: bool,
+        is_addressed: &dyn Fn(SessionId) -> bool,
         now_ms: i64,
     ) -> (Arc<Ticket>, Vec<SessionId>, bool) {
         let ticket = Ticket::new(outbound, &self.wall_clock);
@@ -34,7 +36,9 @@ impl BrokerState {
             payload: outbound.payload.to_vec(),
             qos: 1,
             time_ms: now_ms,
-            expiry_seconds: Some(ticket.expiry_seconds()),
+            retain,
+            // Behind a bridge, the retained message would expire too.
+            expiry_seconds: (!retain).then(|| ticket.expiry_seconds()),
             ..ApplicationMessage::default()
         });
         let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
@@ -42,7 +46,7 @@ impl BrokerState {
         if let Some(limits) = recent_limits {
             tenant.recent.record(&message, &OWN_CLIENT_ID.into(), limits);
         }
-        let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
+        let availability = |id| self.sessions.get(&id).filter(|_| is_addressed(id))?.availability(&message.topic);
         let (mut receivers, _) = tenant.subscriptions.receivers_of(&message, NO_SESSION, availability);
         for receiver in &mut receivers {
             let session = self.sessions.get(&receiver.session);
@@ -58,6 +62,14 @@ impl BrokerState {
         }
         self.charge_entries(&message, entry_bytes);
         (ticket, receivers.iter().map(|receiver| receiver.session).collect(), has_direct_receiver)
+    }
+
+    pub(crate) fn connected_subscribers(&self, tenant: &Tenant, topic: &str) -> Vec<SessionId> {
+        let Some(tenant) = self.tenants.get(tenant) else { return Vec::new() };
+        let message = ApplicationMessage { topic: topic.to_owned(), ..ApplicationMessage::default() };
+        let availability = |id| self.sessions.get(&id)?.availability(topic).filter(|session| session.is_connected);
+        let (receivers, _) = tenant.subscriptions.receivers_of(&message, NO_SESSION, availability);
+        receivers.iter().map(|receiver| receiver.session).collect()
     }
 
     pub(crate) fn withdraw_own(&mut self, ticket: &Arc<Ticket>, receivers: &[SessionId]) {

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::batch_queues::BatchQueues;
 use super::encoding::{EncodingJob, EncodingResult};
 use super::lifecycle::NextStep;
-use super::model::{Command, CommandOutcome, CommandState};
+use super::model::{Command, CommandAction, CommandOutcome, CommandState};
 use super::outbox::{Encoding, Outbox, PendingCommand};
 use super::{Commands, TENANT_DELETED};
 use crate::CommandMessage;
@@ -205,7 +205,13 @@ impl Dispatcher<'_> {
         };
         // Withdraw the previous copy first, so that no queue holds two.
         pending.withdraw();
-        match self.commands.inputs.send(&pending.command.tenant, pending.command.body.input.as_deref(), outbound) {
+        let Command { tenant, body, .. } = &*pending.command;
+        let sent = if matches!(body.action, CommandAction::Publish { retain: true, .. }) {
+            self.commands.app.broker.publish_retained(tenant, &outbound, policy.is_safe)
+        } else {
+            self.commands.inputs.send(tenant, body.input.as_deref(), outbound)
+        };
+        match sent {
             Ok(transmission) => {
                 if policy.confirmation == Confirmation::Sending {
                     self.settlements.push(transmission.settled().map(move |()| id).boxed());

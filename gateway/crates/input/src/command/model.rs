@@ -62,6 +62,9 @@ pub enum CommandAction {
         topic: String,
         /// The text of the message.
         payload: String,
+        /// Whether the broker keeps it for later subscribers.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        retain: bool,
     },
 }
 
@@ -71,7 +74,7 @@ pub enum CommandAction {
 pub enum CommandIssuer {
     /// The name of a local user.
     User(String),
-    /// The name of the uplink that relayed an operation from the cloud.
+    /// The name of the output that relayed a request from the cloud or from Home Assistant.
     Uplink(String),
     /// The rule gets `tag` back with the result.
     Rule {
@@ -269,7 +272,7 @@ impl Command {
     pub(super) fn variable_bytes(&self) -> usize {
         match &self.body.action {
             CommandAction::Set { .. } => self.body.posted.as_ref().map_or(0, |posted| posted.fields.len()),
-            CommandAction::Publish { topic, payload } => topic.len() + payload.len(),
+            CommandAction::Publish { topic, payload, .. } => topic.len() + payload.len(),
         }
     }
 

@@ -49,7 +49,7 @@ impl PendingCommand {
     pub(super) fn new(command: Command, permit: CommandPermit, now: Instant, now_ms: i64) -> Self {
         let encoding = match &command.body.action {
             CommandAction::Set { .. } => Encoding::Needed,
-            CommandAction::Publish { topic, payload } => {
+            CommandAction::Publish { topic, payload, .. } => {
                 let message = EncodedCommand { topic: topic.clone(), payload: payload.clone().into() };
                 Encoding::Done(CommandMessage::Mqtt(message))
             }
@@ -290,14 +290,13 @@ impl Outbox {
         let Some(pending) = self.pending.get_mut(&id) else { return };
         let Some((device, name)) = pending.command.target() else { return };
         let unreliable_ms = self.memory.unreliable_ms(device);
+        let history = self.memory.history(device, name);
+        let unstored = history.unstored_report_after(state.report.as_ref(), pending.command.body.policy.created_ms);
         state.report.take_if(|report| is_store_failing && report.time_ms <= unreliable_ms);
+        state.report = unstored.or(state.report);
         state.is_online = self.memory.availability_after(device, state.availability_ms).or(state.is_online);
         pending.lifecycle.note_unreliable_report(unreliable_ms);
-        pending.lifecycle.record_device(state, self.memory.history(device, name));
-    }
-
-    pub(super) fn note_unstored_availability(&mut self, device: u64, is_online: bool, received_ms: i64) {
-        self.memory.note_unstored_availability(device, is_online, received_ms);
+        pending.lifecycle.record_device(state, history);
     }
 
     pub(super) fn note_unreliable_report(&mut self, device: u64, received_ms: i64) {

@@ -27,7 +27,12 @@ fn set(id: u64, tenant: &str, device: u64) -> Command {
 }
 
 fn publish(id: u64, bytes: usize) -> Command {
-    command(id, "edge", CommandAction::Publish { topic: "mode".into(), payload: "x".repeat(bytes) }, None)
+    command(
+        id,
+        "edge",
+        CommandAction::Publish { topic: "mode".into(), payload: "x".repeat(bytes), retain: false },
+        None,
+    )
 }
 
 fn insert(outbox: &mut Outbox, command: Command) {

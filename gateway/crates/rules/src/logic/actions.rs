@@ -71,6 +71,7 @@ impl InstanceStep<'_> {
             must_be_repeatable: false,
             is_computed: action.is_computed() || chosen.is_some(),
             upkeep: action.upkeep,
+            retains: action.retains,
         };
         Ok(match &action.kind {
             ActionKind::Set { target, to } => {

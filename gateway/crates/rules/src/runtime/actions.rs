@@ -129,8 +129,9 @@ impl<'a> StagedActions<'a> {
                 let device = find(app, tenant, &target.device).await?.ok_or_else(|| missing_device(&target.device))?;
                 return Ok(Some(CommandAction::Set { device, name: target.value.to_string(), value: to.clone() }));
             }
-            Effect::Publish { topic, payload, .. } => {
-                return Ok(Some(CommandAction::Publish { topic: topic.clone(), payload: payload.clone() }));
+            Effect::Publish { topic, payload, options, .. } => {
+                let (topic, payload) = (topic.clone(), payload.clone());
+                return Ok(Some(CommandAction::Publish { topic, payload, retain: options.retains }));
             }
             _ if !is_stored => return Err(self.store_error().into()),
             Effect::Alarm { device, kind, severity, text } => {

@@ -20,7 +20,7 @@ pub(crate) fn request_for(firing: &Firing, command: &Effect, action: CommandActi
         _ => ("", None),
     };
     let tag = json!([&*firing.instance, address, TAG_VERSION]).to_string();
-    let DeliveryOptions { is_safe, must_be_repeatable, is_computed, upkeep } = command.options();
+    let DeliveryOptions { is_safe, must_be_repeatable, is_computed, upkeep, .. } = command.options();
     CommandRequest {
         action,
         timeout_ms,
@@ -61,7 +61,8 @@ pub(crate) fn finished_event(finished: &RuleResult) -> Option<Event> {
             let address = if is_untagged { format!("id:{device}") } else { address };
             Effect::Set { target: ValueRef::new(&address, name), to: value.clone(), timeout_ms: None, options }
         }
-        CommandAction::Publish { topic, payload } => {
+        CommandAction::Publish { topic, payload, retain } => {
+            let options = DeliveryOptions { retains: *retain, ..options };
             Effect::Publish { topic: topic.clone(), payload: payload.clone(), timeout_ms: None, options }
         }
     };

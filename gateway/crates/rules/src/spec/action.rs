@@ -15,7 +15,7 @@ use super::template::TextTemplate;
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part};
 
 /// Gets the alarms and events that have no other device.
-pub(crate) const FALLBACK_DEVICE: &str = "tidegate-rules";
+pub(crate) const FALLBACK_DEVICE: &str = tidegate_core::devices::hidden::RULES_DEVICE;
 const MAX_TEXT_CHARS: usize = 255;
 const MIN_REFRESH_MS: i64 = 1_000;
 /// A lease is renewed after half of its time.
@@ -102,6 +102,8 @@ pub struct Action {
     pub(crate) timeout_ms: Option<i64>,
     /// What a `set` does to keep its value.
     pub upkeep: Upkeep,
+    /// Whether the broker retains a `publish`.
+    pub(crate) retains: bool,
     /// `None` if neither the rule nor any of its actions has `safe`.
     pub(super) declared_safe: Option<bool>,
     /// Whether the branch has an earlier command for the same target, and no later one: the "off" of an off delay.
@@ -215,6 +217,7 @@ impl<'a> ActionParser<'a> {
             let path = format!("actions.{name}");
             actions.push(self.parse(&path, Branch::Then, action).map_err(|error| error.within(&path))?);
         }
+        check_retention(&actions)?;
         if actions.is_empty() {
             let field = if spec.plugin.is_some() { "actions" } else { "then" };
             return Err(InvalidInput::new(field, "needs an action, such as { set = \"fan/POWER\", to = true }"));
@@ -237,6 +240,7 @@ impl<'a> ActionParser<'a> {
             after_ms,
             timeout_ms,
             upkeep: Upkeep::parse(spec)?,
+            retains: spec.retain,
             declared_safe: None,
             ends_sequence: false,
             is_in_sequence: false,
@@ -313,6 +317,17 @@ impl<'a> ActionParser<'a> {
     }
 }
 
+/// A retained "on" would outlive an "off" that is not retained, and switch the device on again when it reconnects.
+fn check_retention(actions: &[Action]) -> Result<(), InvalidInput> {
+    for action in actions.iter().filter(|action| !action.retains) {
+        if let Some(retained) = actions.iter().find(|other| other.retains && other.has_same_target(action)) {
+            let reason = format!("must be true, or later subscribers would get the message of {}", retained.path);
+            return Err(InvalidInput::new("retain", reason).within(&action.path));
+        }
+    }
+    Ok(())
+}
+
 fn check_fields(spec: &ActionSpec) -> Result<(), InvalidInput> {
     let kinds = [
         ("set", spec.set.is_some()),
@@ -328,7 +343,7 @@ fn check_fields(spec: &ActionSpec) -> Result<(), InvalidInput> {
     if spec.publish.is_some() {
         refuse_present(&[("device", spec.device.is_some())], "cannot be combined with `publish`")?;
     } else {
-        refuse_present(&[("payload", spec.payload.is_some())], "needs `publish`")?;
+        refuse_present(&[("payload", spec.payload.is_some()), ("retain", spec.retain)], "needs `publish`")?;
     }
     if spec.set.is_none() && spec.publish.is_none() {
         let fields = [("timeout", spec.timeout.is_some()), ("safe", spec.safe.is_some())];

@@ -12,7 +12,7 @@ use tidegate_base::clock::Clock;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A message for the gateway to publish. It is never retained.
+/// A message for the gateway to publish.
 pub struct Outbound {
     /// Where to publish it, without wildcards.
     pub topic: String,

@@ -231,7 +231,7 @@ impl SimulatedRules {
             Effect::Set { target, to, .. } => {
                 CommandAction::Set { device: circuit as u64, name: target.value.to_string(), value: to }
             }
-            Effect::Publish { topic, payload, .. } => CommandAction::Publish { topic, payload },
+            Effect::Publish { topic, payload, .. } => CommandAction::Publish { topic, payload, retain: false },
             _ => unreachable!("no rule has other actions"),
         };
         let id = world.new_command_id();
