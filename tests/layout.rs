@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
-const CRATES: [&str; 14] = [
+const CRATES: [&str; 15] = [
     "base",
     "store",
     "plugin",
@@ -17,6 +17,7 @@ const CRATES: [&str; 14] = [
     "core",
     "input",
     "rules",
+    "homeassistant",
     "cumulocity",
     "dsh",
     "ngsi",

@@ -127,6 +127,7 @@ test("an output with its own queue", async (t) => {
     await seePage("hook");
     await eventually("the format has changed", async () => (await read()).push.format === "values");
     await visit(page, "#/system");
+    await page.locator(".overview-problems summary", { hasText: "hook" }).first().click();
     await follow(/^Open the output$/);
     await click("Delete");
     await confirm("Delete");
@@ -148,4 +149,29 @@ test("an output with its own queue", async (t) => {
     await seePage("Outputs");
     await discardHeldMessages(`#/subscriptions/${subscription.id}`);
   });
+});
+
+test("an output to Home Assistant", async (t) => {
+  const gateway = await startGateway(t);
+  const page = await openConsole(t, gateway, { address: "#/outputs/new?kind=homeassistant" });
+  const { click, follow, label, see, seePage } = actionsOn(page);
+  const readPush = async () => (await gateway.api("GET", "/tidegate/v1/consumers")).consumers[0].push;
+
+  await label("Name").fill("ha");
+  await label("Devices that it may set").fill("meter, heater");
+  await see("Whoever may publish to the command topics");
+  await checkPage(page, "home-assistant-form");
+  await click("Create output");
+  await seePage("ha");
+  await see("This gateway's broker");
+  await checkPage(page, "home-assistant-output");
+  assert.deepEqual(await readPush(), { format: "homeassistant", headers: {}, setValues: ["meter", "heater"] });
+
+  await follow("Edit");
+  await label("Devices that it may set").fill("*");
+  await click("Save");
+  await see("All of them");
+  assert.equal((await readPush()).setValues, true);
+  await visit(page, "#/outputs");
+  await see("Current values");
 });

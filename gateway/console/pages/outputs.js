@@ -52,8 +52,29 @@ function heldText({ heldMessages }) {
   return heldMessages > 0 ? `${count(heldMessages, "message")} held` : undefined;
 }
 
+const OWN_BROKER = "This gateway's broker";
+
+/** @param {any} output */
+function hasQueue({ push }) {
+  return !KINDS[kindOf(push)].hasNoQueue;
+}
+
+/**
+ * The facts of an output to Home Assistant.
+ * @param {any} push
+ */
+function announcementCard(push) {
+  const { uri = OWN_BROKER, devices, setValues } = push;
+  return card({ title: "Home Assistant" }, facts([
+    ...factsOf(FIELDS, { ...push, uri }),
+    ["Devices", devices?.join(", ") ?? "All that do not announce themselves"],
+    ["May set", setValues === true ? "All of them" : (setValues || []).join(", ") || "Nothing"],
+  ]));
+}
+
 /** @param {any} output */
 function dataOf(output) {
+  if (!hasQueue(output)) return "Current values";
   if (!output.ownsQueue) return ["Subscription ", link(`#${topicPath(output)}`, null, output.subscription)];
   const kinds = output.apis.map((/** @type {string} */ api) => DATA_KINDS[api]);
   return (output.includeStates ? [...kinds, STATES_LABEL] : kinds).join(", ");
@@ -81,7 +102,7 @@ async function renderList({ root, signal }) {
       {
         title: "Destination",
         cell: ({ push }) => h("div", { class: "outputs-destination" },
-          h("code", { class: "truncate", title: push.uri }, push.uri)),
+          h("code", { class: "truncate", title: push.uri }, push.uri ?? OWN_BROKER)),
       },
       canReadTopics() && { title: "Waiting", kind: "number", cell: ({ consumer }) => number(consumer?.messages) },
       {
@@ -108,11 +129,12 @@ function summaryOf(output) {
   const { topic, consumer, deadLetters, lastError, failingSince, attempts, operationsError, paused, skipped } = output;
   return [
     topic && usedShare(topic) >= NEARLY_FULL && notice("bad", "The queue is nearly full. Raise its quota."),
-    paused && notice("warning", "The output is paused. Messages wait within the queue's quota and time to live."),
+    paused && notice("warning", "The output is paused. ",
+      hasQueue(output) ? "Messages wait within the queue's quota and time to live." : "Its values are unavailable."),
     lastError && notice("bad", h("strong", null, "Delivery began to fail ", timeAgo(failingSince),
       ` (${count(attempts, "attempt")}).`), h("p", null, lastError)),
     operationsError && notice("bad", "Operations are not relayed: ", isolate(operationsError)),
-    h("div", { class: "stats" },
+    hasQueue(output) && h("div", { class: "stats" },
       consumer && [
         stat("Waiting", number(consumer.messages), {
           detail: consumer.messages > 0 && `${bytes(consumer.bytes)}, for up to ${duration(consumer.oldestAgeSeconds)}`,
@@ -175,12 +197,13 @@ async function renderDetail({ root, signal }, id) {
 
   const remove = deleteButton({
     what: `the output ${output.subscriber}`,
-    consequence: "Its waiting messages and dead letters are deleted.",
+    consequence: hasQueue(output) ? "Its waiting messages and dead letters are deleted."
+      : "Its devices are removed from Home Assistant.",
     target,
     onDeleted: () => navigate("#/outputs"),
   });
 
-  const managesQueue = isAdmin && output.ownsQueue;
+  const managesQueue = isAdmin && output.ownsQueue && hasQueue(output);
   const [plugins] = await Promise.all([managesQueue && pluginCards(output, signal), deadLetters?.refresh()]);
   show();
   every(REFRESH_MS, signal, refresh);
@@ -188,7 +211,7 @@ async function renderDetail({ root, signal }, id) {
   const keepsLetters = push.deadLetters ?? Boolean(push.format ?? push.batch);
   const trace = managesQueue && linkButton("Trace a message", path`#/trace?output=${id}`, { small: true });
   const showWaiting = () => showWaitingMessages(output, { name: output.subscriber }, signal);
-  const readsMessages = isAdmin || hasRole("TIDEGATE_NOTIFICATION_READ");
+  const readsMessages = hasQueue(output) && (isAdmin || hasRole("TIDEGATE_NOTIFICATION_READ"));
   const waiting = readsMessages && button("Show waiting messages", showWaiting, { small: true });
   fill(root,
     pageHeader(output.subscriber, {
@@ -200,7 +223,7 @@ async function renderDetail({ root, signal }, id) {
     summary,
     plugins?.held,
     deadLetters?.element,
-    h("div", { class: "columns" },
+    !hasQueue(output) ? announcementCard(push) : h("div", { class: "columns" },
       card({ title: "Destination" }, facts([
         ["Kind", KINDS[kindOf(push)].title],
         ...factsOf(FIELDS, push),

@@ -29,6 +29,7 @@ function createControl({ name, type, example }, value, required) {
   if (type === "password") return passwordInput(name, value, attributes);
   if (type === "number") return input(name, value, { ...attributes, type, min: 0, step: "any" });
   if (type === "url") return urlInput(name, value, attributes);
+  if (type === "list-or-all") return input(name, value === true ? "*" : (value || []).join(", "), attributes);
   return input(name, type === "list" ? value?.join(", ") : value, attributes);
 }
 
@@ -40,7 +41,8 @@ export function parseValue({ name, label, type, scale }, text) {
   if (text === "") return undefined;
   if (Array.isArray(type)) return JSON.parse(text);
   if (type === "number") return scale ? Math.round(Number(text) * scale) : Number(text);
-  if (type === "list") return text.split(",").map((item) => item.trim());
+  if (type === "list-or-all" && text.trim() === "*") return true;
+  if (type === "list" || type === "list-or-all") return text.split(",").map((item) => item.trim());
   if (type === "lines") return linesOf(text);
   if (type === "json") return parseJsonField(`"${label}"`, text);
   if (name === "headers") return parseHeaders(text);

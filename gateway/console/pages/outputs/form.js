@@ -4,6 +4,7 @@ import { path, request, requestExactly } from "../../lib/api.js";
 import { DATA_KINDS } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, folded, form, input } from "../../lib/form.js";
+import { asciiWords, capitalize } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
@@ -105,7 +106,8 @@ function pushEditor(kindName, current) {
 
 /** @param {Page} page */
 function renderKinds({ root, query }) {
-  const kinds = Object.entries(KINDS).filter(([, { role }]) => !role || hasRole(role));
+  const kinds = Object.entries(KINDS).filter(([, { role, hasNoQueue }]) =>
+    (!role || hasRole(role)) && !(hasNoQueue && query.has("subscription")));
   const addressOf = (/** @type {string} */ kind) =>
     `#/outputs/new?${new URLSearchParams({ ...Object.fromEntries(query), kind })}`;
   fill(root,
@@ -115,37 +117,49 @@ function renderKinds({ root, query }) {
         icon(kind.icon), h("strong", null, kind.title), h("span", { class: "muted" }, kind.description)))));
 }
 
+/**
+ * The API takes only letters and digits, so `my-phone` becomes `myPhone`.
+ * @param {string} text
+ */
+function outputName(text) {
+  return asciiWords(text).map((word, index) => (index > 0 ? capitalize(word) : word)).join("");
+}
+
 /** @param {Page} page */
 export async function renderNew(page) {
   requireChange(OUTPUTS);
   const { root, query, signal } = page;
   const kind = query.get("kind") ?? "";
   if (!Object.hasOwn(KINDS, kind)) return renderKinds(page);
-  const { title, description, apis = ["measurements"] } = KINDS[kind];
+  const { title, description, hasNoQueue, apis = ["measurements"] } = KINDS[kind];
   const header = pageHeader(`New output: ${title}`, { parent: PARENT, description });
   const requested = { subscription: query.get("subscription"), nonPersistent: query.has("nonPersistent") };
-  const queue = requested.subscription ? undefined : await ownQueueEditor({ apis }, kind, signal);
+  const queue = requested.subscription || hasNoQueue ? undefined : await ownQueueEditor({ apis }, kind, signal);
   const editor = pushEditor(kind, undefined);
+  const nameHint = h("span");
   const element = form({
     submitText: "Create output",
     draftName: `output:${kind}:${requested.subscription}`,
     cancel: PARENT[1],
     update(values) {
+      const name = outputName(values.subscriber);
+      fill(nameHint, name && name !== values.subscriber ? `It will be saved as ${name}.` : "Such as myPhone.");
       editor.update(values);
       queue?.update(values);
     },
     submit: async (values) => {
-      const json = { ...(queue?.read(values) ?? requested), subscriber: values.subscriber, push: editor.read(values) };
+      const subscriber = outputName(values.subscriber);
+      if (!subscriber) throw new Error("The name needs a Latin letter or a digit.");
+      const json = { ...(queue?.read(values) ?? requested), subscriber, push: editor.read(values) };
       const { id } = await request("POST", OUTPUTS, { json });
       await queue?.problems?.save(values);
-      toast("Created the output. It gets the messages that arrive from now on.");
+      toast(`Created the output.${hasNoQueue ? "" : " It gets the messages that arrive from now on."}`);
       navigate(path`#/outputs/${id}`);
     },
   },
   card({}, h("div", { class: "fields" },
-    field("Name", input("subscriber", "", { required: true, autofocus: true, pattern: "[A-Za-z0-9]{1,255}" }),
-      "Only letters and digits, such as cloudHook."),
-    !queue && field("Subscription", input("", requested.subscription, { readonly: true, name: null }),
+    field("Name", input("subscriber", "", { required: true, autofocus: true, maxlength: 255 }), nameHint),
+    requested.subscription && field("Subscription", input("", requested.subscription, { readonly: true, name: null }),
       "The output sends its messages."))),
   editor.element,
   queue?.element);
@@ -169,7 +183,8 @@ export async function renderEdit({ root, signal }, id) {
   const load = () => requestExactly("GET", OUTPUTS + path`/${id}`, { signal });
   const output = await load();
   const { push, subscriber } = output;
-  const queue = output.ownsQueue ? await ownQueueEditor(output, kindOf(push), signal) : undefined;
+  const { hasNoQueue } = KINDS[kindOf(push)];
+  const queue = output.ownsQueue && !hasNoQueue ? await ownQueueEditor(output, kindOf(push), signal) : undefined;
   const back = path`#/outputs/${id}`;
   const editor = pushEditor(kindOf(push), push);
   const element = form({
@@ -189,6 +204,7 @@ export async function renderEdit({ root, signal }, id) {
     },
   }, editor.element, queue?.element);
   element.classList.add("narrow");
-  const description = "Waiting messages are kept. If you change the host, proxy or CAs, enter the secrets again.";
+  const description =
+    `${hasNoQueue ? "" : "Waiting messages are kept. "}If you change the host, proxy or CAs, enter the secrets again.`;
   fill(root, pageHeader("Edit output", { parent: [subscriber, back], description }), element);
 }

@@ -9,7 +9,7 @@ import { ON_FAULT } from "../../lib/plugins.js";
  * @typedef {object} Field
  * @property {string} name The path in the edited object. Names that begin with `_` are only for `compose`.
  * @property {string} label
- * @property {"number" | "password" | "url" | "text-area" | "secret-area" | "list" | "lines" | "json" |
+ * @property {"number" | "password" | "url" | "text-area" | "secret-area" | "list" | "list-or-all" | "lines" | "json" |
  *   [unknown, string][]} [type]
  * @property {number} [scale] The stored number is the entered one times this.
  * @property {boolean} [isShown] Whether the output's page shows it.
@@ -29,6 +29,7 @@ import { ON_FAULT } from "../../lib/plugins.js";
  * @property {string} [role] A further role that the user needs.
  * @property {string[]} [apis] The data that a new output sends, if not only measurements.
  * @property {boolean} [isForPhone] Whether its form offers to raise alarms for problems.
+ * @property {boolean} [hasNoQueue] Whether it publishes current values, and so selects and queues no messages.
  * @property {object} [defaults] The `push` of a new output.
  * @property {string[]} [setup] Replaces `main` for a new output.
  * @property {(values: Record<string, string>) => object} [compose] Makes fields of `push` from those of `setup`.
@@ -103,6 +104,8 @@ export const FIELDS = [
   { name: "gzip", label: "Compress with gzip", type: YES_OR_NO },
   { name: "operationPollSeconds", label: "Seconds between polls for operations", type: "number", example: "5" },
   { name: "setValues", label: "Let the cloud set values", type: [[undefined, "No"], [true, "Yes"]] },
+  { name: "devices", label: "Devices", type: "list", example: "All", hint: "Their IDs, separated by commas." },
+  { name: "discoveryPrefix", label: "Discovery prefix", isShown: true, example: "homeassistant" },
   { name: "mqttVersion", label: "MQTT version", type: MQTT_VERSIONS },
   { name: "qos", label: "QoS", type: QOS },
   { name: "retained", label: "Retain as the latest value", type: YES_OR_NO },
@@ -167,6 +170,28 @@ export const KINDS = {
     defaults: { format: "raw" },
     main: ["uri!", "user", "password"],
     more: MQTT,
+  },
+  homeassistant: {
+    title: "Home Assistant",
+    description: "Show Modbus, polled, decoded and computed values in Home Assistant.",
+    icon: "device",
+    hasNoQueue: true,
+    fields: {
+      uri: { label: "Broker", example: "This gateway", hint: "Or Home Assistant's own, as mqtt://192.168.1.5." },
+      user: { needs: "uri" },
+      password: { needs: "uri" },
+      setValues: {
+        label: "Devices that it may set",
+        type: "list-or-all",
+        example: "None",
+        hint: "Their IDs, or * for all. Whoever may publish to the command topics, tidegate/+/+/+/set, can switch " +
+          "these devices.",
+      },
+      gatewayId: { example: "Random", hint: "Part of each topic, unique per gateway." },
+    },
+    defaults: { format: "homeassistant", deadLetters: undefined },
+    main: ["uri", "user", "password", "devices", "setValues"],
+    more: ["gatewayId", "discoveryPrefix", ...MQTT_CONNECTION.filter((name) => !name.startsWith("will."))],
   },
   influx: {
     title: "InfluxDB",

@@ -40,6 +40,7 @@ fn selection(fetched: &FetchedOutput) -> String {
             }
             kinds.join(",")
         }
+        None if fetched.output.owns_queue => "current values".to_owned(),
         None => fetched.output.subscription.clone(),
     }
 }

@@ -24,6 +24,7 @@ use tidegate_base::telemetry::escape_controls;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
 use tidegate_core::subscriptions::subscription::check_name;
+use tidegate_engine::output::formats;
 use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{message_lines, output_lines, output_table};
@@ -54,7 +55,7 @@ enum OutputCommand {
     List,
     /// Show an output's fields, counters and errors
     Show(OutputName),
-    /// Create an output; --uri is required, with --format or --apis
+    /// Create an output; --uri is required, with --format or --apis, except for Home Assistant
     Create(Box<CreateArgs>),
     /// Change the given options of an output; its waiting messages are kept
     Update(Box<UpdateArgs>),
@@ -209,7 +210,8 @@ impl OutputCommands {
         // Otherwise one refused message would block the output until it expires.
         let mut push = json!({"deadLetters": true});
         options.apply(&mut push)?;
-        ensure!(push.get("uri").is_some(), "--uri is required, such as --uri https://example.com/readings");
+        let has_destination = push.get("uri").is_some() || push["format"] == formats::HOME_ASSISTANT;
+        ensure!(has_destination, "--uri is required, such as --uri https://example.com/readings");
         ensure!(
             self.subscription.is_some() || push.get("format").is_some() || *queue != QueueOptions::default(),
             "--apis, --format or --subscription is required: say what to send, such as --apis measurements"

@@ -32,10 +32,10 @@ pub(super) struct OutputOptions {
     /// Content type of the formats raw and template
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-    /// Name of this gateway in the Cumulocity tenant
+    /// Name of this gateway in the Cumulocity tenant or in Home Assistant's topics
     #[arg(long, value_name = "ID")]
     gateway_id: Option<String>,
-    /// Whether operations from the Cumulocity tenant may set the values of devices (default for a new output: false)
+    /// Whether Cumulocity or Home Assistant may set the values of devices (default for a new output: false)
     #[arg(long, value_name = "BOOL")]
     set_values: Option<bool>,
     /// Maximum number of publications or requests per second

@@ -58,6 +58,7 @@ use tidegate_engine::plugin_state::StateLimits;
 use tidegate_engine::quarantine_storage;
 use tidegate_engine::routing_table::RoutingTable;
 use tidegate_engine::writer::{ConsumerLimits, Writer};
+use tidegate_homeassistant::{HomeAssistantContext, HomeAssistantOutputs};
 use tidegate_input::command::Commands;
 use tidegate_input::{InputContext, Inputs};
 use tidegate_ngsi::tenants::NgsiTenantData;
@@ -290,6 +291,7 @@ pub(super) async fn start_components(
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
     core.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
+    let home_assistant = HomeAssistantOutputs::load(&core).await?;
     let input_context = InputContext {
         app: core.clone(),
         streams: dsh.streams.clone(),
@@ -304,6 +306,12 @@ pub(super) async fn start_components(
     tokio::spawn(compile_ahead(core.plugins.clone(), rules.count() > 0, core.stopping.clone()));
     // An uplink can bring commands.
     core.push_manager.resume(&core.store).await?;
+    home_assistant.start(HomeAssistantContext {
+        app: core.clone(),
+        inputs: inputs.clone(),
+        commands: commands.clone(),
+        rules: rules.clone(),
+    });
     let app = AdminState {
         inputs,
         bridges,

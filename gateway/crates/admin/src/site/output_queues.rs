@@ -46,12 +46,19 @@ impl PlannedQueue {
         current: Option<&PushConsumer>,
     ) -> Result<Option<Self>, ApiError> {
         let (mut plugins, is_complete) = take_plugin_lists(planner, catalog, path, &mut fields);
-        let spec = planner.errors.parse(path, fields, |fields| OutputQueueSpec::parse(&to_text(fields)));
+        let spec = planner.errors.parse(path, fields, |fields| {
+            let spec = OutputQueueSpec::parse(&to_text(fields))?;
+            target.map_or(Ok(spec.clone()), |target| spec.for_target(target))
+        });
         let active = current.and_then(|output| planner.app.routes.get(planner.tenant, output.id));
         check_plugins(planner, catalog, &mut plugins, active.as_deref(), false).await?;
-        let Some((spec, target)) = spec.zip(target).filter(|_| is_complete) else { return Ok(None) };
+        let Some(spec) = spec.filter(|_| is_complete && target.is_some()) else { return Ok(None) };
+        if target.is_some_and(|target| target.home_assistant().is_some()) && plugins.iter().any(|list| !list.is_empty())
+        {
+            planner.errors.add(path, "an output to Home Assistant cannot have filters or transforms");
+        }
         let settings = queue_settings(planner.app, planner.caller, queue, &spec)?;
-        Ok(Some(Self { spec: spec.for_target(target), settings, plugins }))
+        Ok(Some(Self { spec, settings, plugins }))
     }
 
     /// The form in which the queue is compared with [`active_fields`].

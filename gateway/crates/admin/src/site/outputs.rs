@@ -23,7 +23,7 @@ use crate::AdminState;
 use crate::api::outputs::handlers::check_access;
 use crate::api::outputs::queues::changes;
 use crate::api::outputs::queues::changes::OutputDefinition;
-use crate::api::outputs::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION};
+use crate::api::outputs::queues::spec::{ALWAYS_PERSISTENT, NOT_FOR_HOME_ASSISTANT, NOT_WITH_SUBSCRIPTION};
 
 const KIND: ItemKind = ItemKind::Output;
 
@@ -69,6 +69,8 @@ pub(super) async fn plan(
             queue =
                 PlannedQueue::parse(planner, catalog, &path, queue_fields, &topic, target.as_ref(), current.as_deref())
                     .await?;
+        } else if target.as_ref().is_some_and(|target| target.home_assistant().is_some()) {
+            planner.errors.add(&path.join("subscription"), NOT_FOR_HOME_ASSISTANT);
         } else if !(is_known || current.is_some() || app.routes.has_route_to(&topic)) {
             let kind = if topic.non_persistent { "non-persistent" } else { "persistent" };
             let message = format!("there is no {kind} subscription '{0}'; add [subscriptions.{0}]", topic.name);

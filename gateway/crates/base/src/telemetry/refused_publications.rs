@@ -49,10 +49,12 @@ pub enum RefusalReason {
     Interrupted,
     /// The row was processed, but probably not as intended.
     RowWarning,
+    /// An output to Home Assistant has not executed a command.
+    IgnoredCommand,
 }
 
 impl RefusalReason {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::InvalidRow,
         Self::InvalidJson,
         Self::TooLarge,
@@ -62,6 +64,7 @@ impl RefusalReason {
         Self::LatestFull,
         Self::Interrupted,
         Self::RowWarning,
+        Self::IgnoredCommand,
     ];
 
     /// The label value, such as `invalid_row`.
@@ -76,6 +79,7 @@ impl RefusalReason {
             Self::LatestFull => "latest_full",
             Self::Interrupted => "interrupted",
             Self::RowWarning => "row_warning",
+            Self::IgnoredCommand => "ignored_command",
         }
     }
 

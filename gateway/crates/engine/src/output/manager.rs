@@ -29,6 +29,7 @@ use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{PushExit, PushSender};
 use super::formats::cumulocity::UplinkFactory;
 use super::formats::influx::points::InfluxPoints;
+use super::kinds::home_assistant::GatewayIds;
 use super::kinds::http::transport::HttpTransport;
 use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
@@ -69,6 +70,8 @@ struct PushManagerState {
     sources: Arc<dyn SourceDirectory>,
     dead_letters: DeadLetterStore,
     loops: Arc<LoopDetector>,
+    gateway_ids: Arc<GatewayIds>,
+    changed: Notify,
     /// Keeps concurrent edits in the same order on disk and in memory.
     update_lock: tokio::sync::Mutex<()>,
     writer: Writer,
@@ -118,6 +121,8 @@ impl PushManager {
                 max_bytes: config.push.dead_letter_bytes,
             },
             loops: Arc::new(LoopDetector::new()),
+            gateway_ids: Arc::default(),
+            changed: Notify::new(),
             update_lock: tokio::sync::Mutex::default(),
             writer,
             bodies,
@@ -231,6 +236,7 @@ impl PushManager {
             push.status.clear();
         }
         self.activate(push, Arc::new(PushSettings { target, paused }));
+        self.0.changed.notify_one();
         Ok(())
     }
 
@@ -246,6 +252,17 @@ impl PushManager {
     #[must_use]
     pub fn list(&self, tenant: &Tenant) -> Vec<Arc<PushConsumer>> {
         self.consumers().values().filter(|push| push.topic.tenant == *tenant && push.is_subscribed()).cloned().collect()
+    }
+
+    /// The push consumers of all tenants, oldest first.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<PushConsumer>> {
+        self.consumers().values().filter(|push| push.is_subscribed()).cloned().collect()
+    }
+
+    /// Resolves once a push consumer has been created, edited or removed since the last call. It wakes only one caller.
+    pub async fn changed(&self) {
+        self.0.changed.notified().await;
     }
 
     /// The estimated disk space of all dead letters.
@@ -300,6 +317,7 @@ impl PushManager {
         let push = Arc::new(push);
         self.activate(&push, push.settings());
         self.consumers().insert(push.id, push.clone());
+        self.0.changed.notify_one();
         self.0.tasks.spawn(supervised("push consumer", self.clone().serve(push.clone(), connection)));
         push
     }
@@ -339,6 +357,7 @@ impl PushManager {
             return;
         }
         self.consumers().remove(&push.id);
+        self.0.changed.notify_one();
         // The trigger on `push` misses a dead letter that was committed after the consumer was unsubscribed.
         let statements = ["DELETE FROM push WHERE id = ?", "DELETE FROM dead_letter WHERE push = ?"];
         let statements = statements.map(|sql| Statement { sql, values: vec![Value::Int(push.id.cast_signed())] });
@@ -387,6 +406,11 @@ impl PushManager {
     /// Inputs report to it what they make of the messages of outputs.
     pub fn loops(&self) -> &LoopDetector {
         &self.0.loops
+    }
+
+    /// Inputs ask it which topics are those of outputs to Home Assistant.
+    pub fn gateway_ids(&self) -> &Arc<GatewayIds> {
+        &self.0.gateway_ids
     }
 
     /// Opens connections according to the `push` settings.

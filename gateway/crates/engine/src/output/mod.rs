@@ -26,5 +26,5 @@ pub mod target_options;
 mod target_tests;
 pub mod transport;
 
-pub use self::consumer::PushConsumer;
+pub use self::consumer::{PushConsumer, PushSettings};
 pub use self::manager::{CreatePushError, PushManager};

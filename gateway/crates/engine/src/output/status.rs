@@ -27,7 +27,7 @@ impl PushStatus {
     }
 
     /// Records a failure, and returns the number of failures in the streak.
-    pub(super) fn record_failure(&self, reason: &str, now_ms: i64) -> u32 {
+    pub fn record_failure(&self, reason: &str, now_ms: i64) -> u32 {
         let mut streak = self.0.lock();
         streak.attempts = streak.attempts.saturating_add(1);
         streak.last_error = Some(reason.to_owned());
@@ -40,7 +40,7 @@ impl PushStatus {
     }
 
     /// Ends the streak, and returns its number of failures.
-    pub(super) fn clear(&self) -> u32 {
+    pub fn clear(&self) -> u32 {
         std::mem::take(&mut *self.0.lock()).attempts
     }
 }

@@ -14,6 +14,7 @@ use tidegate_client::secret_filter::SecretFilter;
 use tidegate_client::target_secrets;
 
 use super::formats::{self, Format};
+use super::kinds::home_assistant::HomeAssistantConfig;
 use super::kinds::{Destination, OutputKind};
 use super::placeholders::Template;
 
@@ -61,7 +62,13 @@ impl PushTarget {
     /// Whether the target may set the values of devices.
     #[must_use]
     pub fn sets_values(&self) -> bool {
-        self.format.sets_values()
+        self.format.sets_values() || self.home_assistant().is_some_and(HomeAssistantConfig::sets_values)
+    }
+
+    /// The fields of an output to Home Assistant.
+    #[must_use]
+    pub fn home_assistant(&self) -> Option<&HomeAssistantConfig> {
+        self.destination.home_assistant()
     }
 
     /// The name of the stream, if the target has a `stream:` URI.
@@ -86,6 +93,12 @@ impl PushTarget {
     /// The error names the invalid field.
     pub fn parse_update(&self, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let kind = OutputKind::select(&JsonFields::from_validated(object, limits)?)?;
+        if kind.has_formats() != self.kind.has_formats() {
+            return Err(InvalidInput::new(
+                "format",
+                "cannot be changed to or from homeassistant; create another output",
+            ));
+        }
         let mut update = to_value(object)?;
         // Another path on the same host can belong to another account, as the topics of ntfy do.
         if update["token"] == target_secrets::REDACTED && update["uri"] != self.stored["uri"] {
@@ -106,7 +119,8 @@ impl PushTarget {
     ) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(object, limits)?;
         let kind = OutputKind::select(&fields)?;
-        let format = formats::parse(object, &fields, kind.is_http)?;
+        let format =
+            if kind.has_formats() { formats::parse(object, &fields, kind.is_http)? } else { formats::unused() };
         let destination = (kind.parse)(object, &format)?;
         let headers = parse_headers(&destination.shared().headers)?;
         let template = destination.template(expands_placeholders)?;

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::message::Tenant;
-use tidegate_broker::{Broker, LastMessage};
+use tidegate_broker::LastMessage;
 use tidegate_core::App;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
@@ -55,7 +55,7 @@ impl DiscoveryFormat {
     }
 
     /// The id that a managed object has announced in this format.
-    pub(super) fn identity_of(self, app: &App, tenant: &Tenant, device: u64) -> Option<String> {
+    pub fn identity_of(self, app: &App, tenant: &Tenant, device: u64) -> Option<String> {
         let mut values = Vec::new();
         app.inventory.for_each_external_id(device, |value| values.push(value.to_owned()));
         values.retain(|value| app.inventory.find_external_id(tenant, IDENTITY_TYPE, value) == Some(device));
@@ -64,16 +64,19 @@ impl DiscoveryFormat {
 
     /// Counts the retained and recent topics that look like this format. It loads no plugin, because the console asks
     /// for this on gateways that do not use discovery.
-    pub async fn count_topics(self, broker: &Broker, tenant: &Tenant) -> usize {
+    pub async fn count_topics(self, app: &App, tenant: &Tenant) -> usize {
         let (filters, prefix): (&[&str], _) = match self {
             Self::HomeAssistant => (&["homeassistant/+/+/config", "homeassistant/+/+/+/config"], ""),
             Self::Tasmota => (&["tasmota/discovery/+/config"], ""),
             Self::Shelly => (&["shellies/#", "+/online", "+/status/+", "+/events/rpc"], "shell"),
         };
-        let is_announcement = |last: &&LastMessage| last.payload_bytes > 0 && last.message.topic.starts_with(prefix);
+        let is_announcement = |last: &&LastMessage| {
+            let is_own = app.push_manager.gateway_ids().is_own_topic(tenant, &last.message.topic);
+            last.payload_bytes > 0 && last.message.topic.starts_with(prefix) && !is_own
+        };
         let mut count = 0;
         for filter in filters {
-            let messages = broker.last_messages(tenant, filter, MAX_COUNTED_TOPICS).await.unwrap_or_default();
+            let messages = app.broker.last_messages(tenant, filter, MAX_COUNTED_TOPICS).await.unwrap_or_default();
             count += messages.iter().filter(is_announcement).count();
         }
         count.min(MAX_COUNTED_TOPICS)

@@ -186,6 +186,9 @@ impl InputQueue {
 
 impl DurableSubscriber for InputQueue {
     fn wants(&self, message: &ApplicationMessage, publisher: &Publisher) -> bool {
+        if self.is_own_topic(&message.topic) {
+            return false;
+        }
         let Some(discovery) = &self.discovery else { return true };
         discovery.select(&message.topic, self.user_of(publisher), publisher.arrival_ms)
     }

@@ -29,6 +29,7 @@ use tidegate_base::message::{SourceId, Tenant};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_broker::Reception;
 use tidegate_client::failure::without_response_body;
+use tidegate_engine::output::kinds::home_assistant::GatewayIds;
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_plugin::{SourceKey, StatefulEvent};
 use tidegate_server::http::shared_state::SharedState;
@@ -96,12 +97,18 @@ pub struct InputQueue {
     pub(super) budget: Arc<InputBudget>,
     store: SqlitePool,
     writer: Writer,
+    gateway_ids: Arc<GatewayIds>,
     pub(super) clock: Clock,
 }
 
 impl InputQueue {
     pub(super) fn rows(&self) -> InputRows {
         InputRows(self.id)
+    }
+
+    /// Whether the topic belongs to an output to Home Assistant. Reading it would copy the gateway's own devices.
+    pub(crate) fn is_own_topic(&self, topic: &str) -> bool {
+        self.gateway_ids.is_own_topic(&self.tenant, topic)
     }
 
     /// Reads the sizes of the input's stored messages. Those up to `position` are samples.
@@ -156,6 +163,7 @@ impl InputQueue {
             budget: budget.clone(),
             store: shared.store.clone(),
             writer: shared.writer.clone(),
+            gateway_ids: shared.push_manager.gateway_ids().clone(),
             clock: shared.clock.clone(),
         }))
     }

@@ -166,7 +166,7 @@ async fn overview(State(app): AdminStateExtractor, caller: Caller) -> Result<Res
     }
     let mut offers = Vec::new();
     for format in unread_formats {
-        let topics = format.count_topics(&app.broker, tenant).await;
+        let topics = format.count_topics(&app, tenant).await;
         if topics > 0 {
             offers.push(DiscoveryOffer { format: format.into(), topics });
         }
@@ -259,12 +259,21 @@ fn render_entities(entry: &CatalogEntry, state: EntityState) -> Vec<EntityJson<'
         }
         return rendered;
     }
-    for (name, entity) in entry.entities() {
-        let reads = entity.reads.iter().chain(&announcement.reads);
+    for (index, (name, entity)) in entry.entities().enumerate() {
+        let mut state_topics = Vec::new();
+        // An entity without a state, such as a button, is listed with all availability topics.
+        let availability = announcement.availability.iter();
+        let availability = availability.filter(|own| entity.reads.is_empty() || own.values.contains(&index));
+        for read in entity.reads.iter().chain(&announcement.reads).chain(availability.flat_map(|own| &own.reads)) {
+            let topic = Cow::Borrowed(read.topic.as_str());
+            if !state_topics.contains(&topic) {
+                state_topics.push(topic);
+            }
+        }
         rendered.push(EntityJson {
             name: name.into(),
             label: entity.value.label.as_deref().map(Cow::Borrowed),
-            state_topics: reads.map(|read| read.topic.as_str().into()).collect(),
+            state_topics,
             command_topic: entity.command.as_ref().map(|command| command.topic.as_str().into()),
             ..common.clone()
         });

@@ -24,7 +24,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::problem::Problem;
+use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::routes::HttpRoute;
 
@@ -114,7 +114,7 @@ fn define_queue(
         let message = format!("{field}: this value would drop waiting messages; lower it after they have been sent");
         return Err(ApiError::new(StatusCode::CONFLICT, "output/Conflict", message));
     }
-    Ok(OwnQueue { spec: spec.for_target(target), settings })
+    Ok(OwnQueue { spec: spec.for_target(target)?, settings })
 }
 
 fn first_queue_field(fields: &JsonFields<'_>) -> Option<&'static str> {
@@ -136,6 +136,14 @@ pub(crate) fn check_access(app: &AdminState, caller: &Caller, target: &PushTarge
     }
     for role in target.is_uplink().then_some(UPLINK_ROLES).into_iter().flatten() {
         caller.require(role)?;
+    }
+    for filter in
+        target.home_assistant().into_iter().flat_map(|it| it.publish_filters(app.push_manager.gateway_ids(), tenant))
+    {
+        if let Err(reason) = app.broker.check_publish_right(&caller.principal, &filter) {
+            let message = format!("Access is denied. The output publishes on its own topics, but {reason}");
+            return Err(Problem::new(ProblemKind::Forbidden, message).into());
+        }
     }
     if target.sets_values() {
         caller.require(Role::TidegateValueSet)?;

@@ -30,6 +30,9 @@ use super::kinds::http::batch::BatchEncoding;
 use super::placeholders::DeviceLookup;
 use super::transport::{BatchTransport, OutgoingMessage};
 
+/// This format is a kind of output, with its own fields.
+pub const HOME_ASSISTANT: &str = "homeassistant";
+
 static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![
         RegisteredFormat::new::<default::DefaultFormat>(),
@@ -150,7 +153,12 @@ impl RegisteredFormat {
 
 /// The values of the field `format`.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    FORMATS.iter().filter_map(|format| format.name)
+    FORMATS.iter().filter_map(|format| format.name).chain([HOME_ASSISTANT])
+}
+
+/// For a kind of output that sends no messages.
+pub(super) fn unused() -> Arc<dyn Format> {
+    Arc::new(default::DefaultFormat {})
 }
 
 /// Whether any format has this field.

@@ -1,4 +1,4 @@
-//! The kinds of output. The scheme of a target's URI selects one.
+//! The kinds of output. The scheme of a target's URI selects one, except for the format `homeassistant`.
 //!
 //! To add a kind, create a folder with a struct that implements [`KindConfig`], and add the struct to [`KINDS`]. The
 //! struct is the only list of the kind's fields: the API, the site file, the schemas and the reference page all follow
@@ -7,6 +7,7 @@
 //! The struct must not have `deny_unknown_fields`, because the same JSON object also holds the fields of the format.
 //! [`OutputKind::select`] checks the names instead, and can say which kind a misplaced field belongs to.
 
+pub mod home_assistant;
 pub(crate) mod http;
 pub mod kafka;
 pub mod mqtt;
@@ -24,7 +25,8 @@ use tidegate_base::{json, spec};
 use tidegate_client::endpoint::PushEndpoint;
 use tidegate_client::field_checks::{MAX_URI_BYTES, check_bytes};
 
-use super::formats::{self, Format};
+use self::home_assistant::HomeAssistantConfig;
+use super::formats::{self, Format, HOME_ASSISTANT};
 use super::placeholders::Template;
 use super::services::{OutputServices, TransportContext};
 use super::shared_fields::SharedFields;
@@ -36,12 +38,13 @@ static KINDS: LazyLock<Vec<OutputKind>> = LazyLock::new(|| {
         OutputKind::new::<mqtt::config::MqttConfig>(),
         OutputKind::new::<stream::StreamConfig>(),
         OutputKind::new::<kafka::KafkaConfig>(),
+        OutputKind::new::<HomeAssistantConfig>(),
     ]
 });
 
 /// The fields of one kind of output, as a user writes them.
 trait KindConfig: DeserializeOwned + JsonSchema + 'static {
-    /// The beginnings of this kind's URIs, such as `https://`.
+    /// The beginnings of this kind's URIs, such as `https://`. Empty for the kind that its format selects.
     const SCHEMES: &'static [&'static str];
 
     /// Checks the rules that the schema cannot express. This also runs for stored targets, so a rule that old targets
@@ -100,6 +103,10 @@ pub(super) trait Destination: Send + Sync {
     fn stream_name(&self) -> Option<&str> {
         None
     }
+
+    fn home_assistant(&self) -> Option<&HomeAssistantConfig> {
+        None
+    }
 }
 
 type DestinationParser = fn(&str, &Arc<dyn Format>) -> Result<Arc<dyn Destination>, InvalidInput>;
@@ -117,7 +124,9 @@ impl OutputKind {
     fn new<C: KindConfig>() -> Self {
         let is_http = C::SCHEMES == http::HttpConfig::SCHEMES;
         let mut schema = spec::schema::<C>();
-        formats::add_fields(&mut schema["properties"], is_http);
+        if !C::SCHEMES.is_empty() {
+            formats::add_fields(&mut schema["properties"], is_http);
+        }
         schema["properties"]["uri"]["maxLength"] = MAX_URI_BYTES.into();
         schema["additionalProperties"] = false.into();
         Self { schemes: C::SCHEMES, is_http, schema, parse: |object, format| spec::parse::<C>(object)?.build(format) }
@@ -130,6 +139,15 @@ impl OutputKind {
         if let Some(name) = names().find(|name| !KINDS.iter().any(|kind| kind.has_field(name))) {
             return Err(InvalidInput::new(name, "is not a known field of an output"));
         }
+        let format = fields.get("format").and_then(|raw| json::string(raw, "format").ok());
+        if format.as_deref() == Some(HOME_ASSISTANT)
+            && let Some(kind) = KINDS.iter().find(|kind| !kind.has_formats())
+        {
+            return match names().find(|name| !kind.has_field(name)) {
+                Some(name) => Err(InvalidInput::new(name, format!("is not for the format {HOME_ASSISTANT}"))),
+                None => Ok(kind),
+            };
+        }
         let uri = fields.get("uri").ok_or_else(|| InvalidInput::new("uri", "is missing"))?;
         let uri = json::string(uri, "uri")?;
         check_bytes("uri", &uri, MAX_URI_BYTES)?;
@@ -139,9 +157,17 @@ impl OutputKind {
         };
         if let Some(name) = names().find(|name| !kind.has_field(name) && !formats::has_field(name)) {
             let schemes = list_schemes(KINDS.iter().filter(|other| other.has_field(name)));
+            if schemes.is_empty() {
+                return Err(InvalidInput::new(name, format!("is for the format {HOME_ASSISTANT} only")));
+            }
             return Err(InvalidInput::new(name, format!("is for endpoints with {schemes} only")));
         }
         Ok(kind)
+    }
+
+    /// Whether the target's `format` is one of those in `formats/`.
+    pub(super) fn has_formats(&self) -> bool {
+        !self.schemes.is_empty()
     }
 
     fn has_field(&self, name: &str) -> bool {
@@ -153,7 +179,7 @@ fn list_schemes(kinds: impl Iterator<Item = &'static OutputKind>) -> String {
     join_with_or(kinds.flat_map(|kind| kind.schemes).copied())
 }
 
-/// The schema of `push` for each kind. The patterns of their `uri` fields exclude each other.
+/// The schema of `push` for each kind. Their fields `uri` and `format` exclude each other.
 pub fn schemas() -> Vec<Value> {
     KINDS.iter().map(|kind| kind.schema.clone()).collect()
 }
@@ -176,6 +202,9 @@ mod tests {
         for schema in schemas() {
             let title = &schema["title"];
             assert_documented(&title.to_string(), &schema);
+            if title == "Home Assistant" {
+                continue;
+            }
             assert_eq!(schema["required"], json!(["uri"]), "{title}");
             let fields = &schema["properties"];
             assert!(fields["contentType"].is_object(), "{title}");

@@ -216,7 +216,7 @@ impl BrokerReader {
         let message = RawMessage { topic, client_id, time_ms, transport, max_delay_ms, ..RawMessage::default() };
         if let Some(reason) = fault {
             batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) });
-        } else if !self.outbox.echoes.take(&message.topic, &payload) {
+        } else if !self.outbox.echoes.take(&message.topic, &payload) && !self.queue.is_own_topic(&message.topic) {
             let properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
             let reception = Reception { packet_id, is_duplicate, max_delay_ms };
             batch.messages.push((RawMessage { payload: payload.to_vec(), properties, ..message }, reception));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
+use tidegate_base::json::InvalidInput;
 use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription_changes;
@@ -17,7 +18,7 @@ use tidegate_engine::pipeline::OrphanedState;
 use tidegate_server::access::AuthError;
 
 use super::limits::check_counts;
-use super::spec::OutputQueueSpec;
+use super::spec::{NOT_FOR_HOME_ASSISTANT, OutputQueueSpec};
 use crate::AdminState;
 use crate::api::topics::store_settings;
 
@@ -43,6 +44,11 @@ pub(crate) async fn create(
 ) -> Result<Arc<PushConsumer>, ApiError> {
     let tenant = &topic.tenant;
     app.push_manager.check_target(tenant, &target)?;
+    // An output to Home Assistant reads current values, so no subscription feeds its queue.
+    let takes_messages = target.home_assistant().is_none();
+    if !takes_messages && own_queue.is_none() {
+        return Err(InvalidInput::new("subscription", NOT_FOR_HOME_ASSISTANT).into());
+    }
     if own_queue.is_some() {
         if app.push_manager.list(tenant).iter().any(|output| output.topic == topic) {
             let message = format!("The output '{name}' already exists. Change it, or choose another name.");
@@ -55,7 +61,9 @@ pub(crate) async fn create(
     let id = app.ids.allocate(1, &app.writer).await?;
     let create_parts = async {
         if let Some(queue) = &own_queue {
-            store_subscription(app, id, &topic, &queue.spec, OrphanedState::Refuse).await?;
+            if takes_messages {
+                store_subscription(app, id, &topic, &queue.spec, OrphanedState::Refuse).await?;
+            }
             store_settings(app, &topic, |_| Ok(queue.settings)).await?;
             fault_points::point("output-queue-created");
         }

@@ -24,6 +24,10 @@ pub(crate) const NOT_WITH_SUBSCRIPTION: &str =
 /// The error for `nonPersistent` in an output with its own queue.
 pub(crate) const ALWAYS_PERSISTENT: &str = "is not for an output with its own queue, which is always on disk";
 
+/// The error for a field that selects messages.
+pub(crate) const NOT_FOR_HOME_ASSISTANT: &str =
+    "is not for the format homeassistant, which publishes current values; choose its devices with 'devices'";
+
 /// What an output sends, and how much its queue on disk keeps. A full queue drops its oldest messages.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -144,7 +148,12 @@ impl OutputQueueSpec {
     }
 
     /// Fills in what depends on the target, such as the default of `apis`.
-    pub(crate) fn for_target(mut self, target: &PushTarget) -> Self {
+    pub(crate) fn for_target(mut self, target: &PushTarget) -> Result<Self, InvalidInput> {
+        if target.home_assistant().is_some() {
+            let selection = serde_json::json!(Self { quota_bytes: None, ttl_seconds: None, ..self.clone() });
+            let field = selection.as_object().and_then(|fields| fields.keys().next());
+            return field.map_or(Ok(self), |field| Err(InvalidInput::new(field, NOT_FOR_HOME_ASSISTANT)));
+        }
         self.joins_states = self.include_states && target.joins_states();
         if self.apis.is_empty() {
             self.apis.push(Api::Measurements.as_str().to_owned());
@@ -152,7 +161,7 @@ impl OutputQueueSpec {
                 self.apis.extend([Api::Events, Api::Alarms, Api::ManagedObjects].map(|api| api.as_str().to_owned()));
             }
         }
-        self
+        Ok(self)
     }
 
     /// The subscription that feeds the queue of the output `id`.

@@ -1,0 +1,47 @@
+//! The ids in the topics of outputs to Home Assistant.
+//!
+//! Inputs recognise the gateway's own announcements and states by them, even if a bridge or another broker brings
+//! those back. The default id is random, so that gateways with the same site file can share a broker.
+
+use std::sync::OnceLock;
+
+use parking_lot::RwLock;
+use tidegate_base::message::Tenant;
+
+/// Precedes the id in the topics of states and commands.
+pub const STATE_PREFIX: &str = "tidegate/";
+
+/// The ids of all tenants.
+#[derive(Default)]
+pub struct GatewayIds {
+    seed: OnceLock<u32>,
+    in_use: RwLock<Vec<(Tenant, String)>>,
+}
+
+impl GatewayIds {
+    /// Sets the database's random number. Call this at startup.
+    pub fn set_seed(&self, seed: u32) {
+        self.seed.get_or_init(|| seed);
+    }
+
+    pub(super) fn default_id(&self, tenant: &Tenant) -> String {
+        // FNV-1a, because the result must never change.
+        let seed = self.seed.get().copied().unwrap_or_default();
+        let id = tenant.as_str().bytes().fold(seed, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        format!("{id:08x}")
+    }
+
+    /// Replaces the ids under which something is announced, or is still to be withdrawn.
+    pub fn set_in_use(&self, ids: Vec<(Tenant, String)>) {
+        *self.in_use.write() = ids;
+    }
+
+    /// Whether the topic belongs to one of the tenant's outputs to Home Assistant. Other topics rarely take the lock.
+    pub fn is_own_topic(&self, tenant: &Tenant, topic: &str) -> bool {
+        let is_own = |level: Option<&str>| {
+            level.is_some_and(|level| self.in_use.read().iter().any(|(owner, id)| owner == tenant && id == level))
+        };
+        is_own(topic.strip_prefix(STATE_PREFIX).and_then(|rest| rest.split('/').next()))
+            || is_own(topic.strip_suffix("/config").and_then(|rest| rest.rsplit('/').nth(1)))
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps one destination up to date: with an output's devices, or with nothing once that output is gone.
+
+use std::sync::Arc;
+
+use tidegate_base::message::Tenant;
+use tidegate_client::failure::{PushFailure, PushFailureKind};
+use tidegate_client::mqtt::Reconnection;
+use tidegate_engine::output::PushConsumer;
+use tidegate_engine::output::kinds::home_assistant::HomeAssistantConfig;
+use tokio::time::{Instant, sleep};
+
+use crate::HomeAssistantContext;
+use crate::inbox::{Inbox, Issuer};
+use crate::ledger::Ledger;
+use crate::link::Link;
+use crate::record::{Destination, Record};
+use crate::snapshot::{Snapshot, SnapshotReader};
+use crate::topics::Topics;
+
+pub(crate) struct Announcer<'a> {
+    pub(crate) context: &'a HomeAssistantContext,
+    pub(crate) destination: &'a Destination,
+    pub(crate) record: &'a mut Record,
+    /// `None` withdraws everything.
+    pub(crate) output: Option<&'a PushConsumer>,
+}
+
+impl Announcer<'_> {
+    /// Reconnects after each failure. Returns only if there is no output, once everything is withdrawn.
+    pub(crate) async fn run(&mut self) {
+        let HomeAssistantContext { app, commands, .. } = self.context;
+        let target = self.record.target.clone();
+        let Some(config) = target.home_assistant() else { return };
+        let tenant = Tenant::from(self.destination.tenant.as_str());
+        let name = self.output.map(|output| output.consumer.to_string()).unwrap_or_default();
+        let issuer = Issuer { tenant: tenant.clone(), output: name.clone() };
+        let topics = Topics { prefix: config.discovery_prefix().to_owned(), id: self.destination.id.clone() };
+        let inbox = Inbox::start(issuer, topics.birth(), commands.clone());
+        let mut reconnection = Reconnection::new(&app.config.push);
+        loop {
+            let opened_at = Instant::now();
+            let Err(failure) = self.serve_connection(&tenant, config, &topics, &inbox).await else { return };
+            reconnection.record_connection(opened_at);
+            if reconnection.is_new(&failure) {
+                let (broker, reason) = (&self.destination.broker, &failure.reason);
+                tracing::warn!(%tenant, output = name, broker, reason, "cannot publish to Home Assistant");
+            }
+            self.report(Some(&failure.reason));
+            sleep(reconnection.record_failure(&failure)).await;
+        }
+    }
+
+    async fn serve_connection(
+        &mut self,
+        tenant: &Tenant,
+        config: &HomeAssistantConfig,
+        topics: &Topics,
+        inbox: &Arc<Inbox>,
+    ) -> Result<(), PushFailure> {
+        let (context, destination) = (self.context, self.destination);
+        let app = &context.app;
+        let reader = SnapshotReader { context, tenant, config, topics };
+        let mut link = Link::open(app, tenant, (config, topics), inbox, self.output.is_some()).await?;
+        let mut ledger = Ledger::new(link.withdrawal_grace());
+        loop {
+            let mut snapshot = Snapshot::default();
+            if self.output.is_some() {
+                snapshot = link.serve_during(reader.read()).await?.map_err(|error| {
+                    let reason = format!("the current values cannot be read: {}", error.message);
+                    PushFailure::new(PushFailureKind::Unavailable, reason)
+                })?;
+            }
+            inbox.set_targets(std::mem::take(&mut snapshot.commands));
+            // Home Assistant may have missed a withdrawal, or have deleted an announcement.
+            if inbox.take_birth() {
+                ledger.repeat_all();
+            }
+            let changes = ledger.changes(&snapshot, &mut self.record.topics, Instant::now());
+            if self.record.topics.is_empty() {
+                return Ok(());
+            }
+            link.serve_during(self.record.save(app, destination)).await?;
+            link.publish(&changes).await?;
+            self.report(snapshot.problem.as_deref());
+            let interval = snapshot.interval();
+            drop((snapshot, changes));
+            link.serve_during(sleep(interval)).await?;
+        }
+    }
+
+    /// Shows a problem as the output's `lastError`, or clears that.
+    fn report(&self, problem: Option<&str>) {
+        let Some(output) = self.output else { return };
+        match problem {
+            Some(reason) => output.status.record_failure(reason, self.context.app.clock.now_ms()),
+            None => output.status.clear(),
+        };
+    }
+}

@@ -1,0 +1,148 @@
+//! Takes Home Assistant's birth message and its commands, from either kind of broker.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised;
+use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
+use tidegate_broker::{DurableSubscriber, Handover, Publisher};
+use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, Commands, convert_value};
+use tidegate_plugin::DeviceValue;
+use tidegate_server::mqtt::message::ApplicationMessage;
+use tidegate_store::Statement;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::snapshot::CommandTargets;
+use crate::topics::ONLINE;
+
+/// Allows for the longest text that a device takes.
+pub(crate) const MAX_PAYLOAD_BYTES: usize = 1024;
+const MAX_WAITING_COMMANDS: usize = 64;
+/// A person no longer expects a command that has waited this long for the disk.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+struct WaitingCommand {
+    topic: String,
+    action: CommandAction,
+    since: Instant,
+}
+
+/// The output on whose behalf commands are created and refused.
+#[derive(Clone)]
+pub(crate) struct Issuer {
+    pub(crate) tenant: Tenant,
+    pub(crate) output: String,
+}
+
+impl Issuer {
+    fn refuse(&self, topic: &str, payload: &[u8], explanation: &str) {
+        let (reason, client) = (RefusalReason::IgnoredCommand, &format!("(output {})", self.output));
+        RefusedPublication { reason, tenant: Some(&self.tenant), client, topic, payload, explanation }.record(1);
+    }
+
+    /// Runs as a task of its own, because creating a command must not be cancelled.
+    async fn execute(self, commands: Arc<Commands>, mut waiting: mpsc::Receiver<WaitingCommand>) {
+        while let Some(WaitingCommand { topic, action, since }) = waiting.recv().await {
+            if since.elapsed() > MAX_WAIT {
+                self.refuse(&topic, b"", "it has waited too long behind other commands");
+                continue;
+            }
+            let origin = CommandIssuer::Uplink(self.output.clone());
+            let request = CommandRequest { action, timeout_ms: None, origin, options: CommandOptions::default() };
+            if let Err(error) = commands.set(&self.tenant, request).await {
+                self.refuse(&topic, b"", &error.message);
+            }
+        }
+    }
+}
+
+pub(crate) struct Inbox {
+    issuer: Issuer,
+    birth_topic: String,
+    has_birth: AtomicBool,
+    targets: RwLock<CommandTargets>,
+    waiting: mpsc::Sender<WaitingCommand>,
+}
+
+impl Inbox {
+    pub(crate) fn start(issuer: Issuer, birth_topic: String, commands: Arc<Commands>) -> Arc<Self> {
+        let (waiting, receiver) = mpsc::channel(MAX_WAITING_COMMANDS);
+        tokio::spawn(supervised("commands from Home Assistant", issuer.clone().execute(commands, receiver)));
+        Arc::new(Self { issuer, birth_topic, has_birth: AtomicBool::new(false), targets: RwLock::default(), waiting })
+    }
+
+    pub(crate) fn set_targets(&self, targets: CommandTargets) {
+        *self.targets.write() = targets;
+    }
+
+    /// Whether Home Assistant has connected since the last call.
+    pub(crate) fn take_birth(&self) -> bool {
+        self.has_birth.swap(false, Ordering::Relaxed)
+    }
+
+    /// A message is live unless it is retained, is a repetition, or may have waited in a queue.
+    pub(crate) fn receive(&self, topic: &str, payload: &[u8], is_live: bool) {
+        if topic == self.birth_topic {
+            self.has_birth.fetch_or(payload == ONLINE.as_bytes(), Ordering::Relaxed);
+            return;
+        }
+        // That is how a retained command is deleted.
+        if payload.is_empty() {
+            return;
+        }
+        if let Err(reason) = self.queue_command(topic, payload, is_live) {
+            self.issuer.refuse(topic, payload, &reason);
+        }
+    }
+
+    fn queue_command(&self, topic: &str, payload: &[u8], is_live: bool) -> Result<(), String> {
+        if !is_live {
+            return Err("a retained, repeated or queued command is ignored; publish it without the retain flag".into());
+        }
+        let targets = self.targets.read();
+        let (device, settable) =
+            targets.get(topic).ok_or("the topic names no settable value, or its device is not in `setValues`")?;
+        let text = str::from_utf8(payload).ok().filter(|text| text.len() <= MAX_PAYLOAD_BYTES);
+        let value = DeviceValue::Text(text.ok_or("the payload is not a short text")?.into());
+        let converted = convert_value(settable, &value);
+        // The advice after the semicolon is for the authors of rules.
+        let converted = converted.map_err(|error| error.message.split(';').next().unwrap_or_default().to_owned())?;
+        let value = converted.unwrap_or(DeviceValue::OnOff(true));
+        let action = CommandAction::Set { device: *device, name: settable.name.clone(), value };
+        let command = WaitingCommand { topic: topic.to_owned(), action, since: Instant::now() };
+        self.waiting.try_send(command).map_err(|_| format!("{MAX_WAITING_COMMANDS} commands are already waiting"))
+    }
+}
+
+/// The inbox looks at each message as it is routed, and takes none, so the broker never stores one for it.
+impl DurableSubscriber for Inbox {
+    fn wants(&self, message: &ApplicationMessage, publisher: &Publisher) -> bool {
+        let is_late = publisher.reception.is_duplicate || publisher.reception.max_delay_ms > 0;
+        self.receive(&message.topic, &message.payload, !message.retain && !is_late);
+        false
+    }
+
+    fn on_broker_changed(&self) {}
+
+    fn refusal(&self, _message: &ApplicationMessage, _publisher: &Publisher) -> Option<String> {
+        None
+    }
+
+    fn show_refused(&self, _message: &ApplicationMessage, _publisher: &Publisher) {}
+
+    fn offer(&self, _message: &ApplicationMessage, _publisher: &Publisher, _handover: Handover) {
+        unreachable!("the inbox wants no message");
+    }
+
+    fn expedite(&self) {}
+
+    fn stage(&self, _message: &ApplicationMessage, _publisher: &Publisher, _statements: &mut Vec<Statement>) -> u64 {
+        unreachable!("the inbox wants no message");
+    }
+
+    fn finish(&self, _ticket: u64, _is_stored: bool) {}
+}

@@ -1,0 +1,51 @@
+//! The output to Home Assistant: announces devices by MQTT discovery, publishes their values, and takes commands.
+//!
+//! ```text
+//! current values ─▶ snapshot ─▶ ledger ─▶ link ─▶ broker ─▶ link ─▶ inbox ─▶ commands
+//! ```
+//!
+//! Home Assistant needs states, not messages. So the output has no backlog: about once a second, it reads what the
+//! console would show, and publishes what has changed. That adds nothing to the path of a message, and it needs no
+//! notification of a deleted device, a new name or a value that has become stale. A change that is undone within that
+//! second is not published.
+//!
+//! # Invariants
+//!
+//! - A topic is stored before its first message, and until its withdrawal is complete, even if the output is deleted.
+//!   Nothing is written for a state.
+//! - The gateway's status is the last message of a connection's first pass. So Home Assistant never takes the retained
+//!   states of an earlier connection for current ones.
+//! - A command is executed only if it is live: not retained, not repeated, and not delayed by a queue.
+//!
+//! The fields of the output are in `engine/output/kinds/home_assistant/`.
+
+mod announcer;
+mod entity;
+mod inbox;
+mod ledger;
+mod link;
+mod outputs;
+mod record;
+mod snapshot;
+mod topics;
+
+use std::sync::Arc;
+
+use tidegate_core::App;
+use tidegate_input::Inputs;
+use tidegate_input::command::Commands;
+use tidegate_rules::runtime::Rules;
+
+pub use self::outputs::HomeAssistantOutputs;
+
+/// The parts of the gateway that the outputs use.
+pub struct HomeAssistantContext {
+    /// The devices, the outputs and the broker.
+    pub app: Arc<App>,
+    /// The inputs, which list each device's settable values.
+    pub inputs: Arc<Inputs>,
+    /// Creates the commands that Home Assistant requests.
+    pub commands: Arc<Commands>,
+    /// The rules, whose `store` actions define the computed values.
+    pub rules: Arc<Rules>,
+}

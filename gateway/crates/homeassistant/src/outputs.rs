@@ -1,0 +1,162 @@
+//! Gives each destination a task, and replaces it whenever the destination's output changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_base::process::supervisor::supervised;
+use tidegate_core::App;
+use tidegate_engine::output::{PushConsumer, PushSettings};
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::HomeAssistantContext;
+use crate::announcer::Announcer;
+use crate::record::{Destination, Record};
+
+/// Each output has its own copy of all announcements.
+const MAX_OUTPUTS_PER_TENANT: usize = 4;
+const MAX_OUTPUTS: usize = 16;
+/// How long to keep trying to withdraw a deleted output's topics. With more than [`MAX_OUTPUTS`] pending withdrawals,
+/// [`SHORT_WITHDRAWAL_TIMEOUT`] applies instead.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
+const SHORT_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An output, with the settings that its task uses.
+type ActiveOutput = (Arc<PushConsumer>, Arc<PushSettings>);
+
+struct DestinationState {
+    /// A task holds the lock until it has closed its connection, so its successor starts only then.
+    record: Arc<Mutex<Record>>,
+    /// `None` while the destination is being withdrawn.
+    settings: Option<Arc<PushSettings>>,
+    /// `None` while the output is paused, and before the start.
+    task: Option<AbortOnDropHandle<()>>,
+}
+
+impl DestinationState {
+    fn new(record: Record) -> Self {
+        Self { record: Arc::new(Mutex::new(record)), settings: None, task: None }
+    }
+}
+
+/// The outputs to Home Assistant of all tenants.
+pub struct HomeAssistantOutputs {
+    destinations: BTreeMap<Destination, DestinationState>,
+    withdrawal_permits: Arc<Semaphore>,
+}
+
+impl HomeAssistantOutputs {
+    /// Loads what has been announced. Call it before the inputs start, so that they recognise those topics.
+    pub async fn load(app: &App) -> sqlx::Result<Self> {
+        let sql = "SELECT v & 0xffffffff FROM meta WHERE k = 'gateway_seed'";
+        let seed: Option<u32> = sqlx::query_scalar(sql).fetch_optional(&app.store).await?;
+        app.push_manager.gateway_ids().set_seed(seed.unwrap_or_default());
+        let records = Record::load_all(app).await?.into_iter();
+        let outputs = Self {
+            destinations: records.map(|(destination, record)| (destination, DestinationState::new(record))).collect(),
+            withdrawal_permits: Arc::new(Semaphore::new(MAX_OUTPUTS)),
+        };
+        outputs.register_ids(app);
+        Ok(outputs)
+    }
+
+    /// Follows the outputs until the gateway stops. Call it after they have been resumed.
+    pub fn start(mut self, context: HomeAssistantContext) {
+        let stopping = context.app.stopping.clone();
+        let context = Arc::new(context);
+        let follow = async move {
+            loop {
+                self.update(&context);
+                context.app.push_manager.changed().await;
+            }
+        };
+        tokio::spawn(supervised("outputs to Home Assistant", stopping.run_until_cancelled_owned(follow)));
+    }
+
+    fn register_ids(&self, app: &App) {
+        let ids = self.destinations.keys().map(|it| (it.tenant.as_str().into(), it.id.clone()));
+        app.push_manager.gateway_ids().set_in_use(ids.collect());
+    }
+
+    fn update(&mut self, context: &Arc<HomeAssistantContext>) {
+        let mut outputs = admitted_outputs(&context.app);
+        self.destinations.retain(|_, state| !state.task.as_ref().is_some_and(AbortOnDropHandle::is_finished));
+        for (destination, (_, settings)) in &outputs {
+            let new_state = || DestinationState::new(Record::new(settings.target.clone()));
+            self.destinations.entry(destination.clone()).or_insert_with(new_state);
+        }
+        self.register_ids(&context.app);
+        for (destination, state) in &mut self.destinations {
+            let output = outputs.remove(destination);
+            let settings = output.as_ref().map(|(_, settings)| settings.clone());
+            let is_unchanged = match (&state.settings, &settings) {
+                (Some(previous), Some(current)) => Arc::ptr_eq(previous, current),
+                (previous, current) => previous.is_none() && current.is_none() && state.task.is_some(),
+            };
+            if is_unchanged {
+                continue;
+            }
+            let is_paused = settings.as_ref().is_some_and(|settings| settings.paused);
+            let permits = self.withdrawal_permits.clone();
+            let task = serve(context.clone(), destination.clone(), state.record.clone(), output, permits);
+            state.settings = settings;
+            state.task = (!is_paused).then(|| AbortOnDropHandle::new(tokio::spawn(supervised("Home Assistant", task))));
+        }
+    }
+}
+
+/// The oldest outputs within the limits, one for each destination. The others get an error.
+fn admitted_outputs(app: &App) -> BTreeMap<Destination, ActiveOutput> {
+    let mut admitted = BTreeMap::<Destination, ActiveOutput>::new();
+    for output in app.push_manager.all() {
+        let settings = output.settings();
+        let Some(config) = settings.target.home_assistant() else { continue };
+        let tenant = &output.topic.tenant;
+        let id = config.gateway_id(app.push_manager.gateway_ids(), tenant);
+        let destination =
+            Destination { tenant: tenant.to_string(), broker: settings.target.endpoint().to_string(), id };
+        let of_tenant = admitted.keys().filter(|other| other.tenant == destination.tenant).count();
+        let problem = if admitted.contains_key(&destination) {
+            "another output has the same topics at this broker; give this one its own gatewayId".to_owned()
+        } else if of_tenant >= MAX_OUTPUTS_PER_TENANT || admitted.len() >= MAX_OUTPUTS {
+            format!(
+                "a tenant can have {MAX_OUTPUTS_PER_TENANT} outputs to Home Assistant, and the gateway {MAX_OUTPUTS}; \
+                 delete one"
+            )
+        } else {
+            admitted.insert(destination, (output, settings));
+            continue;
+        };
+        output.status.record_failure(&problem, app.clock.now_ms());
+    }
+    admitted
+}
+
+async fn serve(
+    context: Arc<HomeAssistantContext>,
+    destination: Destination,
+    record: Arc<Mutex<Record>>,
+    output: Option<ActiveOutput>,
+    withdrawal_permits: Arc<Semaphore>,
+) {
+    let (context, destination) = (&*context, &destination);
+    let mut record = record.lock().await;
+    if let Some((output, settings)) = &output {
+        record.target = settings.target.clone();
+        return Announcer { context, destination, record: &mut record, output: Some(&**output) }.run().await;
+    }
+    // The topics of a removed tenant's own broker are gone with it.
+    let has_broker =
+        context.app.auth.has_tenant(&destination.tenant.as_str().into()) || record.target.endpoint().port != 0;
+    if has_broker && !record.topics.is_empty() {
+        let permit = withdrawal_permits.try_acquire();
+        let limit = if permit.is_ok() { WITHDRAWAL_TIMEOUT } else { SHORT_WITHDRAWAL_TIMEOUT };
+        let mut announcer = Announcer { context, destination, record: &mut record, output: None };
+        if timeout(limit, announcer.run()).await.is_err() {
+            tracing::warn!(broker = destination.broker, "gave up withdrawing the devices of a deleted output");
+        }
+    }
+    record.delete(&context.app, destination).await;
+}
