@@ -17,7 +17,7 @@ const ANNOUNCEMENTS = [
     cmd_t: "site/lamp/set",
   }],
   ["switch", "lamp 10", "Greenhouse", { name: null, stat_t: "site/plug", cmd_t: "site/plug/set" }],
-  ["vacuum", "lamp 10", "Greenhouse", { name: "Sweeper", cmd_t: "site/sweeper/set" }],
+  ["vacuum", "lamp 10", "Greenhouse", { cmd_t: "site/sweeper/set" }],
   ["cover", "Vent", "Greenhouse", {
     name: null, cmd_t: "site/vent/move", pos_t: "site/vent", set_pos_t: "site/vent/set",
   }],
@@ -117,7 +117,7 @@ test("Home on a phone", async (t) => {
     assert.match(await card("door").locator(".home-value").innerText(), /^Door\s+Closed/);
     assert.equal(await card("Lamp 2").getByRole("slider").count(), 0);
     await card("lamp 10").getByText("1 function cannot be used").click();
-    assert.match(await card("lamp 10").locator("details p").innerText(), /^Sweeper: .*not supported/);
+    assert.match(await card("lamp 10").locator("details p").innerText(), /vacuum.*not supported/);
   });
 
   await t.test("sets a radiator by touch, with one command for each release", async () => {

@@ -20,7 +20,7 @@ export function removeValueButton(page, id) {
     if (all.length === 0) throw new Error("The device has no values.");
     const targets = all.map(([name, reported]) => {
       const reading = describedValue(device, name, reported);
-      const detail = reading.fragment ? `in ${reading.fragment}` : reading.label !== name && name;
+      const detail = reading.fragment ? `in ${reading.fragment}` : device.descriptions?.[name]?.label && name;
       return { device, reading, name: detail ? `${reading.label} (${detail})` : name };
     });
     removeValue(targets, () => page.signal.aborted || page.reload());
