@@ -4,6 +4,8 @@
 //! At its limit, a map is emptied and replaced by the most cautious assumption for all devices.
 
 use tidegate_base::fast_hash::FastHashMap;
+use tidegate_core::discrete::ONLINE;
+use tidegate_plugin::DeviceValue;
 use tokio::time::Instant;
 
 use super::lifecycle::ValueHistory;
@@ -59,7 +61,11 @@ impl DeviceMemory {
         }
     }
 
-    pub(super) fn note_unstored_availability(&mut self, device: u64, is_online: bool, received_ms: i64) {
+    pub(super) fn note_unstored_report(&mut self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
+        if let Some(history) = self.histories.get_mut(&(device, name.to_owned())) {
+            history.note_unstored_report(value, received_ms);
+        }
+        let Some(is_online) = value.as_on_off().filter(|_| name == ONLINE) else { return };
         if self.unstored_availability.len() >= MAX_DEVICES {
             self.unstored_availability.clear();
         }

@@ -139,9 +139,9 @@ impl Commands {
         self.outbox.state.lock().note_unreliable_report(device, received_ms);
     }
 
-    /// Call this for a report of `online` that cannot be stored. A device says that only once for each connection.
-    pub fn note_unstored_availability(&self, device: u64, is_online: bool, received_ms: i64) {
-        self.outbox.state.lock().note_unstored_availability(device, is_online, received_ms);
+    /// Call this after [`Commands::observe`] for a value that cannot be stored. A device may report it only once.
+    pub fn note_unstored_report(&self, device: u64, name: &str, value: &DeviceValue, received_ms: i64) {
+        self.outbox.state.lock().memory.note_unstored_report(device, name, value, received_ms);
     }
 
     /// Cancels the pending commands of a rule that switch something on, and are not safe.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
-use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::{Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use tidegate_engine::pipeline::PipelineRequest;
@@ -25,11 +24,10 @@ impl Rules {
         Some(watched?.of_device(&self.context.app.inventory, device)).filter(|watch| !watch.is_empty())
     }
 
-    fn note_availability(&self, device: u64, values: ReportedValues<'_>) {
-        if let Some(report) = values.extract(device, |name| name == ONLINE)
-            && let Some(is_online) = report.values().next().and_then(|(_, value)| value.as_on_off())
-        {
-            self.context.commands.note_unstored_availability(device, is_online, report.arrival.received_ms);
+    fn note_unstored(&self, device: u64, values: ReportedValues<'_>) {
+        let Some(report) = values.extract(device, |_| true) else { return };
+        for (name, value) in report.values() {
+            self.context.commands.note_unstored_report(device, name, value, report.arrival.received_ms);
         }
     }
 
@@ -64,11 +62,11 @@ impl ValueObserver for Rules {
             if is_old || is_store_failing {
                 self.context.commands.note_unreliable_report(device, arrival.received_ms);
             }
-            if is_store_failing {
-                self.note_availability(device, values);
-            }
             if !is_old && self.context.commands.awaits(device) {
                 self.confirm_commands(device, values);
+            }
+            if is_store_failing {
+                self.note_unstored(device, values);
             }
             if let Some(watch) = self.watch_of(watched.as_deref(), device) {
                 // One value, whichever it is, shows that a target's device is back.

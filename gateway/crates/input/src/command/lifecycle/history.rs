@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate_plugin::{DeviceValue, TimerRequest};
 use tokio::time::Instant;
 
-use super::{CommandOutcome, CommandState, Lifecycle, SendPolicy};
+use super::{CommandOutcome, CommandState, LastReport, Lifecycle, SendPolicy, is_before};
 
 const MAX_SENT_VALUES: usize = 4;
 /// How long a command may take to have its effect. A report that arrives within this time may not show it yet.
@@ -25,6 +25,8 @@ pub struct ValueHistory {
     sent: Vec<SentValue>,
     /// Until when the device's timer may be running.
     pub(in crate::command) timer_end: Option<Instant>,
+    /// The last report that the store has missed, unless a command has been confirmed since.
+    unstored_report: Option<LastReport>,
 }
 
 impl ValueHistory {
@@ -37,6 +39,9 @@ impl ValueHistory {
         }
         let is_confirmed = outcome.state == CommandState::Confirmed;
         self.sent.push(SentValue { value: value.clone(), sent_ms, is_confirmed });
+        if is_confirmed {
+            self.unstored_report = None;
+        }
 
         if let Some(lease_ms) = lifecycle.policy.lease_ms {
             let end = now + Duration::from_millis(u64::from(lease_ms) + u64::from(MAX_TRANSIT_MS));
@@ -44,6 +49,21 @@ impl ValueHistory {
         } else if outcome.is_success() {
             self.timer_end = None;
         }
+    }
+
+    /// Takes a report that cannot be stored, after the pending command has seen it. Like a replay it confirms nothing,
+    /// but without it the next command would not notice that a person has changed the value.
+    pub fn note_unstored_report(&mut self, value: &DeviceValue, received_ms: i64) {
+        if !self.sent.is_empty() {
+            self.unstored_report = Some(LastReport { value: value.clone(), time_ms: received_ms, is_replay: true });
+        }
+    }
+
+    /// The report that the store has missed, unless `stored` is newer.
+    pub fn unstored_report_after(&self, stored: Option<&LastReport>, now_ms: i64) -> Option<LastReport> {
+        let unstored = self.unstored_report.as_ref()?;
+        let is_outdated = stored.is_some_and(|stored| is_before(unstored.time_ms, stored.time_ms, now_ms));
+        (!is_outdated).then(|| unstored.clone())
     }
 
     /// What a new command does with the device's timer. A timer that is left running would undo the command.

@@ -213,6 +213,25 @@ fn command_gives_way_to_a_change_that_no_command_explains() {
 }
 
 #[test]
+fn command_gives_way_although_the_store_has_missed_the_previous_report() {
+    let mut history = ValueHistory::default();
+    let earlier = delivered(plain(), DeviceState::default(), &history, true);
+    history.record(&earlier, &CommandState::Confirmed.into(), Instant::now());
+    history.note_unstored_report(&ON, 9_000);
+    let stored_off = |time_ms| LastReport { value: OFF, time_ms, is_replay: false };
+    let report = history.unstored_report_after(Some(&stored_off(8_000)), NOW_MS);
+    let mut renewal = delivered(plain(), DeviceState { report, ..DeviceState::default() }, &history, false);
+    assert_eq!(later_step(&renewal), NextStep::Send);
+    assert_eq!(renewal.observe(&OFF, 11_000, NOW_MS), Some(CommandOutcome::overridden()));
+
+    // A stored report is newer, also after the clock was set back. So is a confirmation.
+    assert!(history.unstored_report_after(Some(&stored_off(9_500)), NOW_MS).is_none());
+    assert!(history.unstored_report_after(Some(&stored_off(2_000)), 2_001).is_none());
+    history.record(&earlier, &CommandState::Confirmed.into(), Instant::now());
+    assert!(history.unstored_report_after(None, NOW_MS).is_none());
+}
+
+#[test]
 fn reports_keep_their_order_when_the_clock_is_set_back_after_sending() {
     let none = ValueHistory::default();
     let sent = |device| delivered(plain(), device, &none, false);

@@ -212,6 +212,9 @@ impl Gateway {
                 self.outbox.note_unreliable_report(circuit, arrival.received_ms);
             }
             self.outbox.observe(world, circuit, &values);
+            if world.store.disk != Disk::Working {
+                self.outbox.note_unstored_report(circuit, &values, arrival.received_ms);
+            }
         }
         let device = world.address(source.id());
         let time_ms = arrival.received_ms;

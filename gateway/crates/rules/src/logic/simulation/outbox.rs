@@ -190,6 +190,12 @@ impl Outbox {
         self.unreliable_ms[circuit] = received_ms.max(self.unreliable_ms[circuit]);
     }
 
+    pub(super) fn note_unstored_report(&mut self, circuit: usize, values: &Values, received_ms: i64) {
+        if let Some((_, value)) = values.iter().find(|(name, _)| &**name == VALUE) {
+            self.histories[circuit].note_unstored_report(value, received_ms);
+        }
+    }
+
     pub(super) fn note_availability(&mut self, circuit: usize, is_online: bool, is_stored: bool) {
         self.unstored_availability[circuit] = (!is_stored).then_some(is_online);
     }
@@ -251,7 +257,9 @@ impl Outbox {
         if !mem::replace(&mut pending.was_attempted, true) && !pending.command.is_publication() {
             let history = self.histories[circuit].clone();
             let mut state = stored_state(world, circuit);
+            let unstored = history.unstored_report_after(state.report.as_ref(), pending.command.policy.created_ms);
             state.report.take_if(|report| world.store.is_rejecting && report.time_ms <= self.unreliable_ms[circuit]);
+            state.report = unstored.or(state.report);
             state.is_online = self.unstored_availability[circuit].or(state.is_online);
             pending.timer = history.timer_request(pending.command.policy, now);
             pending.lifecycle.note_unreliable_report(self.unreliable_ms[circuit]);
