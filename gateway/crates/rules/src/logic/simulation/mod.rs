@@ -34,8 +34,9 @@ use self::journal::Coverage;
 
 const DEFAULT_RUNS: u64 = 60;
 /// Nights that once broke an invariant. A change to the models' use of random numbers makes them other nights.
-const HARD_NIGHTS: [u64; 13] = [
-    450_412, 490_664, 493_379, 498_052, 504_203, 521_509, 555_557, 556_304, 565_963, 598_115, 600_290, 606_269, 615_108,
+const HARD_NIGHTS: [u64; 16] = [
+    450_412, 490_664, 493_379, 498_052, 504_203, 521_509, 555_557, 556_304, 565_963, 598_115, 600_290, 606_269,
+    615_108, 831_220, 847_656, 887_172,
 ];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.

@@ -161,6 +161,11 @@ impl SafeStateCheck {
                 self.rule.last_request = is_own.then_some(is_on);
                 self.rule.call.take_if(|call| !call.is_held && is_on != safe && circuit.has_state());
                 self.rule.unsafe_requests += u32::from(is_on != safe);
+                // The rule has left its safe state, which ends the problem. A new call has its own minute, even if it
+                // comes within the same second.
+                if is_own && is_on != safe && self.rule.call.is_none() {
+                    self.known_ms = 0;
+                }
                 if circuit.purpose == Purpose::OffDelay && is_on {
                     self.rule.call = Some(Call { wait_ms: OFF_DELAY_MS, is_held: circuit.declares_safety });
                 } else if let Some(call) = self.rule.call.as_mut().filter(|_| is_on == safe) {
@@ -196,6 +201,9 @@ impl SafeStateCheck {
                 self.excuse_change(situation);
                 self.unreported = None;
                 self.excuse.take_if(|excuse| is_on == safe && *excuse <= Excuse::Hand);
+                // A value that is not held ends with its command, also if the device has had it already.
+                let is_settled = is_on == safe && self.is_safe_requested(situation);
+                self.rule.call.take_if(|call| is_settled && call.wait_ms <= 0 && !call.is_held);
                 self.is_falsely_confirmed = false;
             }
             // The report has crossed the change, and misleads the gateway until the next one.
