@@ -152,7 +152,9 @@ test("rules", async (t) => {
     const rule = { values: VENTILATE.values, when: "t > 30", then: [lamp], else: [{ set: "lamp/level", to: 10 }] };
     await put("dim", rule);
     await visit(page, "#/rules/dim/edit");
-    await see("has no safe state", page.locator(".notice.warning"));
+    await see("has no safe state; choose a safe branch, or “None is safer”.", page.locator(".notice.warning"));
+    await label("Safe branch").selectOption("None is safer");
+    await page.getByText("has no safe state").waitFor({ state: "detached" });
     await label("Safe branch").selectOption("When it clears");
     await label("Enforce").first().selectOption("Yes");
     await see("Set lamp/level to 10", page.locator(".facts"));

@@ -26,11 +26,28 @@ async function startZigbee(gateway) {
   });
   await announce("sensor", BUTTON, "Wall button",
     { name: "Action", state_topic: "zigbee2mqtt/button", value_template: "{{ value_json.action }}" });
+  const state = (key) => ({ state_topic: "zigbee2mqtt/others", value_template: `{{ value_json.${key} }}` });
+  await announce("binary_sensor", "door", "Front door", { ...state("door"), device_class: "door" });
+  await announce("sensor", "remote", "Remote", { ...state("key"), name: "Key" });
+  await announce("select", "vent", "Vent",
+    { ...state("speed"), name: "Speed", command_topic: "vent/speed", options: ["low", "high"] });
+  await announce("cover", "vent", "Vent", { name: null, command_topic: "vent/set" });
+  await announce("climate", "radiator", "Radiator", {
+    name: null, temperature_command_topic: "radiator/set", min_temp: 5, max_temp: 30, temperature_unit: "C",
+    action_topic: "radiator/action",
+  });
+  await announce("light", "bulb", "Bulb", {
+    name: null, schema: "json", state_topic: "zigbee2mqtt/bulb", command_topic: "zigbee2mqtt/bulb/set",
+    brightness: true, brightness_scale: 254, supported_color_modes: ["rgb"],
+  });
   const isOn = async () => (await gateway.api("GET", `/tidegate/v1/devices?search=Desk`)).devices
     .flatMap(({ values = {} }) => Object.values(values))[0]?.value;
   await eventually("the lamp has reported", async () => {
+    await zigbee.send("zigbee2mqtt/others", { door: "OFF", key: "none", speed: "high" });
+    await zigbee.send("zigbee2mqtt/bulb", { state: "ON", brightness: 200 });
     await zigbee.send("zigbee2mqtt/lamp", { state: "OFF" });
-    return (await isOn()) === false;
+    const [bulb] = (await gateway.api("GET", "/tidegate/v1/devices?search=Bulb")).devices;
+    return (await isOn()) === false && Object.keys(bulb?.values ?? {}).length > 1;
   });
   return { zigbee, lampIs: (state) => eventually(`the lamp is ${state}`, async () => (await isOn()) === state) };
 }
@@ -56,7 +73,21 @@ test("rules have names, and serve as scenes", async (t) => {
     await visit(page, "#/rules");
     await follow("New rule");
     await label("Name").fill(name);
-    await label("Trigger").selectOption(trigger);
+    if (trigger) await label("Trigger").selectOption(trigger);
+  }
+
+  async function addValue(device, name) {
+    await click("Add a value");
+    await pick(device, name);
+  }
+
+  /** Returns the rule that the form would save, and leaves the form. */
+  async function discard() {
+    await click("Edit as JSON");
+    const rule = JSON.parse(await label("Rule").inputValue());
+    await click("Cancel", page.getByRole("dialog"));
+    await follow("Cancel");
+    return rule;
   }
 
   async function setLamp(to) {
@@ -68,20 +99,20 @@ test("rules have names, and serve as scenes", async (t) => {
   await page.setViewportSize(PHONE);
 
   await t.test("a button toggles a lamp, and no ID is shown", async () => {
-    await begin("Lamp by button", "A value arrives");
-    await click("Add a value");
-    await pick("Wall button", "Action");
-    await click("Add a condition", group("Only if"));
-    await label("Operator").selectOption("is");
+    await begin("Lamp by button");
+    await addValue("Wall button", "Action");
+    assert.equal(await label("Operator").inputValue(), "==");
     await label("Second value").fill("single");
     await setLamp("the opposite");
+    assert.equal(await label("Safe branch").inputValue(), "none");
     await checkNames("rule-form-toggle");
     await click("Create rule");
     await seePage("Lamp by button");
     await see('When Wall button: Action arrives, if Wall button: Action is "single"');
     await see("Set Desk lamp: Light to the opposite");
+    assert.equal(await page.getByText("has no safe state").count(), 0);
 
-    for (const state of [true, false]) {
+    for (const state of [true, false, true, false]) {
       await zigbee.send("zigbee2mqtt/button", { action: "single" });
       await lampIs(state);
     }
@@ -92,8 +123,55 @@ test("rules have names, and serve as scenes", async (t) => {
     await checkNames("rule-toggle");
   });
 
+  await t.test("only the button triggers, whatever the order of clicks", async () => {
+    await begin("Action first");
+    await setLamp("the opposite");
+    await addValue("Remote", "Key");
+    await label("Second value").fill("up");
+    await label("Trigger").selectOption("A value arrives");
+    assert.deepEqual(await group("On each report of").locator("label").allTextContents(), ["Remote: Key"]);
+    await label("Trigger").selectOption("A condition holds");
+    assert.deepEqual((await discard()).on, ["remote_key"]);
+
+    await begin("No toggle after all");
+    await addValue("Front door", "Door");
+    await addValue("Wall button", "Action");
+    await label("First value").selectOption("Wall button: Action");
+    await label("Second value").fill("double");
+    await setLamp("the opposite");
+    await label("To").selectOption("On");
+    const { on, when, values } = await discard();
+    assert.deepEqual([on, when], [["wall_button_action"], 'wall_button_action == "double"']);
+    assert.equal(Object.keys(values).length, 2);
+
+    await begin("A thermostat is no button");
+    await addValue("Radiator", "Activity");
+    await label("Operator").selectOption("is");
+    await label("Second value").fill("heating");
+    assert.equal((await discard()).on, undefined);
+  });
+
+  await t.test("values are shown as on Home, and an action starts at the current one", async () => {
+    await begin("Evening", "By hand, as a scene");
+    await click("Add a value");
+    await see("Closed", page.getByRole("dialog").getByRole("group", { name: "Front door" }));
+    await click("Cancel", page.getByRole("dialog"));
+    for (const target of [["Bulb", "Brightness"], ["Bulb", /Colou?r/], ["Vent", "Speed"], ["Radiator", "Target"]]) {
+      await click("Set a value", label("Then"));
+      await pick(...target);
+    }
+    await see("1 to 254 (254 is 100 %)");
+    await see("5 to 30 °C");
+    await page.locator("input[type=color]").fill("#ff0000");
+    await checkNames("rule-form-operands");
+    assert.deepEqual((await discard()).then.map(({ to }) => to), [200, "#ff0000", "high", 5]);
+
+    await visit(page, "#/");
+    assert.equal((await page.locator(".home-button").innerText()).trim(), "Stop");
+  });
+
   await t.test("a rule is renamed, and keeps its key", async () => {
-    await follow("Edit");
+    await visit(page, "#/rules/lamp-by-button/edit");
     await label("Name").fill(AWKWARD_TEXT);
     await click("Save");
     await see("Last firings");
@@ -115,7 +193,7 @@ test("rules have names, and serve as scenes", async (t) => {
     await scenes.dblclick();
     const toasts = () => home.evaluate(() => window.toastTexts);
     await eventually("the run is reported", async () => (await toasts()).length > 0);
-    assert.deepEqual(await toasts(), ["Ran “Lamp, by button!”."]);
+    assert.deepEqual(await toasts(), ["Started “Lamp, by button!”."]);
     await lampIs(true);
     await checkPage(home, "home-scenes");
     const { firings } = (await stored("lamp-by-button-2")).status;

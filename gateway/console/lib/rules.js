@@ -36,7 +36,7 @@ export function ruleLabel(name) {
 const running = new Set();
 
 /**
- * Runs a rule and reports the result. A double tap runs it once.
+ * Runs a rule. Its commands can still fail afterwards. A double tap runs it once.
  * @param {{name: string, label?: string}} rule
  */
 export async function runRule(rule) {
@@ -47,6 +47,6 @@ export async function runRule(rule) {
   const failed = /** @type {any[]} */ (firing.actions).find(({ result }) => result === "failed");
   const title = `“${ruleTitle(rule)}”`;
   if (failed) toast(`An action of ${title} has failed: ${failed.reason}`, "bad");
-  else if (recorded) toast(`Ran ${title}.`);
-  else toast(`Ran ${title}, but that is not recorded, because the store is failing or full.`, "warning");
+  else if (recorded) toast(`Started ${title}.`, "info");
+  else toast(`Started ${title}, but that is not recorded, because the store is failing or full.`, "warning");
 }

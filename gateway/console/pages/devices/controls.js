@@ -65,7 +65,8 @@ export function controlCard(id, signal) {
     const status = h("div");
     return {
       isDiagnostic,
-      element: h("li", null, h("strong", { title: name }, breakable(label)), control.element, status),
+      element: h("li", null, settable.kind !== "button" && h("strong", { title: name }, breakable(label)),
+        control.element, status),
       show() {
         const command = commands.find((command) => command.name === name);
         const cancel = () => request("DELETE", target + path`/commands/${command.id}`).finally(refresh);

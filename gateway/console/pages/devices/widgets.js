@@ -200,7 +200,9 @@ export function createControl(name, settable, described, set) {
   const { choices = [] } = settable;
   if (kind === "switch") return switchControl(name, described, set);
   if (kind === "colour") return colourControl(name, set);
-  if (kind === "button") return { element: button("Press", () => set(true), { label: `Press ${name}` }), show() {} };
+  if (kind === "button") {
+    return { element: button(described.label, () => set(true), { label: `Press ${name}` }), show() {} };
+  }
   if (kind === "choice" && choices.length <= MAX_CHOICE_BUTTONS) return choiceButtons(name, choices, set);
   const field = fieldControl(name, settable, set);
   if (kind !== "slider") return field;

@@ -126,7 +126,7 @@ export function readingView(signal, redraw) {
     return h("div", {
       class: `${classes} ${reading.quality ? "doubtful" : ""}`, "data-key": name, "data-wide": text.length > COLUMN_CHARS,
     },
-    h("span", { class: "muted", title: name }, label, mark && [" ", mark]),
+    h("span", { class: "muted", title: name }, !(isControlled && control === "button") && label, mark && [" ", mark]),
     isControlled && h("small", { role: "status" }, pending.has(key) && "Waiting…"),
     (!isControlled || isNoChoice) && h("strong", null, text, " ", unit),
     isControlled && controlElement(title, settable, { ...reading, value: requested ?? value }, set));

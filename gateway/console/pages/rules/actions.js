@@ -7,14 +7,17 @@ import { field, input, select } from "../../lib/form.js";
 import { link } from "../../lib/links.js";
 import { button, card, row } from "../../lib/ui.js";
 import { CALCULATION, expressionEditor, literalText, parseLiteral } from "./expression.js";
-import { settableOf, valueTitle, valueWord } from "./names.js";
+import { describedOf, settableOf, valueTitle, valueWord } from "./names.js";
 import { pickValue, pickerField } from "./picker.js";
 import { actionSafetyFields } from "./safety.js";
-import { ACTION_TITLES, addressOf, aliasesOf, kindOfAction, refFields, sourceRef, targetRef } from "./spec.js";
+import {
+  ACTION_TITLES, addressOf, aliasesOf, kindOfAction, mentions, refFields, sourceRef, targetRef, toggledAlias,
+} from "./spec.js";
 import { addValue } from "./values.js";
 
-/** @import { Settable } from "../../lib/commands.js" */
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
+
+const COLOUR = /^#[\da-f]{6}$/i;
 
 /** @type {Record<string, FieldSpec>} */
 const DEVICE = { device: { label: "Device", example: "Automatic" } };
@@ -40,12 +43,31 @@ const TEXT_ACTIONS = {
  */
 function pickTarget(model, isOn, apply) {
   const hasInstances = Object.values(model.value.rule.values ?? {}).some((one) => sourceRef(one).device === "*");
-  return pickValue(true, hasInstances, (ref, settable) => {
-    /** @type {Settable} */
-    const { kind = "boolean", min = 0, choices } = settable ?? {};
-    const to = { boolean: isOn, button: true, number: min, choice: choices?.[0] }[kind] ?? "";
+  return pickValue(true, hasInstances, (ref) => {
+    const { kind = "boolean", min, max = Infinity, choices = [] } = settableOf(ref) ?? {};
+    const { value, color } = describedOf(ref);
+    const text = String(value ?? "");
+    const to = {
+      boolean: isOn,
+      button: true,
+      number: Math.min(Math.max(Number(value) || 0, min ?? -Infinity), max),
+      choice: choices.includes(text) ? text : choices[0],
+    }[kind] ?? (color && !COLOUR.test(text) ? "#ffffff" : text);
     model.change(() => apply(refFields("set", ref), to, kind));
   });
+}
+
+/**
+ * Undoes what "the opposite" has added, so that its value cannot trigger the rule later.
+ * @param {any} rule
+ * @param {any} action
+ */
+function endToggle(rule, action) {
+  const alias = toggledAlias(rule, action);
+  if (!alias) return;
+  action.compute = undefined;
+  action.safe ||= undefined;
+  if (!mentions(JSON.stringify({ ...rule, values: undefined }), alias)) delete rule.values[alias];
 }
 
 /**
@@ -53,21 +75,22 @@ function pickTarget(model, isOn, apply) {
  * @param {any} action
  */
 function switchField(model, action) {
-  const { rule, trigger } = model.value;
+  const { rule } = model.value;
   const target = targetRef(action);
   const isTarget = (/** @type {any} */ source) =>
     addressOf(sourceRef(source)) === addressOf(target) && !(source.rate || source.increase || source.integrate);
   const alias = aliasesOf(rule).find((name) => isTarget(rule.values[name]));
   if (action.compute && action.compute !== `!${alias}`) return null;
 
-  function toggle() {
-    // The target's own reports must not trigger the rule.
-    if (trigger === "on") rule.on ??= aliasesOf(rule);
-    return { to: undefined, compute: `!${alias ?? addValue(rule, target)}` };
-  }
-
-  const choose = (/** @type {string} */ choice) => model.change(() =>
-    Object.assign(action, choice === "toggle" ? toggle() : { to: choice === "on", compute: undefined }));
+  const choose = (/** @type {string} */ choice) => model.change(() => {
+    endToggle(rule, action);
+    action.to = choice === "toggle" ? undefined : choice === "on";
+    if (choice !== "toggle") return;
+    action.compute = `!${alias && rule.values[alias] ? alias : addValue(rule, target)}`;
+    // Neither state of a toggle is safer, and the target's own reports must not trigger the rule.
+    action.safe ??= false;
+    rule.on &&= [rule.on].flat().filter((other) => other !== alias);
+  });
   const current = action.compute ? "toggle" : parseLiteral(String(action.to)) ? "on" : "off";
   /** @type {[string, string][]} */
   const options = [["on", valueWord(target, true)], ["off", valueWord(target, false)], ["toggle", "the opposite"]];
@@ -89,8 +112,16 @@ function operandField(model, action) {
     action.to = ["choice", "text"].includes(kind) ? value : kind === "number" ? Number(value) : parseLiteral(value);
     model.store();
   });
+  const { name, color, unit = settable?.unit } = describedOf(targetRef(action));
+  if (color && COLOUR.test(text)) {
+    return field("To", input("", text, { ...attributes, type: "color", class: "devices-colour" }));
+  }
+  const { min, max = 0 } = settable ?? {};
+  // Home shows a lamp's level in percent.
+  const scale = unit ?? (name.includes("brightness") && max > 100 && `(${max} is 100 %)`);
+  const hint = [min !== undefined && max > min && `${min} to ${max}`, scale].filter(Boolean).join(" ");
   // The gateway knows whether the step is binding.
-  return field("To", valueControl({ ...settable, kind, step: undefined }, text, attributes));
+  return field("To", valueControl({ ...settable, kind, step: undefined }, text, attributes), hint);
 }
 
 /**
@@ -99,7 +130,8 @@ function operandField(model, action) {
  */
 function targetField(model, action) {
   const open = () => pickTarget(model, true, (fields, to, kind) => {
-    const keepsValue = kind !== "button" && typeof to === (action.compute ? "number" : typeof action.to);
+    endToggle(model.value.rule, action);
+    const keepsValue = action.compute ? kind === "number" : kind === "boolean" && typeof action.to === "boolean";
     Object.assign(action, fields, !keepsValue && { to, compute: undefined });
   });
   return pickerField("Set", valueTitle(targetRef(action)), open);
@@ -188,11 +220,12 @@ function switchBackButton(model) {
 export function actionsCard(model, branch, title) {
   /** @type {any[]} */
   const actions = model.value.rule[branch] ?? [];
+  const remove = (/** @type {number} */ index) =>
+    model.change(() => endToggle(model.value.rule, actions.splice(index, 1)[0]));
   const rows = actions.map((action, index) =>
     h("fieldset", { class: "rules-line rules-item", "aria-label": `Action ${index + 1}` },
       actionControls(model, action),
-      button("", () => model.change(() => actions.splice(index, 1)),
-        { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` })));
+      button("", () => remove(index), { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` })));
   const element = card({ title, class: `rules-${branch}` }, rows,
     row(rows.length === 0 && switchBackButton(model), Object.entries(ACTION_TITLES).map(([kind, text]) =>
       button(text, () => addAction(model, branch, kind), { icon: "plus", small: true }))));

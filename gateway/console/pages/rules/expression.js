@@ -4,8 +4,8 @@ import { fill, h, uniqueId } from "../../lib/dom.js";
 import { onEdit } from "../../lib/form-model.js";
 import { input, select, textArea } from "../../lib/form.js";
 import { button, row } from "../../lib/ui.js";
-import { aliasTitle, knownTexts } from "./names.js";
-import { aliasesOf, sourceRef } from "./spec.js";
+import { aliasTitle, isText, knownTexts } from "./names.js";
+import { aliasesOf, inputAliases, sourceRef } from "./spec.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
 /** @typedef {{join: string, left: string, operator: string, right: string}} Term `right` is as the user types it. */
@@ -108,6 +108,12 @@ export function checkLimits({ when = "", until = "" }) {
 }
 
 /**
+ * @param {any} rule
+ * @param {string} name
+ */
+const hasText = (rule, name) => rule.values?.[name] && isText(sourceRef(rule.values[name]));
+
+/**
  * @param {Term} term
  * @param {Grammar} grammar
  * @param {boolean} isJoined
@@ -119,10 +125,12 @@ function termControls(term, grammar, isJoined, store, rule) {
     "aria-label": label,
     ...onEdit((text) => {
       term[part] = text.trim();
+      if (part === "left" && /[<>]/.test(term.operator) && hasText(rule, text)) operator.value = term.operator = "==";
       constrain();
       store();
     }),
   });
+  const operator = select("", grammar.operators, term.operator, bind("operator", "Operator"));
   const list = uniqueId();
   const suggestions = h("datalist", { id: list });
   const right = input("", term.right, { ...bind("right", "Second value"), required: true, list });
@@ -144,7 +152,7 @@ function termControls(term, grammar, isJoined, store, rule) {
   return [
     isJoined && select("", [["&&", "and"], ["||", "or"]], term.join, { ...bind("join", "Join"), class: "rules-join" }),
     select("", names, term.left, { ...bind("left", "First value"), class: "rules-wide" }),
-    select("", grammar.operators, term.operator, bind("operator", "Operator")),
+    operator,
     right,
     suggestions,
   ];
@@ -166,8 +174,11 @@ export function expressionEditor(model, object, key, { label, grammar: base, opt
 
   /** A term of `until` starts as the reverse of the condition. */
   function newTerm() {
+    /** @type {Partial<Term> | undefined} */
     const condition = key === "until" ? toTerms(object.when ?? "", grammar)?.[0] : undefined;
-    const { left = grammar.names[0], operator = grammar.operators[0][0] } = condition ?? {};
+    const { rule } = model.value;
+    const { left = inputAliases(rule)[0] ?? grammar.names[0], operator = hasText(rule, left) ? "==" : ">" } =
+      condition ?? {};
     return { join: "&&", left, operator: key === "until" ? REVERSED[operator] : operator, right: "" };
   }
 

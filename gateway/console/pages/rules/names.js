@@ -62,6 +62,21 @@ export function deviceTitle(address) {
 }
 
 /** @param {ValueRef} ref */
+export const describedOf = ({ device, value }) => describedValue(devices.get(device) ?? {}, value);
+
+/**
+ * Guesses whether a value is the last press of a button.
+ * @param {ValueRef} ref
+ */
+export function isPress(ref) {
+  const { name, label, value = "" } = describedOf(ref);
+  return typeof value === "string" && /(^|[._ ])(action|click|event)$/im.test(`${name}\n${label}`);
+}
+
+/** @param {ValueRef} ref */
+export const isText = (ref) => isPress(ref) || typeof describedOf(ref).value === "string";
+
+/** @param {ValueRef} ref */
 export function valueLabel({ device: address, value }) {
   const device = devices.get(address);
   return device ? describedValue(device, value).label : value;
@@ -92,9 +107,7 @@ export function aliasTitle(rule, alias) {
  * @param {ValueRef} ref
  * @param {any} value
  */
-export function valueWord({ device, value: name }, value) {
-  return valueText(value, describedValue(devices.get(device) ?? {}, name));
-}
+export const valueWord = (ref, value) => valueText(value, describedOf(ref));
 
 /**
  * @param {ValueRef} ref
@@ -108,7 +121,7 @@ export const settableOf = ({ device, value }) => devices.get(device)?.settable?.
  * @returns {string[]}
  */
 export function knownTexts(ref) {
-  const current = devices.get(ref.device)?.values?.[ref.value]?.value;
+  const current = describedOf(ref).value;
   return settableOf(ref)?.choices ?? (current && typeof current === "string" ? [current] : []);
 }
 

@@ -7,7 +7,7 @@ import { number, shorten } from "../../lib/format.js";
 import { link } from "../../lib/links.js";
 import { DEVICES } from "../../lib/resources.js";
 import { button, dialog, errorNotice, muted, row } from "../../lib/ui.js";
-import { byImportance, describedValue, isAvailability, orderedValues, valueText } from "../../lib/values.js";
+import { byImportance, describedValue, isAvailability, orderedValues, shortReading } from "../../lib/values.js";
 import { toReading } from "../home/readings.js";
 import { loadDevices, rememberDevice } from "./names.js";
 import { parseRef } from "./spec.js";
@@ -40,11 +40,11 @@ function deviceChoices(device, isTarget, pick, text) {
     return text.toLowerCase().split(" ").every((word) => names.includes(word));
   });
   const buttons = values.slice(0, MAX_VALUES).map((described) => {
-    const { name, value, unit = "" } = described;
-    const { label } = toReading(device, described);
+    const shown = toReading(device, described);
+    const { name, label, value } = shown;
     const choice = button(label, () => pick({ device: device.id, value: name }, device.settable?.[name], described));
     choice.title = name;
-    const reading = !isTarget && value !== undefined && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
+    const reading = !isTarget && value !== undefined && shorten(shortReading(shown).join(" "), MAX_READING_CHARS);
     if (reading) choice.append(h("strong", null, reading));
     return choice;
   });

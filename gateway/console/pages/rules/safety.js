@@ -2,8 +2,8 @@
 
 import { path, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { boundFields } from "../../lib/form-model.js";
-import { folded } from "../../lib/form.js";
+import { boundFields, onEdit } from "../../lib/form-model.js";
+import { field, folded, select } from "../../lib/form.js";
 import { RULES } from "../../lib/resources.js";
 import { card, facts } from "../../lib/ui.js";
 import { actionsOf, kindOfAction } from "./spec.js";
@@ -38,13 +38,34 @@ export function actionSafetyFields(model, action) {
   const specs = ACTION_FIELDS[kindOfAction(action)];
   if (!specs) return null;
   const element = folded("Safety", h("div", { class: "fields" }, boundFields(model, action, specs)));
-  element.open = Object.keys(specs).some((key) => action[key] !== undefined);
+  element.open = Object.keys(specs).some((key) => action[key]);
   return element;
 }
 
 /** @param {any} rule */
-function hasCommands(rule) {
-  return actionsOf(rule).some((action) => kindOfAction(action) in ACTION_FIELDS);
+const commandsOf = (rule) => actionsOf(rule).filter((action) => kindOfAction(action) in ACTION_FIELDS);
+
+/** @param {any} rule */
+const hasCommands = (rule) => commandsOf(rule).length > 0;
+
+/**
+ * "None is safer" stands for `safe = false` on each command.
+ * @param {FormModel} model
+ */
+function branchField(model) {
+  const { rule } = model.value;
+  const commands = commandsOf(rule);
+  const current = rule.safe ?? (commands.every(({ safe }) => safe === false) ? "none" : "");
+  const choose = (/** @type {string} */ choice) => model.change(() => {
+    rule.safe = choice && choice !== "none" ? choice : undefined;
+    if (![choice, current].includes("none")) return;
+    for (const action of commands) action.safe = choice === "none" ? false : undefined;
+  });
+  /** @type {[string, string][]} */
+  const branches =
+    [["", "Not declared"], ["none", "None is safer"], ["then", "Then"], ["else", elseTitle(model.value) || "Otherwise"]];
+  const hint = "Its commands are repeated until they arrive, and no limit drops them.";
+  return field("Safe branch", select("", branches, current, onEdit(choose)), hint);
 }
 
 /**
@@ -97,13 +118,9 @@ export function safetySection(model, signal) {
   return {
     elements() {
       const { rule } = model.value;
-      /** @type {[string, string][]} */
-      const branches = [["", "Not declared"], ["then", "Then"], ["else", elseTitle(model.value) || "Otherwise"]];
-      const hint = "Its commands are repeated until they arrive, and no limit drops them.";
-      const choice = boundFields(model, rule, { safe: { label: "Safe branch", type: branches, hint } });
       return [
         ((hasCommands(rule) && model.value.trigger !== "manual") || rule.safe) &&
-          card({ title: "Safe state" }, !rule.plugin && h("div", { class: "fields" }, choice), safeState),
+          card({ title: "Safe state" }, !rule.plugin && h("div", { class: "fields" }, branchField(model)), safeState),
         warnings,
       ];
     },

@@ -83,6 +83,30 @@ export function actionsOf(rule) {
 }
 
 /**
+ * The alias of an action's target, if the action sets it to the opposite.
+ * @param {any} rule
+ * @param {any} action
+ */
+export function toggledAlias(rule, action) {
+  return aliasesOf(rule).find((alias) => action.set && action.compute === `!${alias}` &&
+    addressOf(sourceRef(rule.values[alias])) === addressOf(targetRef(action)));
+}
+
+/**
+ * The aliases that may trigger a rule. A value that it toggles would make it loop.
+ * @param {any} rule
+ */
+export function inputAliases(rule) {
+  return aliasesOf(rule).filter((alias) => !actionsOf(rule).some((action) => toggledAlias(rule, action) === alias));
+}
+
+/**
+ * @param {string | undefined} source
+ * @param {string} alias
+ */
+export const mentions = (source, alias) => source?.split(/\W/).includes(alias);
+
+/**
  * The values that a rule reads and writes.
  * @param {any} rule
  */

@@ -132,8 +132,10 @@ export function firingTable(rule, firings, empty) {
 
 /** @param {{path: string[], message: string}} issue */
 function issueText({ path: field, message }) {
+  // The gateway's advice is for the site file.
+  const text = message.replace(/declare it with `safe`.*/, "choose a safe branch, or “None is safer”.");
   const isSentence = field.length === 0 || message.startsWith("the ");
-  return isSentence ? capitalize(message) : `${field.join(".")}: ${message}`;
+  return isSentence ? capitalize(text) : `${field.join(".")}: ${text}`;
 }
 
 /**

@@ -7,8 +7,8 @@ import { boundFields, onEdit } from "../../lib/form-model.js";
 import { checkbox, field, folded, select } from "../../lib/form.js";
 import { card, muted } from "../../lib/ui.js";
 import { CONDITION, expressionEditor } from "./expression.js";
-import { aliasTitle } from "./names.js";
-import { aliasesOf, kindOfAction, sourceRef } from "./spec.js";
+import { aliasTitle, isPress, isText } from "./names.js";
+import { aliasesOf, inputAliases, kindOfAction, mentions, sourceRef } from "./spec.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
 /** @typedef {Record<string, FieldSpec & {only?: string[]}>} TriggerFields `only` lists the triggers that have it. */
@@ -24,6 +24,7 @@ const TRIGGERS = [
 ];
 const AUTOMATIC = ["when", "on", "silent", "at", "every"];
 const WITH_STATE = ["when", "silent"];
+const STATE_FIELDS = ["until", "for", "times", "minOn", "minOff", "repeat", "onUnknown"];
 const DURATION = "Such as 30s, 2m or 1h.";
 
 /** @type {TriggerFields} */
@@ -92,11 +93,37 @@ function pinChoice(model) {
 }
 
 /**
+ * The buttons in the condition. In a rule that toggles, any text counts as one.
+ * @param {any} rule
+ */
+function pressAliases(rule) {
+  const inputs = inputAliases(rule);
+  const tested = (/** @type {typeof isPress} */ isKind) =>
+    inputs.filter((alias) => mentions(rule.when, alias) && isKind(sourceRef(rule.values[alias])));
+  const presses = tested(isPress);
+  return presses.length === 0 && inputs.length < aliasesOf(rule).length ? tested(isText) : presses;
+}
+
+/**
+ * The default of `on`. With a button, another value's report would repeat the last press.
+ * @param {any} rule
+ */
+function defaultArrivals(rule) {
+  const presses = pressAliases(rule);
+  return presses.length > 0 ? presses : inputAliases(rule);
+}
+
+/**
  * The rule without the fields of other triggers.
  * @param {{rule: any, trigger: string}} edited
+ * @returns {any}
  */
 export function withTrigger({ rule, trigger }) {
   if (rule.plugin) return rule;
+  // Each press sends the same text, so a condition alone would act only on the first.
+  if (trigger === "when" && pressAliases(rule).length > 0 && !STATE_FIELDS.some((key) => rule[key])) {
+    return withTrigger({ rule: { ...rule, on: undefined }, trigger: "on" });
+  }
   const spec = { ...rule };
   const fields = { ...MAIN_FIELDS, ...OPTIONS, until: { only: ["when"] }, on: { only: ["on"] } };
   for (const [key, { only }] of Object.entries(fields)) {
@@ -106,15 +133,16 @@ export function withTrigger({ rule, trigger }) {
   if (trigger === "manual") delete spec.else;
   if (!canBeRun({ rule, trigger })) delete spec.pinned;
   const impliesOn = !rule.when && rule.then?.every((/** @type {any} */ action) => kindOfAction(action) === "store");
-  if (trigger === "on" && !impliesOn) spec.on ??= aliasesOf(rule);
+  if (trigger === "on" && !impliesOn) spec.on ??= defaultArrivals(rule);
   return spec;
 }
 
 /** @param {FormModel} model */
 function arrivalChoices(model) {
   const { rule } = model.value;
-  const chosen = [rule.on ?? aliasesOf(rule)].flat();
-  return h("fieldset", null, h("legend", null, "On each report of"), aliasesOf(rule).map((alias) => {
+  const chosen = [rule.on ?? defaultArrivals(rule)].flat();
+  const offered = aliasesOf(rule).filter((alias) => [...chosen, ...inputAliases(rule)].includes(alias));
+  return h("fieldset", null, h("legend", null, "On each report of"), offered.map((alias) => {
     const isChosen = chosen.includes(alias);
     const toggled = isChosen ? chosen.filter((other) => other !== alias) : [...chosen, alias];
     return checkbox("", aliasTitle(rule, alias), isChosen, onEdit(() => model.change(() => (rule.on = toggled))));
@@ -140,6 +168,8 @@ export function triggerCard(model, site) {
       trigger === "at" && site,
       trigger === "on" && arrivalChoices(model),
       trigger === "when" && [condition("when", "Condition"), condition("until", "Until", "It no longer holds.")],
+      trigger === "when" && Object.values(rule.values ?? {}).map(sourceRef).some(isPress) &&
+        muted("A condition on a button acts on every press, unless it has Until or a duration."),
       !WITH_STATE.includes(trigger) && trigger !== "manual" && condition("when", "Only if", "Always."),
       canBeRun(model.value) && pinChoice(model),
     ],

@@ -2,7 +2,7 @@
 
 import { CONDITION } from "./expression.js";
 import { aliasTitle, valueTitle, valueWord } from "./names.js";
-import { addressOf, aliasesOf, kindOfAction, parseRef, sourceRef, targetRef, triggerOf } from "./spec.js";
+import { aliasesOf, kindOfAction, parseRef, targetRef, toggledAlias, triggerOf } from "./spec.js";
 
 /** A quoted text, which stays as it is; a name; or an operator between spaces. */
 const TOKEN = /"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?<![.\w])!?[A-Za-z_]\w*|(?<= )(?:[<>=!]=?|&&|\|\|)(?= )/g;
@@ -66,9 +66,7 @@ export function describeAction(action, rule) {
   const kind = kindOfAction(action);
   const { to, compute, payload, alarm, event, after, enforce, refresh, lease } = action;
   const ref = kind === "set" || kind === "store" ? targetRef(action) : undefined;
-  const isOpposite = (/** @type {string} */ alias) =>
-    compute === `!${alias}` && ref && addressOf(sourceRef(rule.values[alias])) === addressOf(ref);
-  const computed = aliasesOf(rule).some(isOpposite) ? "the opposite" : compute && describeExpression(compute, rule);
+  const computed = toggledAlias(rule, action) ? "the opposite" : compute && describeExpression(compute, rule);
   const value = kind === "publish" ? payload : to ?? computed ?? alarm ?? event ?? "the plugin's value";
   const text = describeEffect({ kind, target: action[kind], value }, ref);
   const upkeep = [enforce && "enforced", refresh && `refreshed every ${refresh}`, lease && `with a lease of ${lease}`];
