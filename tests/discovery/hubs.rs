@@ -102,3 +102,17 @@ async fn each_hub_gets_one_birth_message_if_the_author_may_publish_it() {
     hub.subscribe(STATUS, 1).await;
     expect_birth(&mut hub).await;
 }
+
+#[tokio::test]
+async fn states_that_answer_the_birth_message_are_read() {
+    let gateway = Gateway::start().await;
+    let mut hub = connect(&gateway, USER).await;
+    hub.retain(LEVEL, sensor(&device("tank"), "tank/level", "cm")).await;
+    hub.subscribe(STATUS, 1).await;
+    let answer = async {
+        hub.receive().await;
+        hub.publish("tank/level", 1, "7").await;
+    };
+    tokio::join!(create_home(&gateway), answer);
+    wait_for_level(&gateway, "tank", 7).await;
+}

@@ -1,6 +1,7 @@
 //! Asks devices for their announcements and states. That needs the same rights as a command.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -40,6 +41,10 @@ impl BirthReceivers {
     /// Sends the message to the clients that have subscribed since the last call.
     pub(crate) fn send_to_new(&mut self, app: &App, queue: &InputQueue, active: &ActiveInput) {
         let Some((topic, payload)) = active.decoder.birth_message() else { return };
+        // A hub may answer with states alone, and the input takes those only once it knows their topics.
+        if !queue.discovery.as_ref().is_some_and(|discovery| discovery.has_read_retained.load(Ordering::Acquire)) {
+            return;
+        }
         let subscribers = app.broker.connected_subscribers(&queue.tenant, topic).into_iter();
         let capacity = MAX_BIRTH_RECEIVERS - self.0.len();
         let new: HashSet<_> = subscribers.filter(|id| !self.0.contains(id)).take(capacity).collect();

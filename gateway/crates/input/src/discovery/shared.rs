@@ -47,6 +47,8 @@ pub struct Discovery {
     /// By user, which is empty for an unknown one.
     pending: Mutex<HashMap<String, PendingAnnouncement>>,
     is_scan_requested: AtomicBool,
+    /// Whether the first scan of the retained messages is complete.
+    pub(super) has_read_retained: AtomicBool,
 }
 
 impl Discovery {
@@ -68,6 +70,7 @@ impl Discovery {
             filters: RwLock::new(vec!["#".to_owned()]),
             pending: Mutex::default(),
             is_scan_requested: AtomicBool::new(false),
+            has_read_retained: AtomicBool::new(false),
         })
     }
 
