@@ -71,6 +71,13 @@ async fn home_setup_moves_in_with_its_bridge_and_a_device_named_admin() {
     gateway.get("/user/currentUser").user("admin", DEVICE_PASSWORD).await.expect(401);
     import(&gateway, &as_operator, true, &["users: 0 new, 2 unchanged", "bridges: 0 new, 1 unchanged"]);
 
+    // Release 0.3.0 imported a bridge without its notifications.
+    let cloud = format!("connection cloud\naddress {down}\ntopic stat/# out\n");
+    fs::write(gateway.path("mosquitto.conf"), format!("{cloud}notifications false\n")).unwrap();
+    import(&gateway, &as_operator, true, &["create bridge cloud"]);
+    fs::write(gateway.path("mosquitto.conf"), cloud).unwrap();
+    import(&gateway, &as_operator, true, &["bridges: 0 new, 1 unchanged", "it has no notifications"]);
+
     // Without a password file, Mosquitto accepts any login, such as Tasmota's default one.
     fs::write(gateway.path("mosquitto.conf"), "listener 1883\nallow_anonymous true\n").unwrap();
     import(&gateway, &as_operator, true, &["create user (anonymous)", "create user (unknown)"]);

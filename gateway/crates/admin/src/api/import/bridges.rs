@@ -10,6 +10,9 @@ use crate::AdminState;
 use crate::api::destinations;
 use crate::api::mqtt::bridges;
 
+/// Release 0.3.0 imported bridges without these fields, and repeating that import must still succeed.
+const NEWER_FIELDS: [&str; 4] = ["fallbackUris", "roundRobin", "notificationTopic", "notificationsLocalOnly"];
+
 pub(super) async fn import(
     app: &AdminState,
     caller: &Caller,
@@ -22,14 +25,7 @@ pub(super) async fn import(
         Err(error) => return Ok(ImportOutcome::Refused.with_note(error.to_string())),
     };
     if let Some(existing) = app.bridges.definition(tenant, &bridge.name) {
-        if existing.fields == definition.fields {
-            return Ok(ImportOutcome::Unchanged.into());
-        }
-        let name = bridge.name;
-        return Ok(ImportOutcome::Conflict.with_note(format!(
-            "the gateway has another bridge of this name; to replace it, run 'tidegate bridge delete {name}' and \
-             import again"
-        )));
+        return Ok(compare(&existing, &definition));
     }
     if let Err(error) = app.bridges.check(tenant, &definition) {
         return Ok(ImportOutcome::Refused.with_note(error.to_string()));
@@ -44,6 +40,19 @@ pub(super) async fn import(
         bridges::store(app, tenant, definition).await?;
     }
     Ok(ItemResult { outcome: ImportOutcome::Created, note })
+}
+
+fn compare(existing: &BridgeDefinition, imported: &BridgeDefinition) -> ItemResult {
+    if existing.fields == imported.fields {
+        return ImportOutcome::Unchanged.into();
+    }
+    let advice = format!("to replace it, run 'tidegate bridge delete {}' and import again", imported.name);
+    let mut older_fields = imported.fields.as_object().cloned().unwrap_or_default();
+    older_fields.retain(|name, _| !NEWER_FIELDS.contains(&name.as_str()));
+    if existing.fields.as_object() == Some(&older_fields) {
+        return ImportOutcome::Unchanged.with_note(format!("it has no notifications or fallback addresses; {advice}"));
+    }
+    ImportOutcome::Conflict.with_note(format!("the gateway has another bridge of this name; {advice}"))
 }
 
 /// Returns a note for the report. A bridge to a forbidden address is still created, so that its messages are queued
