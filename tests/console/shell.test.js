@@ -86,9 +86,9 @@ test("the shell", async (t) => {
   });
 
   await t.test("every page opens, with documented routes only", async () => {
-    assert.equal(await pageLinks(page).count(), 18);
+    assert.equal(await pageLinks(page).count(), 19);
     const folded = await pageLinks(page).filter({ visible: false }).allTextContents();
-    assert.deepEqual(folded, ["Subscriptions", "Streams", "NGSI-LD"]);
+    assert.deepEqual(folded, ["Subscriptions", "Registrations", "Streams", "NGSI-LD"]);
     assert.deepEqual(await visitAll(page), []);
     await visit(page, `#/${encodeURIComponent(AWKWARD_TEXT)}`);
     await checkPage(page, "not-found");

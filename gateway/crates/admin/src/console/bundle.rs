@@ -1,7 +1,7 @@
 //! Joins the console's ES modules into one script, which compresses far better than its parts and takes one request.
 //!
-//! Each module becomes a function that runs at its first import and returns its exports. Indentation and lines that
-//! have only a comment are left out.
+//! Each module becomes a function that runs at its first import and returns its exports. Indentation, type casts,
+//! lines that have only a comment, and spaces and line breaks that cannot matter are left out.
 //!
 //! This works on lines and is not a parser, so the modules follow these rules:
 //!
@@ -14,6 +14,10 @@
 
 /// The module that `index.html` loads. The bundle is served under its name.
 pub(super) const ENTRY: &str = "app.js";
+
+/// These need no spaces around them.
+const SPACED_TOKENS: [&str; 12] =
+    [" = ", " => ", " === ", " !== ", " && ", " || ", " ?? ", ", ", ": ", " {", "{ ", " }"];
 
 const LOADER: &str = r#"const $exports = {};
 const $importer = (base) => (specifier) => {
@@ -50,12 +54,34 @@ fn function_body(mut source: &str) -> String {
             // A module that has only types ends with `export {};`.
             let Some(name) = declared_name(declaration) else { continue };
             exports.push(name);
-            body.push_str(declaration);
+            body.push_str(&compact(declaration));
         } else if !is_comment(piece) {
-            body.push_str(piece.trim_start());
+            body.push_str(&compact(piece.trim_start()));
         }
     }
     format!("{body}return {{ {} }};\n", exports.join(", "))
+}
+
+/// Shortens one line of code. A piece of several lines is returned as it is.
+fn compact(piece: &str) -> String {
+    let mut line = piece.to_owned();
+    if piece.lines().count() > 1 {
+        return line;
+    }
+    while let Some(start) = line.find("/** @type ")
+        && let Some(length) = line[start..].find("*/ ")
+    {
+        line.replace_range(start..start + length + "*/ ".len(), "");
+    }
+    // A string, a regular expression or a comment can only start at one of these characters.
+    let (code, rest) = line.split_at(line.find(['"', '\'', '`', '/']).unwrap_or(line.len()));
+    let mut line =
+        SPACED_TOKENS.iter().fold(code.to_owned(), |code, spaced| code.replace(spaced, spaced.trim())) + rest;
+    let may_end_in_comment = line.contains("//");
+    if !may_end_in_comment && line.trim_end().ends_with(['{', '(', '[', ',', ';']) {
+        line.truncate(line.trim_end().len());
+    }
+    line
 }
 
 /// The length of what `text` starts with: a comment, an import, a constant with a long template literal, or a line.
@@ -88,14 +114,20 @@ mod tests {
     #[test]
     fn imports_become_constants_and_exports_are_returned() {
         let source = "import {\n  a as b,\n} from \"./a.js\";\nexport async function c() {}\nexport const D = 1;\n";
-        let body = "const {\n  a: b,\n} = $import(\"./a.js\");\nasync function c() {}\nconst D = 1;\n";
+        let body = "const {\n  a: b,\n} = $import(\"./a.js\");\nasync function c(){}\nconst D=1;";
         assert_eq!(function_body(source), format!("{body}return {{ c, D }};\n"));
     }
 
     #[test]
     fn comments_go_and_the_code_after_them_stays() {
         let source = "// A ` here.\n/**\n * Text.\n */\nlet a = 2\n  * 3;\n\n  /** @type {A} */ (a).b();\nexport {};\n";
-        assert_eq!(function_body(source), "let a = 2\n* 3;\n(a).b();\nreturn {  };\n");
+        assert_eq!(function_body(source), "let a=2\n* 3;(a).b();return {  };\n");
+    }
+
+    #[test]
+    fn casts_go_and_a_comment_keeps_its_line_break() {
+        let source = "f(\n  /** @type {A} */ (a), g(/** @type {B} */ (b)), // One,\n  2,\n);\n";
+        assert_eq!(function_body(source), "f((a),g((b)),// One,\n2,);return {  };\n");
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl PreparedFile {
             _ => source.to_owned(),
         };
         let content = text.as_bytes();
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         let gzip = encoder.write_all(content).and_then(|()| encoder.finish());
         Self {
             etag: format!("\"{:016x}\"", SipHasher13::new().hash(content)),
