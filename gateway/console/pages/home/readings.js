@@ -87,6 +87,11 @@ function controlElement(title, settable, reading, set) {
 export function readingView(signal, redraw) {
   /** @type {Map<string, {url: string, title: string, value: any}>} By the URL of the value. */
   const pending = new Map();
+  /**
+   * The result of a command can arrive before the report that has confirmed it. `time` is that of the older report.
+   * @type {Map<string, {value: any, time?: string}>}
+   */
+  const confirmed = new Map();
 
   every(PENDING_REFRESH_MS, signal, async () => {
     for (const [key, command] of pending) {
@@ -97,6 +102,7 @@ export function readingView(signal, redraw) {
       });
       if (state === "pending" || pending.get(key) !== command) continue;
       pending.delete(key);
+      if (state === "confirmed") confirmed.set(key, { value: command.value });
       if (["failed", "unknown"].includes(state)) toast([h("strong", null, command.title), `: ${reason}`], "bad");
       redraw();
     }
@@ -116,8 +122,10 @@ export function readingView(signal, redraw) {
     }
     const { text, unit } = readout(reading, settable);
     const isControlled = control && hasRole("TIDEGATE_VALUE_SET");
+    const last = confirmed.get(key);
+    if (last && (last.time ??= reading.time) !== reading.time) confirmed.delete(key);
     // A slider would otherwise jump back until the device has answered.
-    const requested = control === "switch" ? undefined : pending.get(key)?.value;
+    const requested = control === "switch" ? undefined : (pending.get(key) ?? confirmed.get(key))?.value;
     // A cover is told to `OPEN`, and reports `opening`.
     const isNoChoice = control === "choice" && value !== undefined && !settable.choices.includes(value);
     // The card of an offline device says that once for all its values.
