@@ -86,7 +86,7 @@ impl EspHomeNode {
         create_input(&site.gateway, "home", &json!({"discovery": "homeassistant"})).await;
         let mut node = Self(connect(&site.gateway, "node").await);
         node.0.subscribe("node/+/set", 0).await;
-        for (kind, name) in [("switch", "restart"), ("switch", "relay"), ("button", "marker")] {
+        for (kind, name) in [("switch", "restart"), ("switch", "relay"), ("number", "level"), ("button", "marker")] {
             let entity = json!({
                 "name": name, "stat_t": format!("node/{name}"), "cmd_t": format!("node/{name}/set"),
                 "avty_t": "node/status", "dev": {"ids": ["node-01"], "name": "node"},
@@ -149,6 +149,15 @@ async fn command_for_a_relay_that_is_already_on_succeeds_and_undoes_no_later_cha
     switch_on(&mut site, "relay").await;
     expect_message(&mut node.0, "node/relay/set", "ON").await;
     wait_for_confirmation(&site.gateway, "relay").await;
+
+    // The gateway reads a number from other tables than an on/off value.
+    node.report(&mut site, "level", "40").await;
+    wait_for_device(&site.gateway, "node", &json!({"values": {"level": {"value": 40}}})).await;
+    let rule = json!({"values": {"t": "hall/t"}, "when": "t > 30", "then": [{"set": "node/level", "to": 40}]});
+    site.add_rule("level", &rule).await;
+    site.report("hall", json!({"t": 35})).await;
+    expect_message(&mut node.0, "node/level/set", "40").await;
+    wait_for_confirmation(&site.gateway, "level").await;
 
     node.report(&mut site, "relay", "OFF").await;
     wait_for_device(&site.gateway, "node", &json!({"values": {"relay": {"value": false}}})).await;
