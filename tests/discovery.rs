@@ -239,6 +239,30 @@ async fn values_get_their_class_and_expiry_and_a_lost_probe_keeps_its_last_readi
     assert_notice(&gateway, "relays", "state:freezer/ext_temperature.0", "lost probe").await;
 }
 
+/// The plugin's own tests run natively, without the sandbox's limits on time, memory and stack.
+#[tokio::test]
+async fn costly_templates_do_not_hold_the_message() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "home", &json!({"discovery": "homeassistant"})).await;
+    let mut hub = connect(&gateway, USER).await;
+    let deepest = format!("{{{{ {}value{}{} }}}}", "[".repeat(15), "|d".repeat(84), "]".repeat(15));
+    let templates = [
+        ("level", "{{ value | int * 2 }}"),
+        ("loops", "{% for i in range(999) %}{% for j in range(999) %}{% endfor %}{% endfor %}"),
+        ("text", "{{ 'a' * 10**8 }}"),
+        ("list", "{{ [0] * 10**8 ~ '' }}"),
+        ("blocks", &format!("{}{deepest}{}", "{%if 1%}".repeat(64), "{%endif%}".repeat(64))),
+    ];
+    for (name, template) in templates {
+        let sensor = json!({"stat_t": "tank/level", "val_tpl": template, "dev": device("tank")});
+        hub.retain(&format!("homeassistant/sensor/tank/{name}/config"), sensor.to_string()).await;
+    }
+    wait_for_counts(&gateway, json!({"active": templates.len()})).await;
+    hub.publish("tank/level", 1, "21").await;
+    wait_for_level(&gateway, "tank", 42).await;
+    assert_notice(&gateway, "home", "state:tank/list", "too much time or memory").await;
+}
+
 #[tokio::test]
 async fn site_file_needs_only_the_format() {
     let gateway = Gateway::start().await;
