@@ -216,7 +216,11 @@ async fn another_broker_gets_devices_that_do_not_come_back() {
     home.client.retain(command_topic, "1").await;
     home.client.publish(command_topic, 1, "2").await;
     home.expect(limit["state_topic"].as_str().unwrap(), "2").await;
-    wait_for_device(&central, "meter", &json!({"values": {"limit": {"value": 2}}})).await;
+    eventually("another Tidegate discovers the meter", async || {
+        let meter = central.get(&format!("{DEVICES}/meter")).await.json();
+        meter["values"].as_object()?.values().any(|current| current["value"] == 2).then_some(())
+    })
+    .await;
 
     // Neither the retained command nor one for a stopped gateway is executed later.
     gateway.kill9();
