@@ -87,6 +87,9 @@ impl InstanceStep<'_> {
     fn without_kept_values(&self, actions: Vec<DelayedAction>) -> Result<Vec<DelayedAction>, String> {
         let mut remaining = Vec::new();
         for action in actions {
+            if self.environment.reconciler.disables_enforced_limit(&action.effect, self.key) {
+                return Err("it would disable a limit that another rule enforces".to_owned());
+            }
             let kept = self.environment.reconciler.kept_by_other(&action.effect, self.key);
             if let (Some(kept), Effect::Set { target, to, .. }) = (kept, &action.effect) {
                 if kept.matches(to) && action.after_ms == 0 {

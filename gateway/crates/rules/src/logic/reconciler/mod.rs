@@ -96,8 +96,19 @@ impl Reconciler {
     /// The value that another instance enforces, refreshes or leases on the target of `command`.
     pub(super) fn kept_by_other(&self, command: &Effect, owner: &InstanceKey) -> Option<&DesiredValue> {
         let desired = self.table.get(&command.target()?)?;
-        let is_kept = desired.is_held() && !desired.has_given_way() && desired.options().upkeep != Upkeep::default();
+        let is_kept =
+            desired.is_held() && !desired.is_manually_changed && desired.options().upkeep != Upkeep::default();
         (is_kept && desired.owner != *owner).then_some(desired)
+    }
+
+    /// Whether `command` switches off a limit that another instance enforces.
+    pub(super) fn disables_enforced_limit(&self, command: &Effect, owner: &InstanceKey) -> bool {
+        let Effect::Set { target, to, .. } = command else { return false };
+        let needs_target = |desired: &DesiredValue| {
+            let is_enforced = desired.is_held() && desired.options().upkeep.enforces && desired.owner != *owner;
+            is_enforced && desired.traits.enabled_by.as_deref() == Some(&*target.value)
+        };
+        is_off(to) && self.table.of_device(&target.device).any(|(_, desired)| needs_target(desired))
     }
 
     fn note_displacement(&mut self, target: &Target, successor: &DesiredValue) {

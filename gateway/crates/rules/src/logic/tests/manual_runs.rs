@@ -1,7 +1,8 @@
 //! Rules that a user runs.
 
+use super::faults::CONFIRMED;
 use super::site::{DAY, LIMITS, Site};
-use crate::logic::{Limits, StoreCondition};
+use crate::logic::{Event, FinishedCommand, InstanceKey, Limits, StoreCondition, TargetTraits};
 use crate::spec::tests::fields;
 
 const STAIRS: &str = "then = [{ set = 'lamp/POWER', to = true }, { set = 'lamp/POWER', to = false, after = '5m' }]";
@@ -80,6 +81,32 @@ fn a_scene_cannot_end_what_another_rule_enforces() {
     site.expect(1, &["1 pipes on"]);
     assert_eq!(site.run(2, "on"), None);
     assert_refused(&mut site, 3, "off", "another rule enforces the value of pipes/POWER");
+}
+
+#[test]
+fn a_scene_cannot_disable_a_limit_that_another_rule_enforces() {
+    let limit = "{ set = 'inverter/limit', to = 60, enforce = true }";
+    let mut site = Site::with(&format!("values.x = 'a/x'; when = 'x'; then = [{limit}]"));
+    site.put(0, "lift", &fields("then = [{ set = 'inverter/enabled', to = false }]"));
+    site.read("a/x", &[(0, true)]);
+    let owner = InstanceKey { rule: "rule".into(), instance: "".into() };
+    let command = site.firings.remove(0).effects.remove(0);
+    let traits = Some(TargetTraits { step: None, enabled_by: Some("enabled".into()) });
+    site.send(0, Event::CommandFinished(Box::new(FinishedCommand { owner, command, result: CONFIRMED, traits })));
+    assert_refused(&mut site, 1, "lift", "disable a limit");
+}
+
+#[test]
+fn a_scene_sends_a_refreshed_value_that_the_device_has_left() {
+    let mut site =
+        Site::with("values.x = 'a/x'; when = 'x'; then = [{ set = 'pump/POWER', to = false, refresh = '1h' }]");
+    put_scene(&mut site, "off", "pump", false);
+    site.read("a/x", &[(0, true)]);
+    let command = site.firings.remove(0).effects.remove(0);
+    site.finish_command(0, "rule", command, CONFIRMED);
+    site.read("pump/POWER", &[(1, false), (2, true)]);
+    assert_eq!(site.run(3, "off"), None);
+    site.expect(3, &["3 pump off"]);
 }
 
 #[test]
