@@ -80,8 +80,8 @@ async fn devices_are_sorted_by_area_and_can_be_hidden() {
     let column = |table: String, index: usize| -> Vec<String> {
         table.lines().skip(1).map(|line| line.split_whitespace().nth(index).unwrap().to_owned()).collect()
     };
-    assert_eq!(column(run("device list --limit 3"), 1), sorted[..3]);
-    assert_eq!(column(run("device list --values"), 0), sorted);
+    assert_eq!(column(run("device list --by-area --limit 3"), 1), sorted[..3]);
+    assert_eq!(column(run("device list --by-area --values"), 0), sorted);
 
     let visible = async || listed_ids(&gateway, "byArea=true&visible=true&pageSize=9").await;
     assert_eq!(visible().await, json!(["stove", "door", "Éclairage", "Plug2", "plug10"]));

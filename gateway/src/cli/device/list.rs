@@ -32,6 +32,9 @@ pub(super) struct ListArgs {
     /// Maximum number of devices to list
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..2000))]
     limit: u32,
+    /// Sort by area and name, instead of by id
+    #[arg(long)]
+    by_area: bool,
     /// Show the current values of each device
     #[arg(long)]
     values: bool,
@@ -43,9 +46,11 @@ pub(super) struct ListArgs {
 pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<()> {
     let mut devices = fetch_devices(client, args).await?;
     let areas = fetch_areas(client, &devices).await?;
-    devices.sort_by_cached_key(|device| {
-        DeviceSortKey::new(areas.get(text(&device["id"])).map(String::as_str), text(&device["name"]))
-    });
+    if args.by_area {
+        devices.sort_by_cached_key(|device| {
+            DeviceSortKey::new(areas.get(text(&device["id"])).map(String::as_str), text(&device["name"]))
+        });
+    }
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
@@ -80,7 +85,7 @@ async fn fetch_devices(client: &GatewayClient, args: &ListArgs) -> anyhow::Resul
     let count = args.limit + 1;
     let mut devices = fetch_objects(client, &filters, count).await?;
     // The inventory, which evaluates queries, knows neither areas nor which devices come first.
-    if args.query.is_none() {
+    if args.query.is_none() && (args.by_area || !words.is_empty()) {
         let mut ids = first_ids_in_areas(client, &words.to_lowercase(), count as usize).await?;
         ids.retain(|id| devices.iter().all(|device| device["id"] != *id));
         let ids = Vec::from_iter(ids);
