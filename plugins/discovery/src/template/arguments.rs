@@ -41,6 +41,7 @@ impl Arguments<'_> {
     /// Returns the result for an input that is not what `expected` names: the argument `default`, or an error.
     pub(super) fn default(&self, index: usize, expected: &str) -> Result<Value, Error> {
         if let Some(default) = self.get(index, "default") {
+            super::trace::with(|trace| trace.has_null_default |= self.value.is_none());
             return Ok(default);
         }
         let datum = Datum::new(kind_of(self.value), &to_text(self.value));

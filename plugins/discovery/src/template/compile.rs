@@ -135,7 +135,9 @@ pub(super) fn instrument<'a>(code: &[Instruction<'a>]) -> Vec<Instruction<'a>> {
             | Instruction::CallFunction(..)
             | Instruction::CallMethod(..)
             | Instruction::CallObject(_) => result.extend([original, call(WEIGH, 1)]),
-            Instruction::JumpIfFalse(_) => result.extend([call(CONDITION, 1), original]),
+            Instruction::JumpIfFalse(_) | Instruction::CompareAndPreserve(_) => {
+                result.extend([call(CONDITION, 1), original]);
+            }
             Instruction::Emit => result.extend([call(WRITE, 1), original]),
             Instruction::StringConcat => result.push(call(JOIN, 2)),
             Instruction::Lt => result.push(call("<", 2)),

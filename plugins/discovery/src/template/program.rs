@@ -245,7 +245,8 @@ impl Program {
             if trace.is_missing || trace.has_written_default {
                 return Ok(None);
             }
-            if trace.has_null_condition && trace.recent.iter().any(|field| field.value.is_none()) {
+            let has_used_null = trace.has_null_condition || trace.has_null_default;
+            if has_used_null && trace.recent.iter().any(|field| field.value.is_none()) {
                 return Ok(Some(Datum::null()));
             }
         }

@@ -38,6 +38,8 @@ pub(super) struct Trace {
     /// Whether such an expression was written.
     pub(super) has_written_default: bool,
     pub(super) has_null_condition: bool,
+    /// Whether a filter has put its default in place of `null`.
+    pub(super) has_null_default: bool,
     pub(super) has_undefined_condition: bool,
     /// The result of the last expression that was written.
     pub(super) written: Option<Datum>,

@@ -123,6 +123,10 @@ fn fallback_for_a_missing_field_is_no_reading() {
         ("{{ value_json.get('x', 'null') }}/{{ value_json.t }}", &json!("null/21.25")),
         ("{{ value_json.null * value_json.t }}", &Value::Null),
         ("{{ 'cold' if value_json.null < 5 else 'warm' }}", &Value::Null),
+        ("{{ 'ok' if 1 < value_json.null < 5 else 'bad' }}", &Value::Null),
+        ("{{ 'ok' if 1 < value_json.t < 50 else 'bad' }}", &json!("ok")),
+        ("{{ 'ok' if -1 < 0 < value_json.t else 'bad' }}", &json!("ok")),
+        ("{{ value_json.null | float(0) / 10 }}", &Value::Null),
         ("{{ 'on' if value_json.null else 'off' }}", &Value::Null),
     ];
     for (template, expected) in cases {
