@@ -128,7 +128,9 @@ export function sliderControl(name, settable, set, preview) {
     const isKnown = typeof value === "number";
     slider.value = String(isKnown ? value : min);
     slider.classList.toggle("unknown", !isKnown);
-    lower.disabled = raise.disabled = !isKnown;
+    // From a value outside the range, a step would send the bound, which lies in the other direction.
+    lower.disabled = !isKnown || value <= min;
+    raise.disabled = !isKnown || value >= max;
     preview(value);
   });
   return { element: h("div", { class: "devices-slider" }, lower, slider, raise), show };

@@ -20,6 +20,7 @@ import { controlKind, createControl, sliderControl } from "../devices/widgets.js
 
 /** The controls that Home has, in the order of a card. Fields are only on the device's page. */
 export const CONTROLS = ["switch", "slider", "colour", "choice", "button"];
+const REPORT_WAIT_MS = 10_000;
 const MAX_TEXT_CHARS = 40;
 /** A longer value takes both columns of its card, so that it does not break inside a word or number. */
 const COLUMN_CHARS = 8;
@@ -89,7 +90,7 @@ export function readingView(signal, redraw) {
   const pending = new Map();
   /**
    * The result of a command can arrive before the report that has confirmed it. `time` is that of the older report.
-   * @type {Map<string, {value: any, time?: string}>}
+   * @type {Map<string, {value: any, until: number, time?: string}>}
    */
   const confirmed = new Map();
 
@@ -102,7 +103,7 @@ export function readingView(signal, redraw) {
       });
       if (state === "pending" || pending.get(key) !== command) continue;
       pending.delete(key);
-      if (state === "confirmed") confirmed.set(key, { value: command.value });
+      if (state === "confirmed") confirmed.set(key, { value: command.value, until: Date.now() + REPORT_WAIT_MS });
       if (["failed", "unknown"].includes(state)) toast([h("strong", null, command.title), `: ${reason}`], "bad");
       redraw();
     }
@@ -123,7 +124,7 @@ export function readingView(signal, redraw) {
     const { text, unit } = readout(reading, settable);
     const isControlled = control && hasRole("TIDEGATE_VALUE_SET");
     const last = confirmed.get(key);
-    if (last && (last.time ??= reading.time) !== reading.time) confirmed.delete(key);
+    if (last && (Date.now() > last.until || (last.time ??= reading.time) !== reading.time)) confirmed.delete(key);
     // A slider would otherwise jump back until the device has answered.
     const requested = control === "switch" ? undefined : (pending.get(key) ?? confirmed.get(key))?.value;
     // A cover is told to `OPEN`, and reports `opening`.

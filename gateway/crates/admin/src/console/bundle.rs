@@ -16,8 +16,8 @@
 pub(super) const ENTRY: &str = "app.js";
 
 /// These need no spaces around them.
-const SPACED_TOKENS: [&str; 12] =
-    [" = ", " => ", " === ", " !== ", " && ", " || ", " ?? ", ", ", ": ", " {", "{ ", " }"];
+const SPACED_TOKENS: [&str; 15] =
+    [" = ", " => ", " === ", " !== ", " && ", " || ", " ?? ", " ? ", " : ", ", ", ": ", " {", "{ ", " }", " ("];
 
 const LOADER: &str = r#"const $exports = {};
 const $importer = (base) => (specifier) => {
@@ -73,15 +73,25 @@ fn compact(piece: &str) -> String {
     {
         line.replace_range(start..start + length + "*/ ".len(), "");
     }
-    // A string, a regular expression or a comment can only start at one of these characters.
-    let (code, rest) = line.split_at(line.find(['"', '\'', '`', '/']).unwrap_or(line.len()));
-    let mut line =
-        SPACED_TOKENS.iter().fold(code.to_owned(), |code, spaced| code.replace(spaced, spaced.trim())) + rest;
+    let mut line = remove_spaces(&line);
     let may_end_in_comment = line.contains("//");
     if !may_end_in_comment && line.trim_end().ends_with(['{', '(', '[', ',', ';']) {
         line.truncate(line.trim_end().len());
     }
     line
+}
+
+/// Removes spaces up to the first thing that needs a parser: a template, a regular expression, a comment or an escape.
+fn remove_spaces(mut line: &str) -> String {
+    let mut result = String::new();
+    loop {
+        let (code, rest) = line.split_at(line.find(['"', '\'', '`', '/']).unwrap_or(line.len()));
+        result += &SPACED_TOKENS.iter().fold(code.to_owned(), |code, spaced| code.replace(spaced, spaced.trim()));
+        let string = rest.strip_prefix('"').and_then(|rest| rest.split_once('"'));
+        let Some((text, after)) = string.filter(|(text, _)| !text.contains('\\')) else { return result + rest };
+        result.extend(["\"", text, "\""]);
+        line = after;
+    }
 }
 
 /// The length of what `text` starts with: a comment, an import, a constant with a long template literal, or a line.
@@ -128,6 +138,11 @@ mod tests {
     fn casts_go_and_a_comment_keeps_its_line_break() {
         let source = "f(\n  /** @type {A} */ (a), g(/** @type {B} */ (b)), // One,\n  2,\n);\n";
         assert_eq!(function_body(source), "f((a),g((b)),// One,\n2,);return {  };\n");
+    }
+
+    #[test]
+    fn strings_keep_their_spaces() {
+        assert_eq!(function_body(r#"f("a, b", "c\", d", e);"#), "f(\"a, b\",\"c\\\", d\", e);return {  };\n");
     }
 
     #[test]
