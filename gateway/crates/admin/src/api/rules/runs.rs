@@ -51,7 +51,7 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 
 fn describe_list() -> Operation {
     let description = format!("The first {MAX_SCENES}, by name.");
-    Operation::new(TAG, "List the pinned rules that the caller can run").response(
+    Operation::new(TAG, "List the pinned rules that the caller can run").roles(&[]).response(
         200,
         &description,
         schema::<SceneList>(),
@@ -69,6 +69,7 @@ async fn list(State(app): AdminStateExtractor, caller: Caller) -> Response {
 fn describe_run() -> Operation {
     Operation::new(TAG, "Run a rule once")
         .description("Needs the rights to read the rule's values and to do its actions. After a 422, nothing was done.")
+        .roles(&[])
         .response(202, "The rule has fired.", schema::<RuleRun>())
         .errors(&[403, 404, 422, 507])
 }
