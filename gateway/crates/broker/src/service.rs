@@ -169,7 +169,11 @@ impl Broker {
     ) -> Result<Transmission, String> {
         let retained = self.retained_message(&message.topic, &message.payload, 1)?;
         let mut state = self.state.lock();
-        state.retain_own(tenant, &retained)?;
+        if let Err(reason) = state.retain_own(tenant, &retained) {
+            drop(state);
+            // A connected device must get its safe state, even if nothing more can be retained.
+            return self.publish(tenant, message).map_err(|_| reason);
+        }
         state.writes.mark_retained(tenant, message.topic.clone());
         let (ticket, receivers, has_direct_receiver) =
             state.publish_own(tenant, message, true, &|_| true, retained.time_ms);

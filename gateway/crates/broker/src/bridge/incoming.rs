@@ -173,10 +173,20 @@ impl IncomingMessages {
                     self.pending.push_back(pending);
                     self.acknowledge_completed(link);
                 }
-                Err(reason) => self.blocked = Some((Instant::now() + RETRY_DELAY, reason)),
+                Err(reason) => self.block(reason),
             }
         }
         link.session.end_batch();
+    }
+
+    /// The wait counts as a delay of all arrivals, so that a command among them is not taken for a live one.
+    fn block(&mut self, reason: Reason) {
+        self.blocked = Some((Instant::now() + RETRY_DELAY, reason));
+        for (arrival, _) in &mut self.waiting {
+            if let Arrival::Publication(_, delay_ms) | Arrival::PossibleEcho(_, delay_ms) = arrival {
+                *delay_ms = delay_ms.saturating_add(RETRY_DELAY.as_millis() as u32);
+            }
+        }
     }
 
     /// Skips the next arrival if it is an echo. Returns `false` while an earlier message may still change the answer.
