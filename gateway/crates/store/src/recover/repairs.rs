@@ -56,6 +56,7 @@ const REPAIRS: &[Repair] = &[
         "INSERT INTO plugin_name(tenant, name, version) SELECT tenant, name, max(version) FROM plugin GROUP BY 1, 2
          ON CONFLICT DO UPDATE SET version = max(version, excluded.version)",
     ),
+    repair(49, "", "INSERT OR IGNORE INTO meta(k, v) VALUES ('gateway_seed', random() & 0xffffffff)"),
     // Fix the counters before the deletions below, while those rows still show which ids were used.
     repair(1, "", "INSERT OR IGNORE INTO meta(k, v) VALUES ('object_id', 1000), ('message_id', 1)"),
     repair(

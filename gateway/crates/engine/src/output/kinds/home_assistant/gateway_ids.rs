@@ -42,6 +42,30 @@ impl GatewayIds {
             level.is_some_and(|level| self.in_use.read().iter().any(|(owner, id)| owner == tenant && id == level))
         };
         is_own(topic.strip_prefix(STATE_PREFIX).and_then(|rest| rest.split('/').next()))
-            || is_own(topic.strip_suffix("/config").and_then(|rest| rest.rsplit('/').nth(1)))
+            || is_own(
+                topic
+                    .strip_suffix("/config")
+                    .filter(|rest| ends_in_hash(rest))
+                    .and_then(|rest| rest.rsplit('/').nth(1)),
+            )
+    }
+}
+
+/// The output's object ids end in a hash. That tells them from those of a device whose node id equals a chosen id.
+fn ends_in_hash(text: &str) -> bool {
+    text.rsplit_once('_').is_some_and(|(_, hash)| hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_may_have_the_gateways_id_as_its_node_id() {
+        let tenant = Tenant::from("edge");
+        let ids = GatewayIds::default();
+        ids.set_in_use(vec![(tenant.clone(), "garage".to_owned())]);
+        assert!(ids.is_own_topic(&tenant, "homeassistant/sensor/garage/meter_power_0123456789abcdef/config"));
+        assert!(!ids.is_own_topic(&tenant, "homeassistant/sensor/garage/door_temperature/config"));
     }
 }
