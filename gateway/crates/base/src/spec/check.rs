@@ -114,9 +114,6 @@ fn check_fields(object: &str, schema: &Value) -> Result<String, InvalidInput> {
     if *other_fields == false
         && let Some(unknown) = fields.iter().find(|field| properties.get(&*field.name).is_none())
     {
-        if let Some(reason) = schema["x-refused"][&*unknown.name].as_str() {
-            return Err(InvalidInput::new(&unknown.name, reason));
-        }
         let mut reason = message(schema, "x-unknown", "is not a known field").to_owned();
         if schema["x-suggest"] == true {
             let known = properties.as_object().into_iter().flatten().map(|(name, _)| name.as_str());

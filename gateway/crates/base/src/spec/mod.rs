@@ -17,7 +17,6 @@
 //! | `x-error` | a field or a type | a value of the wrong type, or out of range |
 //! | `x-missing` | a required field | its absence |
 //! | `x-unknown` | a struct | a field that it does not have |
-//! | `x-refused` | a struct | particular fields that it does not have, by name |
 //!
 //! With `"x-suggest" = true` on a struct, the message for an unknown field also names a similar one.
 

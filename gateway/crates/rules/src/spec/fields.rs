@@ -219,9 +219,6 @@ pub(super) struct ValueTable {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(deny_unknown_fields, extend("x-suggest" = true))]
-#[schemars(extend("x-refused" = {
-    "retain": "is not possible: rules never retain, because a device would act on the message whenever it connects"
-}))]
 pub(super) struct ActionSpec {
     /// Sends a command that sets this `DEVICE/VALUE`.
     #[serde(skip_serializing_if = "Option::is_none")]
