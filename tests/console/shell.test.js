@@ -147,7 +147,7 @@ test("the shell", async (t) => {
     const reader = await openConsole(t, gateway, { user: "reader" });
     assert.deepEqual(await pageLinks(reader).allTextContents(),
       ["Home", "Devices", "Charts", "Alarms", "Rules", "Inputs", "Outputs", "Bridges", "Plugins", "System", "Queues",
-        "NGSI-LD"]);
+        "Registrations", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/subscriptions");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();
