@@ -86,7 +86,8 @@ export function attentionSection(signal) {
   function show(keys) {
     dismissed = keys.slice(-MAX_DISMISSED);
     try {
-      localStorage.setItem(storageKey, JSON.stringify(dismissed));
+      if (dismissed.length > 0) localStorage.setItem(storageKey, JSON.stringify(dismissed));
+      else localStorage.removeItem(storageKey);
     } catch {
       // They stay dismissed until the user leaves the page.
     }
