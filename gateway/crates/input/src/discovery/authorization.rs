@@ -6,7 +6,7 @@
 //! get a new login. A device without active entries in this catalog stays with the publishers of its stored claims.
 //!
 //! A state topic with wildcards needs the right to publish to all topics that it matches. Few logins have that, although
-//! Bluetooth gateways announce such topics as a rule, so an approval can replace this one right.
+//! Bluetooth gateways usually announce wildcard topics, so an approval can replace the right to publish to them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
