@@ -1,0 +1,211 @@
+//! The `SHOW` statements. They list the catalog, so a time range has no effect on them.
+
+use std::collections::BTreeSet;
+
+use crate::budget::Budget;
+use crate::options::QueryOptions;
+use crate::plan::condition::{Condition, NAME_TAG};
+use crate::plan::schema::{Schema, check_database, check_policy, database_name, has_database};
+use crate::response::{ResponseWriter, SeriesHeader, series_key};
+use crate::storage::{Result, SeriesKey, Storage, bail};
+use crate::syntax::ast::{Expr, NameFilter, Operator, RETENTION_POLICY, Show, ShowSubject};
+use crate::value::Value;
+
+pub(super) fn databases(storage: &dyn Storage, out: &mut ResponseWriter<'_>) -> Result<()> {
+    let names = storage.databases()?;
+    let mut header = SeriesHeader::list("databases", &["name"]);
+    if names.is_empty() {
+        out.empty_series(&header);
+    }
+    names.iter().try_for_each(|name| out.row(&mut header, None, &[Value::text(name)]))
+}
+
+pub(super) fn run(
+    show: &Show,
+    options: &QueryOptions,
+    budget: &Budget<'_>,
+    out: &mut ResponseWriter<'_>,
+) -> Result<()> {
+    let mut qualifiers = show.sources.iter().map(|source| &source.database).filter(|name| !name.is_empty());
+    let database = database_name(qualifiers.next().unwrap_or(&show.database), options)?;
+    if qualifiers.any(|other| other != database) {
+        bail!("SHOW with more than one database is not supported");
+    }
+    if matches!(show.subject, ShowSubject::Measurements) && !has_database(database, budget)? {
+        return Ok(());
+    }
+    check_database(database, budget)?;
+    let condition = Condition::compile(show.condition.as_ref(), &Schema::default())?;
+    show.condition.as_ref().map_or(Ok(()), |condition| check_condition(condition, &show.subject))?;
+    let listing = Listing { show, database, condition, budget };
+    match &show.subject {
+        ShowSubject::RetentionPolicies => retention_policies(out),
+        ShowSubject::Measurements => listing.write_measurements(out),
+        ShowSubject::Series => listing.write_series(out),
+        ShowSubject::TagKeys => listing.write_tag_keys(out),
+        ShowSubject::TagValues { keys, is_negated } => listing.write_tag_values(keys, *is_negated, out),
+        ShowSubject::FieldKeys => {
+            show.sources.iter().try_for_each(|source| check_policy(&source.policy, options))?;
+            listing.write_field_keys(out)
+        }
+    }
+}
+
+fn retention_policies(out: &mut ResponseWriter<'_>) -> Result<()> {
+    let mut header = SeriesHeader::list("", &["name", "duration", "shardGroupDuration", "replicaN", "default"]);
+    let [name, duration, shard_duration] = [RETENTION_POLICY, "0s", "168h0m0s"].map(Value::text);
+    out.row(&mut header, None, &[name, duration, shard_duration, Value::Integer(1), Value::Boolean(true)])
+}
+
+/// Only tags and the time may be compared.
+fn check_condition(condition: &Expr, subject: &ShowSubject) -> Result<()> {
+    match condition.as_comparison() {
+        None => condition.children().into_iter().try_for_each(|operand| check_condition(operand, subject)),
+        Some((left, _, right)) if left.is_time() || right.is_time() => match subject {
+            ShowSubject::Measurements => bail!("SHOW MEASUREMENTS doesn't support time in WHERE clause"),
+            _ => Ok(()),
+        },
+        Some((Expr::Name(..), Operator::Equal | Operator::NotEqual, Expr::Literal(Value::String(_)))) => Ok(()),
+        Some((Expr::Name(..), Operator::Matches | Operator::NotMatches, _)) => Ok(()),
+        Some((_, Operator::Equal | Operator::NotEqual, _)) => bail!("compare a tag with a text in single quotes"),
+        Some(_) => bail!("invalid tag comparison operator"),
+    }
+}
+
+struct Listing<'a> {
+    show: &'a Show,
+    database: &'a str,
+    condition: Condition,
+    budget: &'a Budget<'a>,
+}
+
+impl Listing<'_> {
+    fn measurements(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for name in self.budget.storage.measurements(self.database)? {
+            let mut is_selected = self.show.sources.is_empty();
+            for source in &self.show.sources {
+                is_selected |= source.names.accepts(&name, self.budget)?;
+            }
+            if is_selected {
+                names.push(name);
+            }
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    fn series(&self, measurement: &str) -> Result<Vec<SeriesKey>> {
+        let mut selected = Vec::new();
+        for series in self.budget.storage.series(self.database, measurement)? {
+            self.budget.spend(1)?;
+            if self.condition.predicate.test(&self.condition.tag_values(measurement, &series), self.budget)? {
+                selected.push(series);
+            }
+        }
+        Ok(selected)
+    }
+
+    fn write_measurements(&self, out: &mut ResponseWriter<'_>) -> Result<()> {
+        let mut names = Vec::new();
+        for name in self.measurements()? {
+            let is_selected = match &self.show.condition {
+                Some(expr) => self.has_tags(expr, &name, &self.budget.storage.series(self.database, &name)?)?,
+                None => true,
+            };
+            if is_selected {
+                names.push(name);
+            }
+        }
+        let mut header = SeriesHeader::list("measurements", &["name"]);
+        self.show.rows.of(names).try_for_each(|name| out.row(&mut header, None, &[Value::text(&name)]))
+    }
+
+    /// InfluxDB tests each comparison on the whole measurement: it must have the tag, and one of the tag's values
+    /// must match, or none for a negation.
+    fn has_tags(&self, condition: &Expr, measurement: &str, series: &[SeriesKey]) -> Result<bool> {
+        self.budget.spend(series.len())?;
+        let Some((Expr::Name(key, _), operator, wanted)) = condition.as_comparison() else {
+            let decisive = condition.operator() == Some(Operator::Or);
+            for operand in condition.children() {
+                if self.has_tags(operand, measurement, series)? == decisive {
+                    return Ok(decisive);
+                }
+            }
+            return Ok(!decisive && !matches!(condition, Expr::Literal(Value::Boolean(false))));
+        };
+        let is_negated = matches!(operator, Operator::NotEqual | Operator::NotMatches);
+        let values =
+            series.iter().filter_map(|series| if key == NAME_TAG { Some(measurement) } else { series.tag(key) });
+        let values: BTreeSet<_> = values.collect();
+        for value in &values {
+            match wanted {
+                Expr::Regex(pattern) if pattern.is_match(value, self.budget)? => return Ok(!is_negated),
+                Expr::Literal(Value::String(text)) if **text == **value => return Ok(!is_negated),
+                _ => {}
+            }
+        }
+        Ok(is_negated && !values.is_empty())
+    }
+
+    fn write_series(&self, out: &mut ResponseWriter<'_>) -> Result<()> {
+        let mut header = SeriesHeader::new("", &[], &["key"]);
+        let mut count = 0;
+        for name in self.measurements()? {
+            let mut all = self.series(&name)?;
+            all.sort_unstable_by(|left, right| left.tags.cmp(&right.tags));
+            for series in all {
+                count += 1;
+                if count > self.show.rows.end() {
+                    return Ok(());
+                } else if count > self.show.rows.offset {
+                    let tags: Vec<_> = series.tags.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+                    out.row(&mut header, None, &[Value::text(&series_key(&name, &tags))])?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_field_keys(&self, out: &mut ResponseWriter<'_>) -> Result<()> {
+        for name in self.measurements()? {
+            self.budget.storage.check()?;
+            let mut fields = self.budget.storage.fields(self.database, &name)?;
+            fields.sort_unstable_by(|left, right| left.name.cmp(&right.name));
+            let mut header = SeriesHeader::new(&name, &[], &["fieldKey", "fieldType"]);
+            for field in self.show.rows.of(fields) {
+                out.row(&mut header, None, &[Value::text(&field.name), Value::text(field.field_type.name())])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_tag_keys(&self, out: &mut ResponseWriter<'_>) -> Result<()> {
+        for name in self.measurements()? {
+            let series = self.series(&name)?;
+            let keys: BTreeSet<_> = series.iter().flat_map(|series| series.tags.iter()).map(|tag| &*tag.0).collect();
+            let mut header = SeriesHeader::list(&name, &["tagKey"]);
+            for key in self.show.rows.of(keys) {
+                out.row(&mut header, None, &[Value::text(key)])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_tag_values(&self, keys: &NameFilter, is_negated: bool, out: &mut ResponseWriter<'_>) -> Result<()> {
+        for name in self.measurements()? {
+            let series = self.series(&name)?;
+            let mut tags = BTreeSet::new();
+            for tag in series.iter().flat_map(|series| series.tags.iter()) {
+                if keys.accepts(&tag.0, self.budget)? != is_negated {
+                    tags.insert(tag);
+                }
+            }
+            let mut header = SeriesHeader::list(&name, &["key", "value"]);
+            for (key, value) in self.show.rows.of(tags) {
+                out.row(&mut header, None, &[Value::text(key), Value::text(value)])?;
+            }
+        }
+        Ok(())
+    }
+}

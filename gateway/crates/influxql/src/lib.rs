@@ -1,0 +1,87 @@
+//! InfluxQL, as InfluxDB 1.6 answers it, over any [`Storage`].
+//!
+//! ```text
+//! text ─▶ syntax ─▶ plan ─▶ executor ─▶ response
+//! ```
+//!
+//! Everything here is synchronous, so call it on a thread that may block.
+//!
+//! # Invariants
+//!
+//! - What is not supported is refused by name. `docs/reference/influxql.md` lists where results differ on purpose.
+//! - Only nesting causes recursion, and the parser limits it.
+//! - Every buffer that grows with the data counts against the statement's memory limit.
+
+mod budget;
+mod executor;
+mod options;
+mod plan;
+mod response;
+mod storage;
+mod syntax;
+mod value;
+
+use std::io;
+
+pub use self::options::{Epoch, QueryLimits, QueryOptions, ResponseFormat};
+use self::response::ResponseWriter;
+use self::storage::bail;
+pub use self::storage::{
+    Block, BlockCursor, Column, Direction, FieldKey, FieldSummary, FieldType, PointBlock, QueryError, ScanRequest,
+    SeriesKey, Storage, SummaryBlock,
+};
+use self::syntax::ast::Statement;
+
+/// The maximum length of a query together with its parameters.
+pub const MAX_QUERY_BYTES: usize = 256 << 10;
+
+/// The statements of one request.
+#[derive(Debug)]
+pub struct Query {
+    statements: Vec<Statement>,
+}
+
+impl Query {
+    /// Whether there is a statement other than `CREATE DATABASE`.
+    #[must_use]
+    pub fn reads_data(&self) -> bool {
+        self.statements.iter().any(|statement| !matches!(statement, Statement::CreateDatabase(_)))
+    }
+}
+
+/// Parses a query. `params` is a JSON object with the values of `$name`. An error is meant for a 400 response.
+pub fn parse(text: &str, params: Option<&str>) -> Result<Query, QueryError> {
+    let params = params.unwrap_or_default();
+    if text.len() + params.len() > MAX_QUERY_BYTES {
+        bail!("error parsing query: it is longer than {MAX_QUERY_BYTES} bytes; split it");
+    }
+    let parameters = match serde_json::from_str::<Option<_>>(params) {
+        Err(error) if !params.is_empty() => bail!("error parsing query parameters: {error}"),
+        parameters => parameters.ok().flatten().unwrap_or_default(),
+    };
+    match syntax::parse_statements(text, &parameters) {
+        Ok(statements) => Ok(Query { statements }),
+        Err(error) => bail!("error parsing query: {error}"),
+    }
+}
+
+/// Writes the body of a 200 response, in large pieces. The error of a statement is part of the body, and keeps the
+/// following statements from running. This function fails only if `out` does.
+pub fn execute(
+    query: &Query,
+    options: &QueryOptions,
+    storage: &dyn Storage,
+    out: &mut dyn io::Write,
+) -> io::Result<()> {
+    let mut writer = ResponseWriter::new(options, out);
+    let mut error = None;
+    for statement in &query.statements {
+        writer.start_statement();
+        error = match error {
+            None => executor::run(statement, options, storage, &mut writer).err(),
+            Some(_) => Some(QueryError("not executed".to_owned())),
+        };
+        writer.end_statement(error.as_ref())?;
+    }
+    writer.finish()
+}
