@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //!
-//! - What is not supported is refused by name. `docs/reference/influxql.md` lists where results differ on purpose.
+//! - What is not supported is refused by name. `docs/compatibility/influxdb/influxql.md` lists the differences.
 //! - Only nesting causes recursion, and the parser limits it.
 //! - Every buffer that grows with the data counts against the statement's memory limit.
 
@@ -19,6 +19,8 @@ mod plan;
 mod response;
 mod storage;
 mod syntax;
+#[cfg(test)]
+mod tests;
 mod value;
 
 use std::io;

@@ -13,6 +13,8 @@ use crate::value::{Value, with_values};
 
 /// An estimate for the state of an idle cursor.
 const CURSOR_BYTES: usize = 512;
+/// A condition may skip many points before the first one that is wanted.
+const MIN_FILTERED_ROWS: usize = 256;
 
 /// Where the values of a variable are.
 #[derive(Clone, Debug)]
@@ -76,7 +78,7 @@ impl<'a> SeriesReader<'a> {
         let mut rows = request.rows;
         if reader.predicate.is_some() {
             variables.extend(&member.table.condition.variables);
-            rows = usize::MAX;
+            rows = rows.max(MIN_FILTERED_ROWS);
         }
         let rows = rows.min(scan.block_rows(size_of::<Value>() * (variables.len() + 1)));
         let request = ReadRequest { variables: &variables, rows, ..request };

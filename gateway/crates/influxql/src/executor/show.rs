@@ -1,10 +1,10 @@
-//! The `SHOW` statements. They list the catalog, so a time range has no effect on them.
+//! The `SHOW` statements. They list the catalog, so conditions on time or on fields have no effect on them.
 
 use std::collections::BTreeSet;
 
 use crate::budget::Budget;
 use crate::options::QueryOptions;
-use crate::plan::condition::{Condition, NAME_TAG};
+use crate::plan::condition::{Condition, NAME_TAG, Predicate};
 use crate::plan::schema::{Schema, check_database, check_policy, database_name, has_database};
 use crate::response::{ResponseWriter, SeriesHeader, series_key};
 use crate::storage::{Result, SeriesKey, Storage, bail};
@@ -35,8 +35,11 @@ pub(super) fn run(
         return Ok(());
     }
     check_database(database, budget)?;
-    let condition = Condition::compile(show.condition.as_ref(), &Schema::default())?;
-    show.condition.as_ref().map_or(Ok(()), |condition| check_condition(condition, &show.subject))?;
+    let mut expr = show.condition.clone();
+    if let Some(expr) = &mut expr {
+        keep_tag_comparisons(expr, &show.subject)?;
+    }
+    let condition = Condition::compile(expr.as_ref(), &Schema::default())?;
     let listing = Listing { show, database, condition, budget };
     match &show.subject {
         ShowSubject::RetentionPolicies => retention_policies(out),
@@ -57,19 +60,30 @@ fn retention_policies(out: &mut ResponseWriter<'_>) -> Result<()> {
     out.row(&mut header, None, &[name, duration, shard_duration, Value::Integer(1), Value::Boolean(true)])
 }
 
-/// Only tags and the time may be compared.
-fn check_condition(condition: &Expr, subject: &ShowSubject) -> Result<()> {
+/// InfluxDB takes a comparison with a number or a boolean for one of a field, which any series may meet.
+fn keep_tag_comparisons(condition: &mut Expr, subject: &ShowSubject) -> Result<()> {
+    let lists_measurements = matches!(subject, ShowSubject::Measurements);
     match condition.as_comparison() {
-        None => condition.children().into_iter().try_for_each(|operand| check_condition(operand, subject)),
-        Some((left, _, right)) if left.is_time() || right.is_time() => match subject {
-            ShowSubject::Measurements => bail!("SHOW MEASUREMENTS doesn't support time in WHERE clause"),
-            _ => Ok(()),
-        },
-        Some((Expr::Name(..), Operator::Equal | Operator::NotEqual, Expr::Literal(Value::String(_)))) => Ok(()),
-        Some((Expr::Name(..), Operator::Matches | Operator::NotMatches, _)) => Ok(()),
+        Some((left, _, right)) if left.is_time() || right.is_time() => {
+            if lists_measurements {
+                bail!("SHOW MEASUREMENTS doesn't support time in WHERE clause");
+            }
+        }
+        Some((Expr::Name(..), Operator::Equal | Operator::NotEqual, Expr::Literal(Value::String(_))))
+        | Some((Expr::Name(..), Operator::Matches | Operator::NotMatches, _)) => {}
+        Some((Expr::Name(..), Operator::Equal | Operator::NotEqual, Expr::Literal(_))) if !lists_measurements => {
+            *condition = Expr::Literal(Value::Boolean(true));
+        }
         Some((_, Operator::Equal | Operator::NotEqual, _)) => bail!("compare a tag with a text in single quotes"),
         Some(_) => bail!("invalid tag comparison operator"),
+        None => {
+            if let Expr::Chain(first, rest) = condition {
+                keep_tag_comparisons(first, subject)?;
+                rest.iter_mut().try_for_each(|link| keep_tag_comparisons(&mut link.1, subject))?;
+            }
+        }
     }
+    Ok(())
 }
 
 struct Listing<'a> {
@@ -98,8 +112,7 @@ impl Listing<'_> {
     fn series(&self, measurement: &str) -> Result<Vec<SeriesKey>> {
         let mut selected = Vec::new();
         for series in self.budget.storage.series(self.database, measurement)? {
-            self.budget.spend(1)?;
-            if self.condition.predicate.test(&self.condition.tag_values(measurement, &series), self.budget)? {
+            if let Predicate::Constant(true) = self.condition.for_series(measurement, &series, self.budget)? {
                 selected.push(series);
             }
         }

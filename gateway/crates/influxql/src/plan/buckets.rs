@@ -20,24 +20,24 @@ impl Buckets {
     pub(crate) fn containing(&self, time: i64) -> TimeRange {
         let interval = i128::from(self.interval);
         let offset = i128::from(self.offset);
-        let time = i128::from(time) - offset;
+        let time = i128::from(time);
         let (start, next) = match &self.zone {
             None => {
-                let start = time - time.rem_euclid(interval);
+                let start = time - (time - offset).rem_euclid(interval);
                 (start, start + interval)
             }
-            Some(zone) if interval <= HOUR => short_bucket(zone, time, interval),
-            Some(zone) => wall_clock_bucket(zone, time, interval),
+            Some(zone) if interval <= HOUR => short_bucket(zone, time, interval, offset),
+            Some(zone) => wall_clock_bucket(zone, time, interval, offset),
         };
-        let restore = |time: i128| (time + offset).clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-        TimeRange { start: restore(start.min(time)), end: restore((next - 1).max(time)) }
+        let clamp = |time: i128| time.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+        TimeRange { start: clamp(start.min(time)), end: clamp((next - 1).max(time)) }
     }
 }
 
 /// An hour that the clock repeats has its buckets twice.
-fn short_bucket(zone: &TimeZone, time: i128, interval: i128) -> (i128, i128) {
+fn short_bucket(zone: &TimeZone, time: i128, interval: i128, shift: i128) -> (i128, i128) {
     let offset = offset_at(zone, time);
-    let start = time - (time + offset).rem_euclid(interval);
+    let start = time - (time + offset - shift).rem_euclid(interval);
     let next = start + interval;
     // If the change is a multiple of the interval, the same boundaries hold on both sides of it.
     let is_realigned = |other: i128| (offset_at(zone, other) - offset) % interval != 0;
@@ -47,9 +47,9 @@ fn short_bucket(zone: &TimeZone, time: i128, interval: i128) -> (i128, i128) {
 }
 
 /// A day starts at midnight, even if it has 23 or 25 hours.
-fn wall_clock_bucket(zone: &TimeZone, time: i128, interval: i128) -> (i128, i128) {
+fn wall_clock_bucket(zone: &TimeZone, time: i128, interval: i128, shift: i128) -> (i128, i128) {
     let local = time + offset_at(zone, time);
-    let local_start = local - local.rem_euclid(interval);
+    let local_start = local - (local - shift).rem_euclid(interval);
     let next = first_instant(zone, local_start + interval);
     if next <= time {
         // The clock was set back after the next bucket had begun.

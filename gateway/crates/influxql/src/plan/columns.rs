@@ -42,7 +42,14 @@ impl Projection {
             if is_time_column(field) {
                 projection.time_alias.clone_from(&field.alias);
             } else {
-                fields.extend(expand(field, compiler.schema, tags, budget)?);
+                let expanded = expand(field, compiler.schema, tags, budget)?;
+                if expanded.is_empty() {
+                    // The functions must be valid even if the wildcard selects nothing.
+                    let mut field = field.clone();
+                    *innermost_mut(&mut field.expr) = Expr::Name(String::new(), None);
+                    Self::default().add(&field, compiler)?;
+                }
+                fields.extend(expanded);
                 check_column_count(fields.len())?;
             }
         }

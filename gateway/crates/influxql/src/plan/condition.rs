@@ -93,7 +93,7 @@ impl Condition {
     }
 
     /// The inputs for a series. A missing tag is empty, and all fields are null.
-    pub(crate) fn tag_values(&self, measurement: &str, series: &SeriesKey) -> Vec<Value> {
+    fn tag_values(&self, measurement: &str, series: &SeriesKey) -> Vec<Value> {
         let value = |variable: &Variable| match variable.data_type {
             DataType::Tag if variable.name == NAME_TAG => Value::text(measurement),
             DataType::Tag => Value::text(series.tag(&variable.name).unwrap_or_default()),

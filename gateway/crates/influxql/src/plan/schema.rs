@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::budget::Budget;
 use crate::options::QueryOptions;
-use crate::storage::{FieldType, Result, bail};
+use crate::storage::{FieldKey, FieldType, Result, bail};
 use crate::syntax::ast::{Cast, NameFilter, RETENTION_POLICY};
 use crate::value::text_bytes;
 
@@ -69,6 +69,12 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
+    /// The fields of a measurement, without its tags.
+    pub(super) fn of_fields(fields: Vec<FieldKey>) -> Self {
+        let fields = fields.into_iter().map(|field| (field.name, DataType::Field(field.field_type))).collect();
+        Self { fields, tags: BTreeSet::new() }
+    }
+
     pub(super) fn add_field(&mut self, name: &str, data_type: DataType) {
         let known = self.fields.entry(name.to_owned()).or_insert(data_type);
         if data_type.rank() < known.rank() {

@@ -9,7 +9,7 @@ use super::calls::CallCompiler;
 use super::columns::{Projection, is_wildcard};
 use super::condition::{Condition, Predicate};
 use super::formula::{constant_duration, expression_bytes};
-use super::schema::{DataType, Schema, check_column_count, check_database, check_policy, database_name};
+use super::schema::{Schema, check_column_count, check_database, check_policy, database_name};
 use super::time_range::{TimeContext, TimeRange};
 use crate::budget::Budget;
 use crate::options::QueryOptions;
@@ -128,10 +128,7 @@ impl Table {
     }
 
     fn measurement(database: &str, name: String, condition: Option<&Expr>, budget: &Budget<'_>) -> Result<Self> {
-        let mut schema = Schema::default();
-        for field in budget.storage.fields(database, &name)? {
-            schema.fields.insert(field.name, DataType::Field(field.field_type));
-        }
+        let mut schema = Schema::of_fields(budget.storage.fields(database, &name)?);
         let all_series = budget.storage.series(database, &name)?;
         for (key, _) in all_series.iter().flat_map(|series| series.tags.iter()) {
             schema.add_tag(key);

@@ -51,6 +51,8 @@ pub(crate) struct ResponseWriter<'a> {
     /// Where the statement's series start in the buffer, as long as none of them has been sent.
     unsent_from: Option<usize>,
     has_open_series: bool,
+    /// Even without chunks, InfluxDB marks a series as partial if it is longer than a chunk would be.
+    is_long_series: bool,
     /// The name and tags that start each CSV row of the series.
     csv_prefix: Vec<u8>,
 }
@@ -70,6 +72,7 @@ impl<'a> ResponseWriter<'a> {
             statement_id: 0,
             unsent_from: None,
             has_open_series: false,
+            is_long_series: false,
             csv_prefix: Vec::new(),
         }
     }
@@ -111,7 +114,8 @@ impl<'a> ResponseWriter<'a> {
 
     fn end_result(&mut self, error: Option<&QueryError>) {
         if self.has_open_series {
-            self.write("]}]");
+            self.end_json_series(self.is_long_series);
+            self.write("]");
         }
         if let Some(error) = error {
             self.write(r#","error":"#);
@@ -184,17 +188,24 @@ impl<'a> ResponseWriter<'a> {
         }
         header.rows += 1;
         self.has_open_series = true;
+        self.is_long_series = header.rows > DEFAULT_CHUNK_ROWS && self.chunk_rows.is_none() && !header.is_list;
+    }
+
+    fn end_json_series(&mut self, is_partial: bool) {
+        self.write(if is_partial { r#"],"partial":true}"# } else { "]}" });
     }
 
     fn start_json_series(&mut self, header: &SeriesHeader<'_>) {
+        if self.has_open_series {
+            self.end_json_series(self.is_long_series || header.rows > 0);
+        }
         if self.has_open_series && self.chunk_rows.is_some() {
-            self.write(if header.rows > 0 { r#"],"partial":true}]"# } else { "]}]" });
-            self.write(if header.is_list { "" } else { r#","partial":true"# });
+            self.write(if header.is_list { "]" } else { r#"],"partial":true"# });
             self.has_open_series = false;
             self.end_result(None);
             self.start_result();
         }
-        self.write(if self.has_open_series { "]},{" } else { r#","series":[{"# });
+        self.write(if self.has_open_series { ",{" } else { r#","series":[{"# });
         if !header.name.is_empty() {
             self.write(r#""name":"#);
             json::write_text(header.name, &mut self.buffer);

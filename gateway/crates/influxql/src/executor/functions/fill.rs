@@ -13,7 +13,7 @@ pub(super) fn open<'a>(scan: GroupScan<'a>, call: &'a Call, input: Rows<'a>) -> 
     match &scan.timing().buckets {
         Some(buckets) if scan.group.plan.fill != Fill::None => {
             let input = Lookahead::new(input);
-            Box::new(FilledRows { scan, buckets, call, input, sample: None, bucket: None, previous: None })
+            Box::new(FilledRows { scan, buckets, call, input, sample: None, bucket: None, previous: None, count: 0 })
         }
         _ => input,
     }
@@ -29,6 +29,7 @@ struct FilledRows<'a> {
     /// The bucket of the next row, until the range ends.
     bucket: Option<TimeRange>,
     previous: Option<(i64, Value)>,
+    count: u64,
 }
 
 impl RowStream for FilledRows<'_> {
@@ -63,6 +64,8 @@ impl RowStream for FilledRows<'_> {
             };
             self.bucket = self.scan.range.contains(time).then(|| self.buckets.containing(time));
         }
+        self.count += 1;
+        self.check_count(self.count)?;
         Ok(true)
     }
 }
@@ -74,12 +77,20 @@ impl FilledRows<'_> {
             range.start = first_time;
         }
         let count = (range.end.abs_diff(range.start) / self.buckets.interval.cast_unsigned()).saturating_add(1);
-        let max = self.scan.budget.limits.max_buckets;
-        if count > max as u64 && self.scan.group.plan.rows.end() > max {
-            bail!("max-select-buckets limit exceeded: ({count}/{max}); use a longer interval, or fill(none)");
+        // Fail before any row is sent, unless `LIMIT` may end the stream in time.
+        if self.scan.group.plan.rows.end() > self.scan.budget.limits.max_buckets {
+            self.check_count(count)?;
         }
         let time = if self.scan.timing().direction == Direction::Ascending { range.start } else { range.end };
         self.bucket = Some(self.buckets.containing(time));
+        Ok(())
+    }
+
+    fn check_count(&self, count: u64) -> Result<()> {
+        let max = self.scan.budget.limits.max_buckets;
+        if count > max as u64 {
+            bail!("max-select-buckets limit exceeded: ({count}/{max}); use a longer interval, or fill(none)");
+        }
         Ok(())
     }
 

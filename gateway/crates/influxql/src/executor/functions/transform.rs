@@ -32,7 +32,7 @@ impl RowStream for TransformedRows<'_> {
             let value = std::mem::take(&mut row.values[0]);
             let result = match self.transform {
                 _ if value.is_null() => None,
-                Transform::Change { unit, is_non_negative } => self.change(time, value, unit, is_non_negative),
+                Transform::Change { unit, is_non_negative } => self.change(time, &value, unit, is_non_negative),
                 Transform::Elapsed { unit } => {
                     let previous = self.previous.replace((time, Value::Null));
                     previous.map(|previous| Value::Integer(time.saturating_sub(previous.0) / unit))
@@ -51,7 +51,7 @@ impl RowStream for TransformedRows<'_> {
 
 impl TransformedRows<'_> {
     /// Of several points with the same time, only the first counts.
-    fn change(&mut self, time: i64, value: Value, unit: Option<i64>, is_non_negative: bool) -> Option<Value> {
+    fn change(&mut self, time: i64, value: &Value, unit: Option<i64>, is_non_negative: bool) -> Option<Value> {
         if self.previous.as_ref().is_some_and(|previous| previous.0 == time) {
             return None;
         }
@@ -63,7 +63,7 @@ impl TransformedRows<'_> {
         match unit {
             _ if is_non_negative && change < 0.0 => None,
             Some(unit) => Some(Value::Float(change / (time.abs_diff(previous_time) as f64 / unit as f64))),
-            None => Some(calculate(&value, Operator::Subtract, &previous)),
+            None => Some(calculate(value, Operator::Subtract, &previous)),
         }
     }
 
