@@ -26,7 +26,7 @@ use readings::text;
 
 pub use crate::command::{encode, traits};
 pub use crate::outcome::{DeviceValues, Outcome, Reply};
-use crate::state::StateReader;
+use crate::state::{Reading, StateReader};
 use crate::wit::{Announcement, Binding, StateRequest};
 
 /// Each entity of a topic searches the payload, so this bounds the time of a call.
@@ -100,8 +100,11 @@ impl Discovery {
         }
         let bindings = homeassistant::availability::decode(topic, (&text, document.root()), bindings, &mut outcome);
         // Devices that read a topic in the same way share one evaluation.
-        for alike in bindings.chunk_by(|left, right| left.data == right.data) {
-            if let Err(reason) = read_state(alike, &text, document.root(), &mut outcome) {
+        let groups: Vec<_> = bindings.chunk_by(|left, right| left.data == right.data).collect();
+        let results =
+            template::evaluate_fairly(&groups, |alike| read_state(alike, &text, document.root(), &mut outcome));
+        for (alike, result) in groups.iter().zip(results) {
+            if let Err(reason) = result {
                 let Binding { device, name, .. } = &alike[0];
                 let subject = if name.is_empty() { topic } else { &format!("{device}/{name}") };
                 outcome.leave_out(subject, &reason);
@@ -142,6 +145,9 @@ fn read_state(bindings: &[Binding], text: &str, root: Value<'_>, outcome: &mut O
         StateReader::Template(source, kind) => (kind.read(source, text, root)?, kind.unit()),
         StateReader::Field(keys, kind) => (kind.read_field(keys, root)?, kind.unit()),
         StateReader::FirstOf(readers) => (state::read_first(readers, text, root)?, None),
+        StateReader::Secondary(source, kind) => {
+            (kind.read(source, text, root)?.filter(|reading| !matches!(reading, Reading::Unavailable)), kind.unit())
+        }
         StateReader::TasmotaSensors => {
             return bindings.iter().try_for_each(|binding| tasmota::read_sensors(&binding.device, root, outcome));
         }

@@ -23,6 +23,8 @@ pub(crate) enum StateReader {
     TasmotaSensors,
     /// The first of these templates that gives a value.
     FirstOf(Vec<(String, ValueKind)>),
+    /// A template for a value's second topic. Only the main topic can make the value unavailable.
+    Secondary(String, ValueKind),
 }
 
 /// What the text of a value means.

@@ -1,7 +1,7 @@
 //! The topics that say whether an entity works. The gateway remembers what each has said, and combines them.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use readings::document::Value;
 use readings::no_value::is_momentary;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::options::Options;
 use crate::outcome::Outcome;
 use crate::state::{Reading, ValueKind};
-use crate::template::Template;
+use crate::template::{Template, evaluate_fairly};
 use crate::wit::{AnnouncedEntity, Announcement, AvailabilityMode, Binding, EntityAvailability, TopicBinding};
 
 /// The gateway's limit.
@@ -117,11 +117,14 @@ pub(crate) fn decode<'a>(
 ) -> Cow<'a, [Binding]> {
     let is_availability = |binding: &Binding| binding.data.starts_with(READER_PREFIX);
     // All devices behind a hub read its availability in the same way, so it is evaluated once.
-    let mut results = BTreeMap::new();
+    let mut readers = BTreeSet::new();
+    readers.extend(bindings.iter().filter(|binding| is_availability(binding)).map(|binding| &binding.data));
+    let readers = Vec::from_iter(readers);
+    let results = evaluate_fairly(&readers, |data| evaluate(data, text, root));
     let mut unavailable = BTreeSet::new();
     for (index, binding) in (0..).zip(bindings).filter(|(_, binding)| is_availability(binding)) {
-        let result = results.entry(&binding.data).or_insert_with(|| evaluate(&binding.data, text, root));
-        match result {
+        let position = readers.partition_point(|data| **data < binding.data);
+        match &results[position] {
             Ok(Some(is_available)) if binding.name.is_empty() => {
                 outcome.availability_reports.push((index, *is_available));
             }

@@ -12,6 +12,7 @@ use self::options::Options;
 use crate::announcement::display_text;
 use crate::names::value_name;
 use crate::outcome::Outcome;
+use crate::template;
 use crate::wit::{AnnouncedDevice, Announcement};
 
 /// The gateway's limit.
@@ -68,7 +69,10 @@ fn add_components(
     if !(1..=MAX_COMPONENTS).contains(&components.len()) {
         return Err(format!("`components` must be an object with 1 to {MAX_COMPONENTS} entries"));
     }
+    let count = components.len();
     for (id, component) in components {
+        // The templates of fixed commands run now.
+        template::release_share(count);
         let name = value_name(&[without_device(&id, device)]);
         if let Err(reason) = add_component(&name, component, shared, announcement, outcome) {
             announcement.list_unusable(&name, &reason);

@@ -100,7 +100,7 @@ impl<'a> Options<'a> {
     /// Returns the source of a template that is supported.
     pub(super) fn template(&self, name: &str) -> Result<String, String> {
         let source = self.text(name)?.filter(|source| !source.is_empty()).unwrap_or_else(|| IDENTITY.to_owned());
-        Template::parse(&source)?;
+        Template::check(&source)?;
         Ok(source)
     }
 }

@@ -4,7 +4,6 @@
 //! values and repeats lists lazily, so a few instructions can build one that is too large to compare, or too deep to
 //! drop. Therefore a template pays for the whole size of a value each time that it uses it.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use minijinja::value::{Tuple, ValueKind};
@@ -13,32 +12,8 @@ use minijinja::{Error, ErrorKind, State, Value};
 use super::fields::Json;
 use super::trace;
 
-/// For one run. It takes about a millisecond, and pays for 640 KB.
-const MAX_FUEL: u64 = 10_000;
-/// Every run gets this much, whatever the others have used. Ordinary templates need less.
-const OWN_FUEL: u64 = 128;
-/// What the templates of one message can use together, beyond their own fuel.
-const SHARED_FUEL: u64 = 40_000;
 /// For brackets in a template, and for the values that it builds.
 pub(super) const MAX_DEPTH: usize = 16;
-
-thread_local! {
-    static SHARED: Cell<u64> = const { Cell::new(SHARED_FUEL) };
-}
-
-/// Refills the fuel that the templates of a message or a command share.
-pub(crate) fn start_message() {
-    SHARED.set(SHARED_FUEL);
-}
-
-/// Returns the fuel for the next run or compilation.
-pub(super) fn available_fuel() -> u64 {
-    MAX_FUEL.min(OWN_FUEL + SHARED.get())
-}
-
-pub(super) fn spend(fuel: u64) {
-    SHARED.set(SHARED.get().saturating_sub(fuel.saturating_sub(OWN_FUEL)));
-}
 
 /// Pays for work before it is done.
 pub(super) fn charge(state: &State<'_, '_>, fuel: usize) -> Result<(), Error> {

@@ -4,6 +4,7 @@
 //! the template has a fallback for it, and `null` makes the value unavailable, even in a condition.
 
 mod arguments;
+mod budget;
 mod compile;
 mod datum;
 mod environment;
@@ -21,8 +22,8 @@ use std::rc::Rc;
 use readings::document::Value;
 use readings::text::excerpt;
 
+pub(crate) use self::budget::{evaluate_fairly, release_share, start_message};
 pub(crate) use self::datum::{Datum, MAX_TEXT_BYTES};
-pub(crate) use self::limits::start_message;
 use self::path::Path;
 use self::program::{Fallback, Program};
 
@@ -47,6 +48,14 @@ impl<'a> Template<'a> {
         let program = Program::load(source);
         let program = program.map_err(|reason| format!("the template {} {reason}", excerpt(source)))?;
         Ok(Self(Form::Program(program)))
+    }
+
+    /// Fails for an unsupported template. In a very large announcement, that is left to the template's first use.
+    pub(crate) fn check(source: &'a str) -> Result<(), String> {
+        if budget::can_check(source) {
+            Self::parse(source)?;
+        }
+        Ok(())
     }
 
     /// Returns the value in a state message, or `None` if the message does not have it. The template gets further

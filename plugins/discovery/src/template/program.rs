@@ -14,12 +14,11 @@ use super::datum::{Datum, MAX_TEXT_BYTES};
 use super::fields::{Converter, scalar};
 use super::path::{quote_keys, require_json};
 use super::trace::{self, Field, Trace};
-use super::{compile, environment, limits};
+use super::{budget, compile, environment, limits};
 
 const MAX_OUTPUT_BYTES: usize = 20 << 10;
 /// An eighth of the plugin's default memory. It holds about 1,500 ordinary templates.
 const MAX_CACHE_BYTES: usize = 2 << 20;
-const EXCEEDS_LIMITS: &str = "needs too much time or memory";
 
 thread_local! {
     static ENVIRONMENT: RefCell<Environment<'static>> = RefCell::new(environment::create());
@@ -28,7 +27,8 @@ thread_local! {
 
 #[derive(Default)]
 struct Cache {
-    programs: BTreeMap<String, Rc<Program>>,
+    /// With the failures, so that invalid templates do not use up the budget of every message.
+    programs: BTreeMap<String, Result<Rc<Program>, String>>,
     bytes: usize,
 }
 
@@ -93,27 +93,26 @@ impl Program {
     /// Compiles a template, unless it is in the cache. The error completes the sentence "the template ...".
     pub(super) fn load(source: &str) -> Result<Rc<Self>, String> {
         if let Some(program) = CACHE.with_borrow(|cache| cache.programs.get(source).cloned()) {
-            return Ok(program);
+            return program;
         }
-        let program = Self::compile(source).or_else(|reason| Self::compile(&quote_keys(source)).map_err(|_| reason))?;
-        let program = Rc::new(program);
-        let bytes = 256 + 4 * source.len() + 2 * size_of_val(&program.code.borrow_dependent()[..]);
+        if !budget::admit_compilation(source) {
+            return Err("is not compiled yet, because the message has too many long, new templates".to_owned());
+        }
+        let program = Self::compile(source).or_else(|reason| Self::compile(&quote_keys(source)).map_err(|_| reason));
+        let program = program.map(Rc::new);
+        let code_bytes = program.as_ref().map_or(0, |program| size_of_val(&program.code.borrow_dependent()[..]));
+        let bytes = 256 + 4 * source.len() + 2 * code_bytes;
         CACHE.with_borrow_mut(|cache| {
             if cache.bytes + bytes > MAX_CACHE_BYTES {
                 *cache = Cache::default();
             }
             cache.bytes += bytes;
-            cache.programs.insert(source.to_owned(), Rc::clone(&program));
+            cache.programs.insert(source.to_owned(), program.clone());
         });
-        Ok(program)
+        program
     }
 
     fn compile(source: &str) -> Result<Self, String> {
-        let fuel = source.len() as u64;
-        if fuel > limits::available_fuel() {
-            return Err(EXCEEDS_LIMITS.to_owned());
-        }
-        limits::spend(fuel);
         let mut facts = Facts::default();
         let code = OwnedCode::try_new(compile::prepare(source)?, |source| {
             let code = compile::compile(source)?;
@@ -137,14 +136,14 @@ impl Program {
         fallback: Fallback,
     ) -> Result<Option<Datum>, String> {
         let is_json = self.facts.paths.is_empty() || require_json(root).is_ok();
-        let fuel = limits::available_fuel();
+        let fuel = budget::available_fuel();
         let mut converter = Converter { fuel };
         let mut json = None;
         if is_json && !self.facts.paths.is_empty() {
             let paths: Vec<_> = self.facts.paths.iter().map(Vec::as_slice).collect();
             json = converter.select(root, &paths);
             if json.is_none() {
-                limits::spend(fuel);
+                budget::spend_all();
                 return Err(describe(&ErrorKind::OutOfFuel.into()));
             }
         }
@@ -193,7 +192,7 @@ impl Program {
 
     /// `prepaid` is the fuel that the variables have cost.
     fn run(&self, variables: Variables, prepaid: u64) -> (Result<String, Error>, Trace) {
-        let fuel = limits::available_fuel() - prepaid;
+        let fuel = budget::available_fuel() - prepaid;
         let mut instructions = Instructions::new("", "");
         for instruction in self.code.borrow_dependent() {
             instructions.add(instruction.clone());
@@ -209,7 +208,11 @@ impl Program {
         });
         let trace = trace::take();
         let is_exhausted = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutOfFuel);
-        limits::spend(prepaid + if is_exhausted { fuel } else { trace.fuel_used });
+        if is_exhausted {
+            budget::spend_all();
+        } else {
+            budget::spend(prepaid + trace.fuel_used);
+        }
         let output = match result {
             Err(error) => Err(error),
             Ok(()) if text.len() > MAX_OUTPUT_BYTES => Err(ErrorKind::OutOfFuel.into()),
@@ -263,7 +266,10 @@ impl Program {
 
 fn describe(error: &Error) -> String {
     match (error.kind(), error.detail()) {
-        (ErrorKind::OutOfFuel, _) => format!("its template {EXCEEDS_LIMITS}"),
+        (ErrorKind::OutOfFuel, _) if budget::was_cut_short() => {
+            "the templates of its message together need too much time or memory".to_owned()
+        }
+        (ErrorKind::OutOfFuel, _) => "its template needs too much time or memory".to_owned(),
         (_, Some(detail)) => format!("its template fails: {}", &detail[..detail.floor_char_boundary(120)]),
         (kind, None) => format!("its template fails: {kind}"),
     }

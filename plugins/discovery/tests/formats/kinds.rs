@@ -131,6 +131,18 @@ fn zigbee_cover_is_open_by_its_state_or_else_its_position() {
 }
 
 #[test]
+fn stopped_cover_follows_its_separate_position_topic() {
+    let mut site = site_with("cover", "cover", json!({"stat_t": "~/state", "pos_t": "~/position"}));
+    assert_eq!(site.publish("d/state", "open"), json!({"d/cover.open": true}));
+    for (position, is_open) in [(0, false), (40, true)] {
+        let expected = json!({"d/cover.open": is_open, "d/cover.position": [position, "%"]});
+        assert_eq!(site.publish("d/position", position), expected);
+        assert_eq!(site.publish("d/state", "stopped"), json!({}));
+    }
+    assert_eq!(site.publish("d/position", "null"), json!({"d/cover.position": null}));
+}
+
+#[test]
 fn position_is_a_percentage_whatever_the_devices_range() {
     for (closed, open, reported, percent, sent, confirmation) in [
         (0, 99, 99, 100, 20, Confirmation::Sending),

@@ -210,8 +210,56 @@ fn templates_of_a_message_share_a_limit_that_spares_ordinary_ones() {
         let result = site.publish("t", STATE);
         assert_eq!(result["d/loop00"], 0);
         assert!(result.get("d/loop19").is_none(), "{result}");
+        assert_mentions(&result["notice"], "the templates of its message together");
         assert_eq!(result["d/plain"], 21.25);
     }
+}
+
+/// Needs about four steps for each round, and then writes `text`.
+fn with_loop(rounds: u32, text: impl Display) -> String {
+    format!("{{% for i in range({rounds}) %}}{{% endfor %}}{text}")
+}
+
+#[test]
+fn runaway_templates_leave_a_healthy_one_its_share() {
+    for (runaways, rounds) in [(4, 999), (40, 60)] {
+        let mut site = Site::new("homeassistant");
+        let entity = |rounds, number| {
+            let availability = with_loop(rounds, format!("{{# {number} #}}online"));
+            json!({"stat_t": "t", "val_tpl": with_loop(rounds, number), "avty_t": "t", "avty_tpl": availability})
+        };
+        for index in 0..runaways {
+            site.publish(&format!("homeassistant/sensor/bad/v{index}/config"), entity(50_000, index));
+        }
+        site.publish("homeassistant/sensor/good/v/config", entity(rounds, 7));
+        let result = site.publish("t", STATE);
+        assert_eq!(result["good/v"], 7, "{result}");
+        assert_eq!(result["available good"], true, "{result}");
+        assert_mentions(&result["notice"], "`bad/v");
+    }
+}
+
+#[test]
+fn large_announcement_loses_only_its_runaway_entities() {
+    let padding = format!("{{# {} #}}", "x".repeat(350));
+    let mut components = json!({});
+    for index in 0..500 {
+        let template = format!("{padding}{{{{ value_json.t + {index} }}}}");
+        components[format!("s{index:03}")] = json!({"p": "sensor", "val_tpl": template});
+    }
+    let button = |rounds| json!({"p": "button", "cmd_t": "set", "cmd_tpl": with_loop(rounds, format!("{padding}go"))});
+    for index in 0..8 {
+        components[format!("t{index}")] = button(50_000);
+    }
+    components["v"] = button(25);
+    let mut site = Site::new("homeassistant");
+    let unusable = site.publish("homeassistant/device/d/config", json!({"stat_t": "t", "cmps": components}));
+    assert_eq!(unusable.as_object().unwrap().len(), 8, "{unusable}");
+    assert_eq!(site.set("v", &None), "set go");
+    assert_mentions(&site.publish("t", STATE)["notice"], "not compiled yet");
+    let values = site.publish("t", STATE);
+    assert_eq!(values.as_object().unwrap().len(), 500);
+    assert_eq!(values["d/s499"], 520.25);
 }
 
 #[test]

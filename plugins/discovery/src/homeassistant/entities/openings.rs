@@ -69,7 +69,7 @@ fn open(
     position: &Channel,
     scale: Scale,
 ) -> Result<Option<Part>, String> {
-    let mut entity = AnnouncedEntity::new(value, read_open(options, position, scale)?.into_iter().collect());
+    let mut entity = AnnouncedEntity::new(value, read_open(options, position, scale)?);
     if let Some(topic) = options.topic("command_topic")?
         && let Some((open, close)) = open_and_close(options, scale)?
     {
@@ -82,20 +82,29 @@ fn open(
     Ok(exists.then(|| Part::from(entity).with_labels("Open", "Closed")))
 }
 
-/// The states "closing" and "stopped" do not say whether it is open. The position does, if the message has it.
-fn read_open(options: &Options<'_>, position: &Channel, scale: Scale) -> Result<Option<TopicBinding>, String> {
+/// The states "closing" and "stopped" do not say whether it is open. The position does.
+fn read_open(options: &Options<'_>, position: &Channel, scale: Scale) -> Result<Vec<TopicBinding>, String> {
     let position_topic = options.topic(&position.state_topic)?;
-    let Some(topic) = options.topic("state_topic")?.or(position_topic.clone()) else { return Ok(None) };
+    let Some(topic) = options.topic("state_topic")?.or(position_topic.clone()) else { return Ok(Vec::new()) };
     let mut readers = Vec::new();
     if options.topic("state_topic")?.is_some() {
         let on = texts(options, &[("state_open", "open"), ("state_opening", "opening")])?;
         let off = texts(options, &[("state_closed", "closed")])?;
         readers.push((options.template("value_template")?, ValueKind::Words(on, off).in_field("state")));
     }
-    if position_topic.as_ref() == Some(&topic) {
-        readers.push((options.template(&position.state_template)?, ValueKind::IsOpen(scale).in_field("position")));
+    let mut bindings = Vec::new();
+    if let Some(position_topic) = position_topic {
+        let source = options.template(&position.state_template);
+        let kind = ValueKind::IsOpen(scale).in_field("position");
+        if position_topic == topic {
+            readers.push((source?, kind));
+        } else if let Ok(source) = source {
+            // An unsupported template is reported for the position, and the state works without it.
+            bindings.push(StateReader::Secondary(source, kind).bind(position_topic));
+        }
     }
-    Ok(Some(StateReader::FirstOf(readers).bind(topic)))
+    bindings.insert(0, StateReader::FirstOf(readers).bind(topic));
+    Ok(bindings)
 }
 
 fn open_and_close(options: &Options<'_>, scale: Scale) -> Result<Option<(String, String)>, String> {
