@@ -51,6 +51,7 @@ pub use self::chunk::damaged_chunks::{
 };
 pub use self::measurements::value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
 pub use self::measurements::watch::MeasurementWatch;
+pub use self::reads::insert_watch::InsertWatch;
 pub use self::reads::long_reads::LongReads;
 pub use self::reads::read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use self::reads::snapshot::Snapshot;

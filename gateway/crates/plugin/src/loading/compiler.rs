@@ -182,7 +182,7 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
 }
 
 /// Lowers the priority of this thread, and of the threads that it starts later.
-pub(crate) fn lower_priority() -> io::Result<()> {
+pub fn lower_priority() -> io::Result<()> {
     #[allow(unsafe_code, reason = "no dependency wraps nice(2)")]
     // SAFETY: `nice` takes a number and touches no memory. On Linux each thread has its own priority; see
     // setpriority(2), "BUGS".

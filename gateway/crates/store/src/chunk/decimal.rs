@@ -60,7 +60,15 @@ impl PlainDecimal {
             // Both operands are exact, so the quotient is correctly rounded.
             return self.digits as f64 / POWERS_OF_TEN[usize::from(self.decimals)];
         }
-        format!("{}e-{}", self.digits, self.decimals).parse().expect("invariant: this is the syntax of a float")
+        // 10^n is 5^n * 2^n, and dividing a float by a power of two is exact. The shift gives the quotient 63 or 64 bits.
+        let magnitude = self.digits.unsigned_abs();
+        let divisor = u128::from(5_u64.pow(self.decimals.into()));
+        let shift = magnitude.leading_zeros() + divisor.ilog2();
+        let dividend = u128::from(magnitude) << shift;
+        let quotient = dividend / divisor;
+        // A remainder sets the lowest bit, so that the conversion does not mistake the quotient for a tie.
+        let rounded = (quotient as u64 | u64::from(quotient * divisor != dividend)) as f64;
+        (rounded / (1_u64 << shift) as f64 / f64::from(1_u32 << self.decimals)).copysign(self.digits as f64)
     }
 
     /// Rounds to the fewest decimals that keep the error below `2^ignored_bits` halves of the float's last bit. With
@@ -105,5 +113,22 @@ impl PlainDecimal {
             self.decimals -= 1;
         }
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_numbers_convert_like_their_text() {
+        let scattered = (1..3000_i64).map(|index| index.wrapping_mul(0x1e37_79b9_7f4a_7c15) >> (index % 11));
+        let near_ties =
+            [1, 5, 25, 125, 625].into_iter().flat_map(|factor| [-1, 0, 1].map(|by| ((1 << 53) + 1) * factor + by));
+        for digits in scattered.chain(near_ties).chain([i64::MIN, i64::MAX]) {
+            for decimals in 0..=MAX_DECIMALS {
+                assert_eq!(Ok(PlainDecimal { digits, decimals }.to_f64()), format!("{digits}e-{decimals}").parse());
+            }
+        }
     }
 }

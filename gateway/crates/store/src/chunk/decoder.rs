@@ -56,6 +56,10 @@ pub(super) struct ChunkLayout {
 }
 
 impl ChunkLayout {
+    pub(super) fn column_count(&self) -> usize {
+        self.columns.len()
+    }
+
     pub(super) fn shape_of(&self, row: usize) -> &RowShape {
         &self.shapes[self.shape_numbers[row]]
     }
@@ -263,7 +267,11 @@ impl Chunk {
         Ok(texts)
     }
 
-    fn decode_column(&self, layout: &ChunkLayout, index: usize) -> Result<std::vec::IntoIter<ColumnCell>, ChunkError> {
+    pub(super) fn decode_column(
+        &self,
+        layout: &ChunkLayout,
+        index: usize,
+    ) -> Result<std::vec::IntoIter<ColumnCell>, ChunkError> {
         let StoredColumn { bytes, cell_count } = &layout.columns[index];
         Ok(column::read(&self.data[bytes.clone()], *cell_count, layout.texts.len())?.into_iter())
     }

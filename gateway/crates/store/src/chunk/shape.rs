@@ -238,6 +238,11 @@ impl RowShape {
         Ok(Self { kind: kind.into(), template: template.as_bytes().into(), columns, series })
     }
 
+    /// A JSON object with this shape, and the offset of each cell in it.
+    pub(super) fn example(&self) -> (String, Vec<usize>) {
+        example_object(&String::from_utf8_lossy(&self.template), "null")
+    }
+
     pub(super) fn matches(&self, filter: &RowFilter<'_>) -> bool {
         filter.accepts_kind(&self.kind)
             && (!filter.requires_series() || self.series.iter().any(|series| filter.accepts_series(series.name())))

@@ -16,7 +16,7 @@ pub struct Summary {
     /// The total length of the bodies.
     pub body_bytes: usize,
     /// Each type, with its number of rows.
-    pub(crate) kinds: Vec<(Box<str>, usize)>,
+    pub kinds: Vec<(Box<str>, usize)>,
     /// Each series.
     pub series: Vec<SeriesSummary>,
 }

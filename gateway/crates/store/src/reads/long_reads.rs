@@ -15,6 +15,7 @@ use sqlx::{Sqlite, SqlitePool};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::insert_watch::{InsertWatch, InsertWatches};
 use super::read_timer::ReadLimit;
 use super::snapshot::{ReadJob, ReadLength, Snapshot, SnapshotPool};
 use crate::{StoreError, is_in_use, pool_options};
@@ -33,6 +34,7 @@ pub struct LongReads {
     step_pool: SqlitePool,
     snapshots: Arc<SnapshotPool>,
     limit: ReadLimit,
+    pub(crate) inserts: InsertWatches,
 }
 
 impl LongReads {
@@ -41,7 +43,13 @@ impl LongReads {
         let snapshots = SnapshotPool::new(options.get_filename().to_owned(), snapshot_cache_bytes, limit.clone());
         let pool = pool_options(MAX_CONNECTIONS).acquire_timeout(ACQUIRE_TIMEOUT);
         let (step_pool, pool) = (pool.clone().connect_lazy_with(options.clone()), pool.connect_lazy_with(options));
-        Self { pool, step_pool, snapshots: Arc::new(snapshots), limit }
+        Self { pool, step_pool, snapshots: Arc::new(snapshots), limit, inserts: InsertWatches::default() }
+    }
+
+    /// Starts to record which measurements are new.
+    #[must_use]
+    pub fn watch_inserts(&self) -> InsertWatch {
+        self.inserts.watch()
     }
 
     /// Runs a whole request's read in one [`Snapshot`], on a blocking thread.

@@ -5,7 +5,7 @@
 
 pub mod cumulocity;
 mod default;
-pub(super) mod influx;
+pub mod influx;
 mod raw;
 mod template;
 mod values;

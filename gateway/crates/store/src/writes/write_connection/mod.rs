@@ -235,8 +235,10 @@ impl WriteConnection {
     async fn try_commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         let new_series = self.series.record(&transaction.measurements);
         let must_index = self.indexer.must_index(transaction.measurements.len());
+        self.long_reads.inserts.set_in_flight(transaction.measurements.iter().map(|row| row.id).min());
         let committed =
             transaction.run(&self.direct_connection, &new_series, must_index).map_err(|error| self.record_error(error));
+        self.long_reads.inserts.set_in_flight(None);
         if committed.is_err() {
             self.roll_back().await;
         }

@@ -1,7 +1,6 @@
 //! Converts measurements, events, alarms and states to InfluxDB line protocol.
 //!
-//! The protocol cannot express a line break in a name, and InfluxDB's parsers disagree about backslashes in names. Such
-//! characters are percent-encoded, so every backslash in a written name escapes the separator that follows it.
+//! Names have no backslashes (`names.rs`), so every backslash in a written name escapes the separator that follows it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,10 +9,11 @@ use std::hash::Hasher as _;
 
 use siphasher::sip::SipHasher13;
 use tidegate_base::json;
-use tidegate_base::json::{JsonFields, JsonLimits, MAX_NAME_CHARS};
+use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_base::reading::MeasurementFragment;
 use tidegate_base::time::timestamps;
 
+use super::names::{self, ALARM_FIELDS, ALARMS, DEVICE_TAG, EVENT_FIELDS, EVENTS, PART_TAG, TYPE_TAG, VALUE_NAME_TAG};
 use super::points::{FIRST_PART, InfluxPoints, PointKey};
 use super::precision::Precision;
 use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, plain_values};
@@ -21,12 +21,6 @@ use crate::state_message::{STATES, STATES_FRAGMENT, VALUES_FIELD, plain_values};
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
 const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: 10_000, elements: usize::MAX };
 
-/// A fragment with one of these names could give the fields of events or alarms another type, and block them.
-const RESERVED_MEASUREMENTS: [&str; 2] = ["events", "alarms"];
-/// InfluxDB's own columns, and our tags.
-const RESERVED_FIELDS: [&str; 6] = ["time", "_time", "_field", "_measurement", "device", "type"];
-/// The tag that keeps points with the same time apart; see [`InfluxPoints`].
-const PART_TAG: &str = "tidegate_part";
 /// The fragment that marks an aggregate of the `window` processor.
 const WINDOW_FRAGMENT: &str = "tidegate_Window";
 
@@ -49,8 +43,8 @@ impl LineRenderer<'_> {
         let api = self.api.strip_suffix("WithChildren").unwrap_or(self.api);
         let mut points = match api {
             "measurements" | "test" => measurement_points(&body),
-            "events" => vec![("events".to_owned(), string_fields(&body, &["text"]))],
-            "alarms" => vec![("alarms".to_owned(), string_fields(&body, &["text", "severity", "status"]))],
+            "events" => vec![(EVENTS.to_owned(), string_fields(&body, &EVENT_FIELDS))],
+            "alarms" => vec![(ALARMS.to_owned(), string_fields(&body, &ALARM_FIELDS))],
             STATES => return self.render_states(&body),
             _ => return Vec::new(),
         };
@@ -58,7 +52,7 @@ impl LineRenderer<'_> {
         if points.is_empty() {
             return Vec::new();
         }
-        let tags = tag_set([("device", self.device), ("type", text(&body, "type").as_deref().unwrap_or_default())]);
+        let tags = tag_set([(DEVICE_TAG, self.device), (TYPE_TAG, text(&body, "type").as_deref().unwrap_or_default())]);
         // InfluxDB gives a line without a timestamp the time of its arrival.
         let time_ms = self.time(&body, "time");
         let key = time_ms.and_then(|time_ms| self.point_key(api, &body, &tags, time_ms));
@@ -68,7 +62,7 @@ impl LineRenderer<'_> {
         if let Some(key) = key.filter(|_| api == "alarms") {
             let status = string_fields(&body, &["status"]);
             for (time_ms, part) in self.earlier_occurrences(&body, key) {
-                self.write_line(&mut lines, "alarms", &tags, part, &status, Some(time_ms));
+                self.write_line(&mut lines, ALARMS, &tags, part, &status, Some(time_ms));
             }
         }
         for (measurement, fields) in &points {
@@ -77,19 +71,15 @@ impl LineRenderer<'_> {
         lines.into_bytes()
     }
 
-    /// Writes a point for each value. Its field depends on the type of the value, because InfluxDB refuses a field
-    /// whose type changes, and one name can have different types on different devices.
+    /// Writes a point for each value.
     fn render_states(&self, body: &JsonFields<'_>) -> Vec<u8> {
         let time_ms = self.time(body, "time");
         let mut lines = String::new();
         for (name, raw) in plain_values(body, VALUES_FIELD) {
-            let (key, value) = match raw {
-                "true" | "false" => ("is_on", raw.to_owned()),
-                "null" => ("unavailable", "true".to_owned()),
-                // A transform can return a number.
-                _ => ("text", quote(&json::string(raw, "").unwrap_or(raw.into()))),
-            };
-            let tags = tag_set([("device", self.device), ("value_name", &name)]);
+            let (key, boolean) = names::state_field(raw);
+            // A transform can return a number.
+            let value = boolean.map_or_else(|| quote(&json::string(raw, "").unwrap_or(raw.into())), str::to_owned);
+            let tags = tag_set([(DEVICE_TAG, self.device), (VALUE_NAME_TAG, &name)]);
             let fields = FieldSet::from([(key.to_owned(), value)]);
             self.write_line(&mut lines, STATES_FRAGMENT, &tags, FIRST_PART, &fields, time_ms);
         }
@@ -166,7 +156,7 @@ fn tag_set(tags: [(&str, &str); 2]) -> String {
     let mut text = String::new();
     // InfluxDB refuses an empty tag value.
     for (key, value) in tags.into_iter().filter(|(_, value)| !value.is_empty()) {
-        text.extend([",", key, "=", &escape_name(value, ", =")]);
+        text.extend([",", key, "=", &escape_name(&names::tag_value(value), ", =")]);
     }
     text
 }
@@ -184,7 +174,9 @@ fn is_late(body: &JsonFields<'_>) -> bool {
 /// The escaped name and the fields of each fragment.
 fn measurement_points(body: &JsonFields<'_>) -> Vec<(String, FieldSet)> {
     let fragments = body.iter().filter_map(|field| MeasurementFragment::from_field(&field.name, field.raw));
-    fragments.map(|fragment| (measurement_name(fragment.name), series_fields(fragment))).collect()
+    fragments
+        .map(|fragment| (escape_name(&names::measurement_name(fragment.name), ", "), series_fields(fragment)))
+        .collect()
 }
 
 /// Numbers keep their digits. Without a suffix they are all floats, so `21` and `21.5` cause no type conflict.
@@ -192,7 +184,7 @@ fn series_fields(fragment: MeasurementFragment<'_>) -> FieldSet {
     let mut fields = FieldSet::new();
     // This fails only for text that is not a valid object, which the caller has excluded.
     let _ = fragment.for_each_value(|value| {
-        let key = field_key(value.name.series);
+        let key = escape_name(&names::field_name(value.name.series), ", =");
         for (suffix, number) in value.aggregates() {
             // A series that is itself called `T_min` wins over the minimum of `T`.
             fields.entry(format!("{key}_{suffix}")).or_insert_with(|| number.to_owned());
@@ -222,37 +214,14 @@ fn quote(text: &str) -> String {
     quoted
 }
 
-fn measurement_name(fragment: &str) -> String {
-    let name = avoid_reserved(escape_name(fragment, ", "), &RESERVED_MEASUREMENTS);
-    // A line that begins with `#` is a comment.
-    name.strip_prefix('#').map(|rest| format!("%23{rest}")).unwrap_or(name)
-}
-
-fn field_key(series: &str) -> String {
-    avoid_reserved(escape_name(series, ", ="), &RESERVED_FIELDS)
-}
-
-fn avoid_reserved(mut name: String, reserved: &[&str]) -> String {
-    if name.is_empty() || reserved.contains(&name.as_str()) {
-        name.push('_');
-    }
-    name
-}
-
-/// Puts a backslash before `separators`, and percent-encodes what cannot be escaped.
+/// Puts a backslash before `separators`.
 fn escape_name(name: &str, separators: &str) -> String {
     let mut escaped = String::with_capacity(name.len());
-    for (offset, char) in name.char_indices().take(MAX_NAME_CHARS) {
-        // Otherwise the devices `a\` and `a%5C` would share a series.
-        let looks_encoded = char == '%'
-            && name.as_bytes().get(offset + 1..offset + 3).is_some_and(|next| next.iter().all(u8::is_ascii_hexdigit));
-        if char == '\\' || char.is_ascii_control() || looks_encoded {
-            let _ = write!(escaped, "%{:02X}", u32::from(char));
-        } else if separators.contains(char) {
-            escaped.extend(['\\', char]);
-        } else {
-            escaped.push(char);
+    for char in name.chars() {
+        if separators.contains(char) {
+            escaped.push('\\');
         }
+        escaped.push(char);
     }
     escaped
 }
@@ -264,6 +233,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
     use serde_json::{Value, json};
+    use tidegate_base::json::MAX_NAME_CHARS;
 
     use super::*;
 

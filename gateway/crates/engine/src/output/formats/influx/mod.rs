@@ -1,6 +1,7 @@
 //! The format `influx`.
 
 mod line_protocol;
+pub mod names;
 pub(crate) mod points;
 mod precision;
 
