@@ -91,6 +91,7 @@ impl StoreUsage {
             seals: app.config.store.seal_interval_seconds > 0,
             rows_level_off_in_ms: history
                 .first_row_ms
+                .filter(|_| !history.is_sealed_early)
                 .map_or(0, |time_ms| until_age(time_ms, row_days).min(days_to_ms(row_days))),
             expiry_in_ms: history
                 .first_arrival_ms

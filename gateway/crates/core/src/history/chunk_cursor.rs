@@ -17,12 +17,14 @@ const MAX_FETCH_ENTRIES: usize = 256;
 
 /// A row of `measurement_chunk` without its blobs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChunkEntry {
+pub struct ChunkEntry {
     /// The row id. It is only valid within one snapshot, or under the history's lock.
     pub(crate) key: i64,
     pub(crate) source: u64,
-    pub(crate) first: Position,
-    pub(crate) last: Position,
+    /// The position of its oldest measurement.
+    pub first: Position,
+    /// The position of its newest measurement.
+    pub last: Position,
     pub(crate) max_id: u64,
     pub(crate) count: usize,
 }
@@ -40,19 +42,20 @@ impl ChunkEntry {
         })
     }
 
-    pub(super) fn load(snapshot: &Snapshot, key: i64) -> Result<Self, StoreError> {
+    /// Reads the entry with this row id.
+    pub fn load(snapshot: &Snapshot, key: i64) -> Result<Self, StoreError> {
         let sql = format!("SELECT {ENTRY_COLUMNS} FROM measurement_chunk WHERE id = ?");
         Ok(snapshot.prepare_cached(&sql)?.query_row([key], Self::from_row)?)
     }
 
     /// Returns `None` if the summary is damaged.
-    pub(crate) fn summary(&self, snapshot: &Snapshot) -> Result<Option<Summary>, StoreError> {
+    pub fn summary(&self, snapshot: &Snapshot) -> Result<Option<Summary>, StoreError> {
         let summary = self.blob(snapshot, "SELECT summary FROM measurement_chunk WHERE id = ?")?;
         Ok(self.intact(Summary::decode(self.source, &summary)))
     }
 
     /// Returns `None` if the data is damaged.
-    pub(crate) fn open(&self, snapshot: &Snapshot) -> Result<Option<Chunk>, StoreError> {
+    pub fn open(&self, snapshot: &Snapshot) -> Result<Option<Chunk>, StoreError> {
         let data = self.blob(snapshot, "SELECT data FROM measurement_chunk WHERE id = ?")?;
         Ok(self.intact(Chunk::open(self.source, data)))
     }
@@ -63,7 +66,7 @@ impl ChunkEntry {
     }
 
     /// Reports an error as damage to this chunk, so that the caller can continue without it.
-    pub(crate) fn intact<T>(&self, result: Result<T, ChunkError>) -> Option<T> {
+    pub fn intact<T>(&self, result: Result<T, ChunkError>) -> Option<T> {
         result.map_err(|error| report_damaged_chunk(self.source, self.first.time_ms, self.last.time_ms, error)).ok()
     }
 

@@ -11,8 +11,9 @@
 //! - Code that changes or deletes stored measurements holds the lock (`lock.rs`) from its read until its commit ends.
 //! - A damaged chunk is reported and skipped. It is deleted only together with its whole range.
 
-pub(crate) mod chunk_cursor;
+pub mod chunk_cursor;
 pub(crate) mod counting;
+pub mod exact_times;
 pub mod lock;
 pub(crate) mod lookup;
 pub mod merge;
@@ -22,6 +23,7 @@ pub(crate) mod rows;
 mod sealed_cursor;
 pub mod sealing;
 pub mod selection;
+pub mod slices;
 
 #[cfg(test)]
 mod read_tests;

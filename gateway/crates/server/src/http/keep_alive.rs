@@ -35,6 +35,16 @@ const FREE_HEAD_BYTES: usize = 16 << 10;
 #[derive(Clone, Copy)]
 pub struct EndlessResponse;
 
+impl EndlessResponse {
+    /// A response for a long download, which the timeout for idle connections would otherwise end.
+    pub fn with_body(body: axum::body::Body) -> axum::response::Response {
+        let mut response = axum::response::Response::new(body);
+        response.headers_mut().insert(hyper::header::CONNECTION, hyper::header::HeaderValue::from_static("close"));
+        response.extensions_mut().insert(Self);
+        response
+    }
+}
+
 /// A counter that is odd while the connection is handling a request.
 #[derive(Clone, Default)]
 pub(super) struct RequestPhase(Arc<AtomicU32>);

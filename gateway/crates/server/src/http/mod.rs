@@ -23,4 +23,5 @@ pub mod response_budget;
 pub mod router_bypass;
 pub mod routes;
 pub mod shared_state;
+pub mod stream_limits;
 pub mod websocket_upgrade;

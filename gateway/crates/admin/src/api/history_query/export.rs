@@ -13,7 +13,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::Uri;
-use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_DISPOSITION, CONTENT_TYPE, HeaderValue};
+use hyper::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE, HeaderValue};
 use serde_json::json;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
@@ -26,6 +26,7 @@ use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
 use tidegate_store::Snapshot;
 
 use super::format::TableWriter;
@@ -33,7 +34,6 @@ use super::parameters::{HistoryRequest, MAX_VALUES};
 use super::values::{self, ResolvedValue};
 use super::{FAILURE_PREFIX, HISTORY_PATH, HistoryResponse};
 use crate::api::devices::TAG;
-use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// Deletions of readings count as queries too.
@@ -128,11 +128,7 @@ async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resul
 
 fn streamed_response(app: Arc<AdminState>, first: Bytes, state: ExportState) -> Response {
     let rest = stream::try_unfold(state, move |state| state.advance(app.clone()));
-    let body = Body::from_stream(stream::iter([Ok(first)]).chain(rest));
-    let mut response = ([(CONNECTION, "close")], body).into_response();
-    // Otherwise the timeout for idle connections would end a long download.
-    response.extensions_mut().insert(EndlessResponse);
-    response
+    EndlessResponse::with_body(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
 }
 
 enum ExportState {

@@ -30,6 +30,7 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
 use tidegate_server::http::routes::HttpRoute;
+use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
 use tidegate_server::mqtt::topics::check_filter;
 use tokio::time::{Instant, sleep};
 
@@ -39,7 +40,6 @@ use super::topic_messages::{self, RenderedMessage};
 use crate::api::devices::ValueReport;
 use crate::api::mqtt;
 use crate::api::overview::{self, Overview};
-use crate::api::support::stream_limits::{StreamLimits, StreamPermit};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the live stream.

@@ -4,4 +4,3 @@ pub(crate) mod discard;
 pub(crate) mod pagination;
 pub(crate) mod read_only;
 pub(crate) mod request_body;
-pub(crate) mod stream_limits;

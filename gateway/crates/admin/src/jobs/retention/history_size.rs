@@ -115,6 +115,8 @@ pub(crate) struct HistoryStatistics {
     pub(crate) first_arrival_ms: Option<i64>,
     /// The same among the measurements that are not sealed.
     pub(crate) first_row_ms: Option<i64>,
+    /// Whether a busy tenant's rows are sealed within hours. They have then levelled off.
+    pub(crate) is_sealed_early: bool,
     pub(crate) chunk_bytes_per_day: u64,
     pub(crate) change_bytes_per_day: u64,
 }
@@ -132,6 +134,8 @@ impl HistoryStatistics {
         let recent = now_ms - AVERAGING_MS..now_ms;
         for tenant in history_tenants(database)? {
             statistics.oldest_ms = oldest_time(database, &tenant)?.into_iter().chain(statistics.oldest_ms).min();
+            let (young_chunks, _) = measure_chunks(database, &tenant, &(now_ms - DAY_MS / 4..now_ms))?;
+            statistics.is_sealed_early |= young_chunks.count > 0;
             statistics.chunk_bytes_per_day += bytes_per_day(measure_chunks(database, &tenant, &recent)?);
             statistics.change_bytes_per_day += bytes_per_day(measure_value_changes(database, &tenant, &recent)?);
         }

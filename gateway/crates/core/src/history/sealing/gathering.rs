@@ -7,7 +7,7 @@ use rusqlite::{OptionalExtension as _, Row};
 use tidegate_store::chunk::{ChunkRow, MAX_BYTES, MAX_ROW_BYTES, MAX_ROWS, Position};
 use tidegate_store::{Snapshot, StoreError};
 
-use super::boundaries::MIN_ROWS;
+use super::boundaries::{Boundaries, MIN_ROWS};
 use super::draft::Draft;
 use super::pacing::StepLimits;
 use super::window::Window;
@@ -17,8 +17,8 @@ use crate::history::rows::position_at;
 /// Each draft changes a few pages however small it is, so it counts as at least this many rows of a step.
 const MIN_DRAFT_ROWS: usize = 32;
 
-const PREVIOUS_CHUNK: &str = "(last_time, last_id) < (?, ?) ORDER BY last_time DESC, last_id DESC";
-const NEXT_CHUNK: &str = "(last_time, last_id) >= (?, ?) ORDER BY last_time, last_id";
+pub(super) const PREVIOUS_CHUNK: &str = "(last_time, last_id) < (?, ?) ORDER BY last_time DESC, last_id DESC";
+pub(super) const NEXT_CHUNK: &str = "(last_time, last_id) >= (?, ?) ORDER BY last_time, last_id";
 
 /// How far the first phase has got in a window.
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ pub(super) fn gather(
     let mut drafts = Vec::new();
     let mut rows = 0;
     let mut bytes = 0;
-    for &source in window.sources.range(start.source..) {
+    for (&source, _) in window.sources.range(start.source..) {
         if is_deleted.exists([source.cast_signed()])? {
             continue;
         }
@@ -85,6 +85,34 @@ fn range_parameters(window: &Window, source: u64, after: Position) -> [i64; 7] {
     ]
 }
 
+/// `search` is [`PREVIOUS_CHUNK`] or [`NEXT_CHUNK`].
+pub(super) fn find_chunk(
+    snapshot: &Snapshot,
+    source: u64,
+    search: &str,
+    position: Position,
+) -> rusqlite::Result<Option<ChunkEntry>> {
+    let parameters = [source.cast_signed(), position.time_ms, position.id.cast_signed()];
+    let sql = format!("SELECT {ENTRY_COLUMNS} FROM measurement_chunk WHERE source = ? AND {search} LIMIT 1");
+    snapshot.prepare_cached(&sql)?.query_row(parameters, ChunkEntry::from_row).optional()
+}
+
+/// Whether a later row should join a chunk.
+pub(super) fn can_extend(
+    snapshot: &Snapshot,
+    boundaries: &Boundaries,
+    chunk: &ChunkEntry,
+    row: Position,
+) -> Result<bool, StoreError> {
+    Ok(chunk.count < MAX_ROWS
+        && row.time_ms < boundaries.chunk_end(chunk.first.time_ms, chunk.last.time_ms, chunk.count)
+        && has_spare_bytes(snapshot, chunk)?)
+}
+
+fn has_spare_bytes(snapshot: &Snapshot, entry: &ChunkEntry) -> Result<bool, StoreError> {
+    Ok(entry.summary(snapshot)?.is_some_and(|summary| summary.body_bytes + MAX_ROW_BYTES <= MAX_BYTES))
+}
+
 struct SourceReader<'a> {
     snapshot: &'a Snapshot,
     window: &'a Window,
@@ -119,7 +147,7 @@ impl SourceReader<'_> {
     fn draft(&mut self, candidates: &[Position]) -> Result<Draft, StoreError> {
         let first = candidates[0];
         let mut draft = Draft { source: self.source, ..Draft::default() };
-        let next = self.find_chunk(NEXT_CHUNK, first)?;
+        let next = find_chunk(self.snapshot, self.source, NEXT_CHUNK, first)?;
         if let Some(containing) = next.filter(|next| next.first <= first) {
             let inside = &candidates[..candidates.partition_point(|position| *position <= containing.last)];
             if self.replace(&containing, &mut draft)? {
@@ -145,11 +173,9 @@ impl SourceReader<'_> {
     ) -> Result<(), StoreError> {
         let boundaries = &self.window.boundaries;
         let first = candidates[0];
-        if let Some(previous) = self.find_chunk(PREVIOUS_CHUNK, first)?
+        if let Some(previous) = find_chunk(self.snapshot, self.source, PREVIOUS_CHUNK, first)?
             && Some(previous.first) > self.changed_until
-            && previous.count < MAX_ROWS
-            && first.time_ms < boundaries.chunk_end(previous.first.time_ms, previous.last.time_ms, previous.count)
-            && self.has_spare_bytes(&previous)?
+            && can_extend(self.snapshot, boundaries, &previous, first)?
         {
             self.replace(&previous, draft)?;
         }
@@ -164,21 +190,11 @@ impl SourceReader<'_> {
             && draft.new.len() == candidates.len()
             && next.count + draft.new.len() < MIN_ROWS
             && next.last.time_ms < boundaries.month_end(first.time_ms)
-            && self.has_spare_bytes(&next)?
+            && has_spare_bytes(self.snapshot, &next)?
         {
             self.replace(&next, draft)?;
         }
         Ok(())
-    }
-
-    fn find_chunk(&self, search: &str, position: Position) -> rusqlite::Result<Option<ChunkEntry>> {
-        let parameters = [self.source.cast_signed(), position.time_ms, position.id.cast_signed()];
-        let sql = format!("SELECT {ENTRY_COLUMNS} FROM measurement_chunk WHERE source = ? AND {search} LIMIT 1");
-        self.snapshot.prepare_cached(&sql)?.query_row(parameters, ChunkEntry::from_row).optional()
-    }
-
-    fn has_spare_bytes(&self, entry: &ChunkEntry) -> Result<bool, StoreError> {
-        Ok(entry.summary(self.snapshot)?.is_some_and(|summary| summary.body_bytes + MAX_ROW_BYTES <= MAX_BYTES))
     }
 
     /// Moves a chunk's measurements into the draft. Returns false if the chunk is damaged.

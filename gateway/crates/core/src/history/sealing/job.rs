@@ -19,7 +19,7 @@ use super::pacing::{SpaceGauge, SpacePressure, Throttle};
 use super::pass::{Cutoff, Pass, PassRecords};
 use crate::history::lock::History;
 
-/// Younger measurements stay rows.
+/// Younger measurements stay rows, unless their tenant is busy.
 const MIN_AGE_MS: i64 = DAY_MS;
 /// How often the job checks between passes whether space runs low.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -114,7 +114,8 @@ impl SealingJob {
         let time_ms = self.clock.now_ms() - MIN_AGE_MS;
         let cutoff = if pressure == SpacePressure::Full { Cutoff::Before(time_ms) } else { Cutoff::WholeDays(time_ms) };
         let mut on_sealed = |count| self.sealed.increment(count);
-        let mut pass = Pass::new(&self.history, &self.space, Some(Throttle::new()), &mut on_sealed);
+        let mut pass = Pass::new(&self.history, &self.space, Some(Throttle::new()), &mut on_sealed)
+            .sealing_busy_tenants_early(self.clock.now_ms());
         let result = pass.run(cutoff, &mut self.records).await;
         // Shrinking the file by a day's rows would move as many others, only for it to grow again by tomorrow.
         let daily_bytes: u64 = self.records.values().map(|record| record.daily_bytes).sum();
@@ -136,7 +137,8 @@ impl SealingJob {
             sealed += count;
             progress.send_replace(CompactionProgress::Sealing { sealed });
         };
-        let mut pass = Pass::new(&self.history, &self.space, None, &mut on_sealed);
+        let mut pass =
+            Pass::new(&self.history, &self.space, None, &mut on_sealed).sealing_busy_tenants_early(self.clock.now_ms());
         // Without the records, rows that could not be sealed earlier are tried again.
         self.records.clear();
         let result = pass.run(Cutoff::Before(self.clock.now_ms() - MIN_AGE_MS), &mut self.records).await;

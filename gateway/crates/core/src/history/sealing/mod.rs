@@ -1,4 +1,5 @@
-//! Sealing: moves measurements that are older than a day from rows into chunks.
+//! Sealing: moves measurements that are older than a day from rows into chunks. Those of a tenant with fast
+//! devices are sealed after an hour (`busy_tenants.rs`).
 //!
 //! A *pass* (`pass.rs`) takes each tenant's rows in *windows* (`window.rs`) of usually one day. A device's rows lie
 //! between those of all other devices, so deleting them together with their chunk would write a page for each row.
@@ -14,7 +15,9 @@
 //! A wrong clock or a change of the time zone only affects when rows are sealed and where chunks end. No reader relies
 //! on either.
 
+pub mod backfill;
 mod boundaries;
+mod busy_tenants;
 pub mod compaction;
 mod draft;
 mod gathering;

@@ -1,6 +1,6 @@
 //! One pass over all tenants: the order of the steps, their locks and commits, and what to do in a full store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::tz::TimeZone;
@@ -12,6 +12,7 @@ use tidegate_store::chunk::Position;
 use tidegate_store::{SpaceRequest, StoreError};
 
 use super::boundaries::Boundaries;
+use super::busy_tenants;
 use super::draft::SealedBatch;
 use super::gathering::{SealCursor, gather};
 use super::pacing::{SpaceGauge, StepLimits, Throttle};
@@ -43,6 +44,10 @@ pub(super) struct TenantRecord {
     examined: ExaminedRows,
     /// The size of the largest window since the cutoff last moved. The next day's rows will need about as much.
     pub(super) daily_bytes: u64,
+    /// The end of the last period that has been checked for whether the tenant is busy.
+    checked_until_ms: Option<i64>,
+    /// The end of the last period in which it was.
+    busy_until_ms: Option<i64>,
 }
 
 pub(super) struct Pass<'a> {
@@ -58,6 +63,8 @@ pub(super) struct Pass<'a> {
     max_unsealable_id: u64,
     /// Whether the pass has stopped the writer from vacuuming. The caller must end that.
     pub(super) holds_vacuum: bool,
+    /// The current time, if the rows of busy tenants are to be sealed beyond the cutoff.
+    now_ms: Option<i64>,
 }
 
 impl<'a> Pass<'a> {
@@ -69,7 +76,21 @@ impl<'a> Pass<'a> {
         on_sealed: &'a mut (dyn FnMut(u64) + Send),
     ) -> Self {
         let limits = if throttle.is_some() { StepLimits::BACKGROUND } else { StepLimits::COMPACTION };
-        Self { history, space, limits, throttle, on_sealed, unsealable: 0, max_unsealable_id: 0, holds_vacuum: false }
+        Self {
+            history,
+            space,
+            limits,
+            throttle,
+            on_sealed,
+            unsealable: 0,
+            max_unsealable_id: 0,
+            holds_vacuum: false,
+            now_ms: None,
+        }
+    }
+
+    pub(super) fn sealing_busy_tenants_early(self, now_ms: i64) -> Self {
+        Self { now_ms: Some(now_ms), ..self }
     }
 
     /// Cancel safe.
@@ -83,6 +104,8 @@ impl<'a> Pass<'a> {
                 Cutoff::WholeDays(time_ms) => boundaries.day_start(time_ms),
             };
             let record = records.entry(tenant.clone()).or_default();
+            let early_ms = self.early_cutoff(&tenant, &boundaries, record).await?;
+            let before_ms = before_ms.max(early_ms.unwrap_or(i64::MIN));
             if before_ms != record.examined.before_ms {
                 record.daily_bytes = 0;
             }
@@ -96,6 +119,25 @@ impl<'a> Pass<'a> {
             Err(BackgroundJobError::Write(WriteError::StoreFull)) => Ok(()),
             completed => completed,
         }
+    }
+
+    async fn early_cutoff(
+        &mut self,
+        tenant: &str,
+        boundaries: &Boundaries,
+        record: &mut TenantRecord,
+    ) -> Result<Option<i64>, StoreError> {
+        let Some(period) = self.now_ms.map(busy_tenants::due_period) else { return Ok(None) };
+        if record.checked_until_ms != Some(period.end) {
+            let start = Position { time_ms: period.start, ..Position::MIN };
+            let window = self.scan(Window::new(tenant, boundaries, start, period.end)).await?;
+            record.checked_until_ms = Some(period.end);
+            if busy_tenants::is_busy(&window.sources) {
+                record.busy_until_ms = Some(period.end);
+            }
+        }
+        // The clock may have been set back.
+        Ok(record.busy_until_ms.filter(|end_ms| *end_ms <= period.end))
     }
 
     async fn complete_summaries(&mut self) -> Result<(), BackgroundJobError> {
@@ -130,16 +172,9 @@ impl<'a> Pass<'a> {
         let mut size_limit = u64::MAX;
         loop {
             let empty = Window {
-                tenant: tenant.to_owned(),
-                boundaries: boundaries.clone(),
                 examined: record.examined,
-                after,
-                last: after,
-                end_ms: before_ms,
                 max_body_bytes: size_limit.min(self.space.free_bytes().await? + RESERVE_WINDOW_BYTES),
-                sources: BTreeSet::new(),
-                rows: 0,
-                body_bytes: 0,
+                ..Window::new(tenant, boundaries, after, before_ms)
             };
             let window = Arc::new(self.scan(empty).await?);
             if window.rows == 0 {

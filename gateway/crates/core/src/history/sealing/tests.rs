@@ -14,6 +14,7 @@ use tidegate_engine::writer::{Change, ConsumerLimits, WriteError, Writer};
 use tidegate_store::chunk::{Chunk, MAX_ROW_BYTES, Position, Summary};
 use tidegate_store::{FILE_NAME, ObjectRow, Statement, Store};
 
+use super::backfill::{self, PastMeasurement};
 use super::boundaries::Boundaries;
 use super::compaction::{CompactionProgress, Compactions};
 use super::job::SealingJob;
@@ -367,4 +368,55 @@ async fn a_full_store_is_freed_and_only_a_compaction_releases_the_space_of_a_day
     assert!((MAX_BYTES - (100 << 10)..=MAX_BYTES).contains(&bytes_before), "{bytes_before}");
     assert!(bytes_after < 1 << 20, "{bytes_after}");
     fixture.verify();
+}
+
+#[tokio::test]
+async fn a_busy_tenant_is_sealed_every_two_hours_into_the_same_chunks() {
+    let mut fixture = Fixture::new().await;
+    for source in 1..=3 {
+        fixture.add(source, NOW_MS - 4 * HOUR_MS, 10_000, 1500).await;
+    }
+    let clock = Clock::manual(NOW_MS);
+    let readers = fixture.space.readers.clone();
+    let mut job = SealingJob::new(fixture.history.clone(), readers, &fixture.space.config, clock.clone());
+    for (minutes, length) in [(0, 720), (59, 720), (1, 1440), (120, 1440)] {
+        clock.advance(minutes * MINUTE_MS);
+        job.background_pass(SpacePressure::None).await.unwrap();
+        assert_eq!(fixture.numbers(CHUNK_LENGTHS), [length; 3]);
+    }
+    fixture.verify();
+}
+
+#[tokio::test]
+async fn backfilled_measurements_join_chunks_and_replace_stored_ones() {
+    let mut fixture = Fixture::new().await;
+    fixture.add(1, DAY_MS + HOUR_MS, MINUTE_MS, 2000).await;
+    fixture.seal().await;
+    fixture.add(1, 3 * DAY_MS, MINUTE_MS, 2).await;
+    let past = |source, time_ms, replaces| PastMeasurement {
+        source,
+        time_ms,
+        body: body(-1).into(),
+        series_hash: 1,
+        replaces,
+        new_values: 1,
+    };
+    // They lie before, in, between and after the chunks, some in the same millisecond as a stored one.
+    let mut new = Vec::from_iter((0..12_000).map(|index| past(1, index * 30_000, None)));
+    new.push(past(2, 0, None));
+    fixture.expected.extend((5000..).zip(&new).map(|(id, new)| (id, new.time_ms, new.body.clone())));
+    for sealed_or_row in [10, 2000] {
+        let (id, time_ms, stored) = &mut fixture.expected[sealed_or_row];
+        *stored = body(-1).into();
+        new.push(past(1, *time_ms, Some(*id)));
+    }
+    let lock = fixture.history.lock().await;
+    backfill::write(&lock, &"edge".into(), "t", new, 5000).await.unwrap();
+    fixture.verify();
+    assert_eq!(fixture.numbers(ROWS), [1]);
+    assert_eq!(fixture.numbers("SELECT source FROM measurement_series WHERE name = 't'"), [1, 2]);
+
+    fixture.execute("UPDATE measurement_chunk SET data = x'01'").await;
+    let refused = backfill::write(&lock, &"edge".into(), "t", vec![past(1, 1, None)], 20_000).await;
+    assert!(refused.unwrap_err().message.contains("tidegate recover"));
 }

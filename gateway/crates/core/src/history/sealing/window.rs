@@ -3,7 +3,7 @@
 //! A window is a whole day even if that has millions of rows, so that each chunk is written once. Sparse days share a
 //! window, to save commits. Only a lack of space ends a window within a day.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 use tidegate_store::chunk::Position;
@@ -37,12 +37,29 @@ pub(super) struct Window {
     pub(super) end_ms: i64,
     /// The scan also ends when `body_bytes` reaches this limit.
     pub(super) max_body_bytes: u64,
-    pub(super) sources: BTreeSet<u64>,
+    /// The number of rows of each source.
+    pub(super) sources: BTreeMap<u64, u64>,
     pub(super) rows: u64,
     pub(super) body_bytes: u64,
 }
 
 impl Window {
+    /// An empty window without a limit on its size.
+    pub(super) fn new(tenant: &str, boundaries: &Boundaries, after: Position, end_ms: i64) -> Self {
+        Self {
+            tenant: tenant.to_owned(),
+            boundaries: boundaries.clone(),
+            examined: ExaminedRows::default(),
+            after,
+            last: after,
+            end_ms,
+            max_body_bytes: u64::MAX,
+            sources: BTreeMap::new(),
+            rows: 0,
+            body_bytes: 0,
+        }
+    }
+
     /// Extends the window by some rows. Returns whether it is complete.
     pub(super) fn scan(&mut self, connection: &Connection) -> rusqlite::Result<bool> {
         let mut query = connection.prepare_cached(
@@ -67,7 +84,7 @@ impl Window {
                 return Ok(true);
             }
             self.last = position;
-            self.sources.insert(row.get::<_, i64>(2)?.cast_unsigned());
+            *self.sources.entry(row.get::<_, i64>(2)?.cast_unsigned()).or_default() += 1;
             self.body_bytes += u64::from(row.get::<_, u32>(3)?);
             self.rows += 1;
             if self.rows == MIN_WINDOW_ROWS {

@@ -4,20 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidegate_server::access::Principal;
-use tidegate_server::http::problem::{Problem, ProblemKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) struct StreamLimits {
-    pub(crate) per_user: usize,
-    pub(crate) per_tenant: usize,
-    pub(crate) total: usize,
-    /// What the error calls the streams, and the sentence that ends it.
-    pub(crate) name: &'static str,
-    pub(crate) advice: &'static str,
+use crate::access::Principal;
+use crate::http::problem::{Problem, ProblemKind};
+
+/// How many streams may be open at once.
+pub struct StreamLimits {
+    /// For one user.
+    pub per_user: usize,
+    /// For all users of a tenant.
+    pub per_tenant: usize,
+    /// For all tenants.
+    pub total: usize,
+    /// What the error calls the streams.
+    pub name: &'static str,
+    /// The sentence that ends the error.
+    pub advice: &'static str,
 }
 
+/// The open streams of one kind.
 #[derive(Default)]
 pub struct OpenStreams {
     /// Once for each stream.
@@ -26,13 +33,14 @@ pub struct OpenStreams {
 }
 
 /// Counts as an open stream until it is dropped.
-pub(crate) struct StreamPermit {
+pub struct StreamPermit {
     streams: Arc<OpenStreams>,
     user: Arc<Principal>,
 }
 
 impl OpenStreams {
-    pub(crate) fn acquire(self: &Arc<Self>, user: &Principal, limits: &StreamLimits) -> Result<StreamPermit, Problem> {
+    /// Opens a stream, or fails with the limit that is reached.
+    pub fn acquire(self: &Arc<Self>, user: &Principal, limits: &StreamLimits) -> Result<StreamPermit, Problem> {
         let mut open = self.users.lock();
         let in_tenant = || open.iter().filter(|other| other.tenant == user.tenant);
         let (owner, limit) = if in_tenant().filter(|other| other.user == user.user).count() >= limits.per_user {
@@ -51,7 +59,7 @@ impl OpenStreams {
     }
 
     /// Like [`OpenStreams::acquire`], but waits for other streams to close.
-    pub(crate) async fn acquire_within(
+    pub async fn acquire_within(
         self: &Arc<Self>,
         user: &Principal,
         limits: &StreamLimits,
@@ -80,9 +88,9 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use futures_util::FutureExt as _;
     use tidegate_base::message::Tenant;
-    use tidegate_server::http::caller::Caller;
 
     use super::*;
+    use crate::http::caller::Caller;
 
     #[tokio::test]
     async fn tenants_share_the_total_and_a_waiter_gets_the_next_permit() {

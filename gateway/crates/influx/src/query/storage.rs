@@ -1,0 +1,124 @@
+//! What one user can query: the written series of the tenant, and its own values in `influx.own_database`.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tidegate_influxql::{BlockCursor, FieldKey, FieldType, QueryError, ScanRequest, SeriesKey, Storage};
+use tidegate_server::http::caller::Caller;
+use tokio::runtime::Handle;
+
+use super::own::view::{OwnView, SeriesSources, required_role};
+use super::reader::QueryReader;
+use super::scan::source::{self, PointSource};
+use crate::catalog::Catalog;
+use crate::state::InfluxApp;
+
+pub(super) struct UserStorage<'a> {
+    app: &'a InfluxApp,
+    caller: &'a Caller,
+    catalog: RefCell<Arc<Catalog>>,
+    reader: &'a QueryReader<'a>,
+    own: OwnView<'a>,
+    /// The result of the last call of [`UserStorage::combined_series`].
+    last_combined: RefCell<Option<(String, Rc<SeriesSources>)>>,
+}
+
+impl<'a> UserStorage<'a> {
+    pub(super) fn new(
+        app: &'a InfluxApp,
+        caller: &'a Caller,
+        catalog: Arc<Catalog>,
+        reader: &'a QueryReader<'a>,
+    ) -> Self {
+        let own = OwnView::new(&app.core, &app.queries.own_indexes, &caller.principal.tenant, reader);
+        Self { app, caller, catalog: RefCell::new(catalog), reader, own, last_combined: RefCell::default() }
+    }
+
+    /// Whether a measurement can have own values. Fails if the user may not read them.
+    fn includes_own(&self, database: &str, measurement: &str) -> Result<bool, QueryError> {
+        let is_own = database == self.app.core.config.influx.own_database;
+        let role = required_role(measurement);
+        if is_own && !self.caller.principal.allows(role) {
+            return Err(QueryError(format!("reading \"{measurement}\" needs {}", role.as_str())));
+        }
+        Ok(is_own)
+    }
+
+    fn written_series(&self, database: &str, measurement: &str) -> Vec<SeriesKey> {
+        self.catalog.borrow().measurement(database, measurement).map(|schema| schema.series.clone()).unwrap_or_default()
+    }
+
+    /// The own and the written series of a measurement. A written source comes last, so that it wins at equal times.
+    fn combined_series(&self, database: &str, measurement: &str) -> Result<Rc<SeriesSources>, QueryError> {
+        if let Some((name, series)) = &*self.last_combined.borrow()
+            && name == measurement
+        {
+            return Ok(series.clone());
+        }
+        let mut series = self.own.series(measurement)?;
+        for written in self.written_series(database, measurement) {
+            series.entry(written.tags).or_default().push((written.id, PointSource::Written));
+        }
+        let series = Rc::new(series);
+        self.last_combined.replace(Some((measurement.to_owned(), series.clone())));
+        Ok(series)
+    }
+}
+
+impl Storage for UserStorage<'_> {
+    fn databases(&self) -> Result<Vec<String>, QueryError> {
+        Ok(self.catalog.borrow().databases.keys().cloned().collect())
+    }
+
+    fn create_database(&self, name: &str) -> Result<(), QueryError> {
+        let catalog = Handle::current().block_on(async {
+            self.app.catalogs.create_database(self.caller, name).await?;
+            self.app.catalogs.get(&self.caller.principal.tenant).await
+        });
+        self.catalog.replace(catalog.map_err(|error| QueryError(error.message.to_string()))?);
+        Ok(())
+    }
+
+    fn measurements(&self, database: &str) -> Result<Vec<String>, QueryError> {
+        let catalog = self.catalog.borrow();
+        let written = catalog.databases.get(database).into_iter().flat_map(BTreeMap::keys);
+        let mut names: BTreeSet<String> = written.map(ToString::to_string).collect();
+        if database == self.app.core.config.influx.own_database {
+            names.extend(self.own.measurements()?);
+            names.retain(|name| self.caller.principal.allows(required_role(name)));
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    fn fields(&self, database: &str, measurement: &str) -> Result<Vec<FieldKey>, QueryError> {
+        let catalog = self.catalog.borrow();
+        let mut fields: BTreeMap<String, FieldType> =
+            catalog.measurement(database, measurement).map(|schema| schema.fields.clone()).unwrap_or_default();
+        if self.includes_own(database, measurement)? {
+            fields.extend(self.own.fields(measurement)?);
+        }
+        Ok(fields.into_iter().map(|(name, field_type)| FieldKey { name, field_type }).collect())
+    }
+
+    fn series(&self, database: &str, measurement: &str) -> Result<Vec<SeriesKey>, QueryError> {
+        if !self.includes_own(database, measurement)? {
+            return Ok(self.written_series(database, measurement));
+        }
+        let series = self.combined_series(database, measurement)?;
+        Ok((0..).zip(series.keys()).map(|(id, tags)| SeriesKey { id, tags: tags.clone() }).collect())
+    }
+
+    fn scan<'s>(&'s self, request: &ScanRequest<'_>) -> Result<Box<dyn BlockCursor + 's>, QueryError> {
+        if !self.includes_own(request.database, request.measurement)? {
+            return source::open(self.reader, &[(request.series.id, PointSource::Written)], request);
+        }
+        let series = self.combined_series(request.database, request.measurement)?;
+        source::open(self.reader, series.get(&request.series.tags).map_or(&[], Vec::as_slice), request)
+    }
+
+    fn check(&self) -> Result<(), QueryError> {
+        (self.reader.check)()
+    }
+}
