@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 17] = [
     "base",
     "store",
     "plugin",
@@ -21,11 +21,13 @@ const CRATES: [&str; 15] = [
     "cumulocity",
     "dsh",
     "ngsi",
+    "influxql",
+    "influx",
     "admin",
 ];
 /// Each protocol family must work without the others, and the crates below them without any. A family contributes a
 /// source or a destination through a trait.
-const PROTOCOL_FAMILIES: [&str; 3] = ["cumulocity", "dsh", "ngsi"];
+const PROTOCOL_FAMILIES: [&str; 4] = ["cumulocity", "dsh", "ngsi", "influx"];
 /// The compiler's memory, and the wait after an edit, grow with the size of a crate.
 const MAX_CODE_LINES: usize = 25_000;
 

@@ -50,6 +50,7 @@ mod hostile_plugins;
 mod http;
 mod identity;
 mod import;
+mod influx;
 mod inputs;
 mod inventory;
 mod javascript_decoders;

@@ -93,6 +93,10 @@ impl Operation {
             response.text()
         );
         if status >= 400 {
+            response.assert_error_format();
+        }
+        // InfluxDB's errors have no identifier.
+        if status >= 400 && !self.path.starts_with("/influx/") {
             let schemas = &document["components"]["schemas"];
             let (known_errors, field) = if self.path.starts_with("/ngsi-ld/") {
                 (&schemas["ProblemDetails"]["properties"]["type"]["enum"], "type")
@@ -101,7 +105,6 @@ impl Operation {
             };
             let error = response.json()[field].clone();
             assert!(known_errors.as_array().unwrap().contains(&error), "{} {}: {error}", self.method, self.path);
-            response.assert_error_format();
         }
     }
 }
@@ -185,8 +188,11 @@ async fn documented_errors_can_be_provoked() {
             let query = if operation.has_parameter("name") { "name=x" } else { "" };
             let call = operation.call(&gateway, query).body(operation.media_type(), large.clone());
             provoke(operation, call).await.expect_error(413, "The body must have at most");
-            let call = operation.call(&gateway, query).header("Content-Encoding", "gzip");
-            provoke(operation, call).await.expect_error(415, "must be sent uncompressed");
+            let takes_gzip = operation.path.starts_with("/influx/") && operation.path.ends_with("/write");
+            let (encoding, reason) =
+                if takes_gzip { ("br", "must be gzip") } else { ("gzip", "must be sent uncompressed") };
+            let call = operation.call(&gateway, query).header("Content-Encoding", encoding);
+            provoke(operation, call).await.expect_error(415, reason);
         } else if operation.path.contains("999") && operation.documents_status(404) {
             // Each resource has its own message, but the 404 must not be the one for an unknown route.
             let body = provoke(operation, operation.call(&gateway, "")).await.expect(404).text();

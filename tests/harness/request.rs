@@ -124,9 +124,14 @@ impl TestResponse {
             self.request_name
         );
         let body = self.json();
-        // NGSI-LD has its own error format.
-        let fields =
-            if body.get("title").is_some() { ["type", "detail", "title"] } else { ["error", "message", "info"] };
+        // NGSI-LD and both versions of InfluxDB have their own error formats. The message is listed first.
+        let is_influx = self.header("x-influxdb-version").is_some();
+        let fields: &[&str] = match is_influx {
+            true if body.get("code").is_some() => &["message", "code"],
+            true => &["error"],
+            false if body.get("title").is_some() => &["detail", "type", "title"],
+            false => &["message", "error", "info"],
+        };
         for field in fields {
             assert!(
                 body[field].as_str().is_some_and(|text| !text.is_empty()),
@@ -134,7 +139,7 @@ impl TestResponse {
                 self.request_name
             );
         }
-        body[fields[1]].as_str().unwrap().to_owned()
+        body[fields[0]].as_str().unwrap().to_owned()
     }
 
     pub(crate) fn text(&self) -> String {

@@ -8,6 +8,7 @@
 pub(super) mod decoding;
 mod entities;
 mod exactly_once;
+mod influx;
 mod inputs;
 pub(super) mod live;
 pub(super) mod messages;
@@ -54,6 +55,7 @@ pub(super) const PROMISES: &[Promise] = &[
     MESSAGES,
     promise!(streams),
     promise!(entities),
+    promise!(influx),
     promise!(tokens),
     promise!(retained),
     promise!(sessions),

@@ -42,6 +42,8 @@ function valueFields(index, stored, current) {
       field("Maximum", input(`${index}.max`, stored.max, NUMBER), "Higher readings are left out."),
       field("Stale after", text("maxAge", current.maxAgeSeconds && `${current.maxAgeSeconds}s`),
         "The time without a reading, such as 90s or 2h.")),
+    // The API, the command line and the site file set this; the form must not drop it.
+    stored.fromInflux && field("From InfluxDB", text("fromInflux")),
     checkbox(`${index}.hidden`, "Hide on Home", stored.hidden));
 }
 
@@ -54,7 +56,7 @@ function enteredValue(entered, index) {
   const bound = (/** @type {string} */ name) => text(name) && Number(text(name));
   return withoutBlanks({
     label: text("label"), class: text("class"), unit: text("unit"), min: bound("min"), max: bound("max"),
-    maxAge: text("maxAge"), hidden: entered[`${index}.hidden`],
+    maxAge: text("maxAge"), hidden: entered[`${index}.hidden`], fromInflux: entered[`${index}.fromInflux`],
   });
 }
 

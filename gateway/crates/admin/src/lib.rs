@@ -45,6 +45,8 @@ pub struct AdminState {
     pub dsh: Arc<tidegate_dsh::DshState>,
     /// The NGSI-LD API.
     pub ngsi: Arc<tidegate_ngsi::NgsiApp>,
+    /// The InfluxDB API.
+    pub influx: Arc<tidegate_influx::InfluxApp>,
     /// The inputs of all tenants.
     pub inputs: Arc<Inputs>,
     /// The bridges of all tenants.
@@ -65,9 +67,9 @@ pub struct AdminState {
     /// Requests compactions from the sealing job.
     pub compactions: Compactions,
     /// The open live streams.
-    pub live_streams: Arc<api::support::stream_limits::OpenStreams>,
+    pub live_streams: Arc<tidegate_server::http::stream_limits::OpenStreams>,
     /// The running history queries.
-    pub history_queries: Arc<api::support::stream_limits::OpenStreams>,
+    pub history_queries: Arc<tidegate_server::http::stream_limits::OpenStreams>,
     /// The traffic of the last hour, and cached totals.
     pub overview: api::overview::OverviewState,
     /// Renders `/metrics`.

@@ -6,6 +6,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 use tidegate_core::error::ApiError;
+use tidegate_influx::routes as influx;
 use tidegate_server::http::methods::{delete, get, post, put};
 #[cfg(test)]
 use tidegate_server::http::routes::RouteDescription;
@@ -41,7 +42,7 @@ impl RouteFamily {
 }
 
 /// All routes that [`router`] serves.
-pub(super) fn families() -> [RouteFamily; 4] {
+pub(super) fn families() -> [RouteFamily; 5] {
     let admin = tidegate_routes().chain(account_routes()).chain(messaging_routes());
     let admin = admin.chain(stateless_routes().map(HttpRoute::stateless));
     let cumulocity = tidegate_cumulocity::routes::stateless_routes().map(HttpRoute::stateless);
@@ -51,6 +52,7 @@ pub(super) fn families() -> [RouteFamily; 4] {
         RouteFamily::new(cumulocity.collect(), |app| app.core.clone()),
         RouteFamily::new(tidegate_dsh::routes::routes(), |app| app.dsh.clone()),
         RouteFamily::new(tidegate_ngsi::routes::stateful_routes().collect(), |app| app.ngsi.clone()),
+        RouteFamily::new(influx::routes(influx::PREFIX), |app| app.influx.clone()),
     ]
 }
 
@@ -68,6 +70,9 @@ pub fn router(app: &Arc<AdminState>) -> Router {
 pub(super) async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
     if let Some(response) = tidegate_ngsi::unknown_paths::response(uri.path(), &headers) {
         return response;
+    }
+    if let Some(path) = uri.path().strip_prefix(influx::PREFIX).filter(|path| path.starts_with('/')) {
+        return influx::unknown_path(path);
     }
     let api = if uri.path().starts_with("/service/") { "microservice" } else { "general" };
     ApiError::not_found(api, "There is nothing at this path.").into_response()

@@ -51,27 +51,51 @@ pub fn store_objects<'a: 'f, 'f>(
     caller: &'f Caller,
     mut objects: Vec<(u64, ParsedObject)>,
     reports: &'a mut Vec<(u64, DiscreteReport)>,
-    mut change: Change,
+    change: Change,
     now_ms: i64,
 ) -> BoxFuture<'f, Result<StoredBatch<'a>, ApiError>> {
     Box::pin(async move {
         let tenant = &caller.principal.tenant;
         let checked = ranges::enforce(app, tenant, &mut objects, reports);
-        let reports: &'a [_] = reports;
         let object_count = objects.len();
-        if object_count > 0 {
-            change.effect = WriteEffect::Grows;
-        }
-        // Inputs start before rules, which must not miss the messages that were stored raw.
-        let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
-        let observed = observer.observe(tenant, &mut reported(&objects, reports));
-        stage_retained(&mut objects, reports, &mut change);
-        record_activity(app, &objects, reports);
-        let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
-        let reaction = react(app, tenant, observed, &mut request).await?;
-        let unwritten = commit(app, caller, request, objects, reports, reaction, now_ms).await?;
+        let unwritten = observe_and_commit(app, caller, objects, reports, change, now_ms).await?;
         Ok(StoredBatch { object_count, checked, unwritten })
     })
+}
+
+/// Like [`store_objects`], for what a client has posted to an API. That is stored as written, so no range applies.
+pub fn store_posted<'a>(
+    app: &'a Arc<App>,
+    caller: &'a Caller,
+    objects: Vec<(u64, ParsedObject)>,
+    reports: &'a [(u64, DiscreteReport)],
+    change: Change,
+) -> BoxFuture<'a, Result<(), ApiError>> {
+    Box::pin(
+        async move { observe_and_commit(app, caller, objects, reports, change, app.clock.now_ms()).await.map(drop) },
+    )
+}
+
+async fn observe_and_commit<'a>(
+    app: &Arc<App>,
+    caller: &Caller,
+    mut objects: Vec<(u64, ParsedObject)>,
+    reports: &'a [(u64, DiscreteReport)],
+    mut change: Change,
+    now_ms: i64,
+) -> Result<UnwrittenValues<'a>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    if !objects.is_empty() {
+        change.effect = WriteEffect::Grows;
+    }
+    // Inputs start before rules, which must not miss the messages that were stored raw.
+    let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
+    let observed = observer.observe(tenant, &mut reported(&objects, reports));
+    stage_retained(&mut objects, reports, &mut change);
+    record_activity(app, &objects, reports);
+    let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
+    let reaction = react(app, tenant, observed, &mut request).await?;
+    commit(app, caller, request, objects, reports, reaction, now_ms).await
 }
 
 /// Lets commands and rules act on values that the store cannot take.

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 48] = files![
+const FILES: [(&str, &str); 49] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -63,6 +63,7 @@ const FILES: [(&str, &str); 48] = files![
     "0047_unavailable_values",
     "0048_login_sessions",
     "0049_home_assistant",
+    "0050_influx_catalog",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -98,7 +99,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 48] = [
+    const RELEASED: [(i64, &str); 49] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -147,5 +148,6 @@ mod tests {
         (47, "f6a070c60641"),
         (48, "a0e43d1a48e0"),
         (49, "77250020368e"),
+        (50, "facd48c43b6e"),
     ];
 }

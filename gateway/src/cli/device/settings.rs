@@ -12,7 +12,7 @@ use crate::cli::client::{GatewayClient, decode, has_status};
 use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
 
 const DEVICE_FIELDS: [&str; 3] = ["name", "area", "hidden"];
-const VALUE_FIELDS: [&str; 7] = ["label", "class", "unit", "min", "max", "maxAge", "hidden"];
+const VALUE_FIELDS: [&str; 8] = ["label", "class", "unit", "min", "max", "maxAge", "hidden", "fromInflux"];
 
 /// `tidegate device settings`
 #[derive(Args, Debug)]
@@ -59,6 +59,9 @@ pub(super) struct ConfigureArgs {
     /// Leave the value, or without one the device, out of the console's first page
     #[arg(long)]
     hidden: bool,
+    /// Also store the new points of this value, which InfluxDB's clients write, as readings of the configured one
+    #[arg(long, requires = "value", value_name = "DEVICE/VALUE")]
+    from_influx: Option<String>,
     /// Remove these settings, such as min,maxAge; "all" removes all of the value, or without one all of the device
     #[arg(long, value_name = "FIELDS", value_delimiter = ',')]
     unset: Vec<String>,
@@ -123,7 +126,7 @@ impl ConfigureArgs {
         let known: &[&str] = if self.value.is_some() { &VALUE_FIELDS } else { &DEVICE_FIELDS };
         let mut changes = Map::new();
         for field in self.unset.iter().filter(|field| *field != "all") {
-            let field = field.replace("max-age", "maxAge");
+            let field = field.replace("max-age", "maxAge").replace("from-influx", "fromInflux");
             ensure!(
                 known.contains(&field.as_str()),
                 "--unset takes all, {}; or after the name of a value: all, {}",
@@ -141,6 +144,7 @@ impl ConfigureArgs {
             ("min", json!(self.min)),
             ("max", json!(self.max)),
             ("maxAge", json!(self.max_age)),
+            ("fromInflux", json!(self.from_influx)),
             ("hidden", json!(self.hidden.then_some(true))),
         ];
         changes
@@ -179,7 +183,7 @@ fn settings_table(all: &[StoredDeviceSettings]) -> Vec<String> {
 }
 
 fn describe(stored: &StoredDeviceSettings) -> Vec<String> {
-    const HEADERS: &[&str] = &["VALUE", "LABEL", "CLASS", "UNIT", "MIN", "MAX", "MAX AGE", "HIDDEN"];
+    const HEADERS: &[&str] = &["VALUE", "LABEL", "CLASS", "UNIT", "MIN", "MAX", "MAX AGE", "HIDDEN", "FROM INFLUX"];
     let note = if stored.object_id.is_some() { "" } else { " (has not appeared yet)" };
     let mut lines = vec![
         format!("device:  {}{note}", stored.device),

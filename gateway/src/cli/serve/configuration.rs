@@ -36,7 +36,7 @@ pub(super) fn load(args: &ServeArgs, site_path: Option<&Path>) -> anyhow::Result
     for error in invalid_keys {
         errors.add(error.into());
     }
-    check_addresses(&config.http, &config.mqtt, &mut errors);
+    check_addresses(&config, &mut errors);
     let tls = ListenerTls::load(&config.http, &config.mqtt, &mut errors);
     errors.check(check_unauthenticated_ngsi(&config));
     errors.check(config.kafka.check().map_err(|reason| anyhow!(reason)));

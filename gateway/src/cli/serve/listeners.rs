@@ -26,11 +26,13 @@ use super::{network_banner, systemd};
 
 /// Used if no MQTT address is configured and the port is free.
 const DEFAULT_MQTT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
+const INFLUXDB_PORT: u16 = 8086;
 
 /// The bound listeners. At least one of `http` and `https` is set.
 pub(super) struct Listeners {
     http: Option<HttpListener>,
     https: Option<HttpListener>,
+    influx: Option<HttpListener>,
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
     tls: ListenerTls,
@@ -64,13 +66,10 @@ impl ListenerTls {
 
 impl Listeners {
     /// Binds addresses that [`check_addresses`] has accepted. The error lists all that cannot be bound.
-    pub(super) async fn bind(
-        http: &config::HttpConfig,
-        mqtt: &config::MqttConfig,
-        tls: ListenerTls,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn bind(config: &config::Config, tls: ListenerTls) -> anyhow::Result<Self> {
+        let config::Config { http, mqtt, influx, .. } = config;
         let hangup = signal(SignalKind::hangup())?;
-        let mut listeners = Self { http: None, https: None, mqtt: None, mqtts: None, tls, hangup };
+        let mut listeners = Self { http: None, https: None, influx: None, mqtt: None, mqtts: None, tls, hangup };
         let mut errors = StartErrors::default();
         if let Some(addr) = http.addr.socket_addr() {
             warn_if_exposed("HTTP", addr);
@@ -82,6 +81,11 @@ impl Listeners {
             let bound = HttpListener::bind(addr, listeners.tls.certificate.clone().map(tls::acceptor)).await;
             listeners.https =
                 errors.check(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error)));
+        }
+        if let Some(addr) = influx.addr.socket_addr() {
+            warn_if_exposed("HTTP", addr);
+            let bound = HttpListener::bind(addr, None).await;
+            listeners.influx = errors.check(bound.map_err(|error| listen_error(addr, "influx.addr", &error)));
         }
         if let Some(addr) = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr) {
             let verifier = listeners.tls.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
@@ -169,6 +173,7 @@ impl Listeners {
             ("https", self.https.as_ref().map(|listener| listener.addr)),
             ("mqtt", self.mqtt.as_ref().map(|listener| listener.addr)),
             ("mqtts", self.mqtts.as_ref().map(|listener| listener.addr)),
+            ("influx", self.influx.as_ref().map(|listener| listener.addr)),
         ];
         addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?)))
     }
@@ -184,6 +189,7 @@ impl Listeners {
     pub(super) async fn serve(
         self,
         handlers: HttpHandlers,
+        influx_handlers: HttpHandlers,
         mqtt: MqttServer,
         limits: ConnectionLimits,
         response_budget: ResponseBudget,
@@ -193,9 +199,9 @@ impl Listeners {
             "certificate reload",
             reload_on_hangup(self.hangup, self.tls.certificate, self.tls.client_cas, stop.clone()),
         ));
-        let serve = async |listener: Option<HttpListener>| {
+        let serve = async |listener: Option<HttpListener>, handlers: HttpHandlers| {
             if let Some(listener) = listener {
-                listener.serve(handlers.clone(), limits.clone(), response_budget.clone(), stop.clone()).await;
+                listener.serve(handlers, limits.clone(), response_budget.clone(), stop.clone()).await;
             }
         };
         let serve_mqtt = async |listener: Option<MqttListener>| {
@@ -203,7 +209,13 @@ impl Listeners {
                 listener.serve(mqtt.clone(), limits.clone(), stop.clone()).await;
             }
         };
-        tokio::join!(serve(self.http), serve(self.https), serve_mqtt(self.mqtt), serve_mqtt(self.mqtts));
+        tokio::join!(
+            serve(self.http, handlers.clone()),
+            serve(self.https, handlers),
+            serve(self.influx, influx_handlers),
+            serve_mqtt(self.mqtt),
+            serve_mqtt(self.mqtts)
+        );
     }
 }
 
@@ -213,6 +225,9 @@ fn listen_error(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::
         io::ErrorKind::AddrInUse if addr.port() == DEFAULT_MQTT_ADDR.port() => {
             "; if Mosquitto has the port, stop it with 'sudo systemctl disable --now mosquitto', or choose another \
              port, such as 1884, to run both"
+        }
+        io::ErrorKind::AddrInUse if addr.port() == INFLUXDB_PORT => {
+            "; if InfluxDB has the port, stop it with 'sudo systemctl disable --now influxdb' after the import"
         }
         io::ErrorKind::AddrInUse => {
             "; choose another port, or check with 'tidegate status' whether a gateway is already running"
@@ -257,27 +272,38 @@ async fn bind_default_mqtt() -> Option<MqttListener> {
 }
 
 /// Checks that there is something to serve, and that nothing is exposed by accident.
-pub(super) fn check_addresses(http: &config::HttpConfig, mqtt: &config::MqttConfig, errors: &mut StartErrors) {
+pub(super) fn check_addresses(config: &config::Config, errors: &mut StartErrors) {
+    let config::Config { http, mqtt, influx, .. } = config;
     if let Some(addr) = http.addr.socket_addr() {
         let alternative = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
-        errors.check(check_plaintext_allowed("http", addr, http.allow_plain, alternative));
+        errors.check(check_plaintext_allowed("http.addr", "http", addr, http.allow_plain, alternative));
     } else if http.https_addr == ListenAddr::Off {
         errors.add(anyhow!("http.addr and http.https_addr are both off: there is nothing to serve"));
     }
     if let Some(addr) = mqtt.addr.and_then(ListenAddr::socket_addr) {
         let alternative = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
-        errors.check(check_plaintext_allowed("mqtt", addr, mqtt.allow_plain, alternative));
+        errors.check(check_plaintext_allowed("mqtt.addr", "mqtt", addr, mqtt.allow_plain, alternative));
+    }
+    if let Some(addr) = influx.addr.socket_addr() {
+        let alternative = "use the path /influx of http.https_addr";
+        errors.check(check_plaintext_allowed("influx.addr", "http", addr, http.allow_plain, alternative));
     }
 }
 
 /// Fails if plaintext is served on a non-loopback address without an explicit opt-in, because it exposes passwords.
-fn check_plaintext_allowed(section: &str, addr: SocketAddr, allowed: bool, alternative: &str) -> anyhow::Result<()> {
+fn check_plaintext_allowed(
+    key: &str,
+    section: &str,
+    addr: SocketAddr,
+    allowed: bool,
+    alternative: &str,
+) -> anyhow::Result<()> {
     if allowed || addr.ip().to_canonical().is_loopback() {
         return Ok(());
     }
     let name = section.to_uppercase();
     bail!(
-        "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: {alternative}, \
+        "{key} {addr} is not on loopback, and plain {name} exposes passwords to the network: {alternative}, \
          or set {section}.allow_plain = true, which is the default with serve --lan"
     )
 }
@@ -350,7 +376,7 @@ mod tests {
     async fn summary_reports_missing_mqtt_unless_disabled() {
         let mut config = config::Config::default();
         (config.http.addr, config.mqtt.addr) = ("127.0.0.1:0".parse().unwrap(), Some(ListenAddr::Off));
-        let listeners = Listeners::bind(&config.http, &config.mqtt, ListenerTls::default()).await.unwrap();
+        let listeners = Listeners::bind(&config, ListenerTls::default()).await.unwrap();
         let http = format!("http {}", listeners.http.as_ref().unwrap().addr);
         assert_eq!(listeners.summary(Some(ListenAddr::Off)), http);
         assert_eq!(listeners.summary(None), format!("{http}, no mqtt: 127.0.0.1:1883 was in use"));
@@ -364,11 +390,12 @@ mod tests {
             (&absent_files[..], "http.tls_cert none.pem"),
             (&[https], "http.tls_cert must name a PEM file"),
             (&[("TIDEGATE_HTTP__ADDR", "off")], "http.addr and http.https_addr are both off"),
+            (&[("TIDEGATE_INFLUX__ADDR", "0.0.0.0:8086")], "influx.addr 0.0.0.0:8086 is not on loopback"),
         ] {
             let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
             let config = config::Config::load(None, env).unwrap();
             let mut errors = StartErrors::default();
-            check_addresses(&config.http, &config.mqtt, &mut errors);
+            check_addresses(&config, &mut errors);
             ListenerTls::load(&config.http, &config.mqtt, &mut errors);
             let error = format!("{:#}", errors.into_result().unwrap_err());
             assert!(error.contains(reason), "{error}");

@@ -12,6 +12,7 @@ mod startup;
 mod systemd;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -64,7 +65,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_open_file_limit();
     let mut signals = ShutdownSignals::new()?;
-    let listeners = Listeners::bind(&config.http, &config.mqtt, tls).await?;
+    let listeners = Listeners::bind(&config, tls).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
         // Several subscribers must be able to receive the largest message.
@@ -141,9 +142,11 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     );
     let router = router.merge(mqtt::websocket::router(mqtt_server.clone(), ApiError::from));
     let handlers = HttpHandlers { router, fast_routes: fast_routes(&app.core).into() };
+    let influx_router = tidegate_influx::routes::own_router(app.influx.clone());
+    let influx_handlers = HttpHandlers { router: influx_router, fast_routes: Arc::default() };
     let listener_task = tokio::spawn(supervised(
         "listeners",
-        listeners.serve(handlers, mqtt_server.clone(), limits, response_budget, stop.clone()),
+        listeners.serve(handlers, influx_handlers, mqtt_server.clone(), limits, response_budget, stop.clone()),
     ));
     tracing::info!(addresses = %addresses, profile = ?app.config.limits.profile, "serving");
     if let Some(file) = &args.ready_file {

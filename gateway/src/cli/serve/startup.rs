@@ -318,6 +318,7 @@ pub(super) async fn start_components(
         commands,
         rules,
         rule_trials: TrialPermits::default(),
+        influx: Arc::new(tidegate_influx::InfluxApp::new(core.clone())),
         core,
         dsh,
         ngsi,

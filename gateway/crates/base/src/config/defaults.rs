@@ -7,7 +7,7 @@ use super::settings::{
     ListenAddr, LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig,
     PushConfig, RetentionConfig, StoreConfig,
 };
-use super::{CommandsConfig, KafkaAcknowledgement, KafkaConfig, Profile, RulesConfig, SaslMechanism};
+use super::{CommandsConfig, InfluxConfig, KafkaAcknowledgement, KafkaConfig, Profile, RulesConfig, SaslMechanism};
 
 pub(super) const KIB: usize = 1_024;
 pub(super) const MIB: usize = 1_024 * KIB;
@@ -163,6 +163,19 @@ impl Default for PluginsConfig {
             state_sources: 100_000,
             state_total_bytes: 32 * MIB,
             wakeups_per_second: 2_000,
+        }
+    }
+}
+
+impl Default for InfluxConfig {
+    fn default() -> Self {
+        Self {
+            addr: ListenAddr::Off,
+            own_database: "tidegate".to_owned(),
+            series_per_tenant: 20_000,
+            values_per_tag: 2_000,
+            query_seconds: 120,
+            query_bytes: 64 * MIB,
         }
     }
 }

@@ -4,6 +4,7 @@
 mod allowed_values;
 mod changed_settings;
 mod defaults;
+mod influx;
 mod kafka;
 mod load;
 #[cfg(test)]
@@ -16,6 +17,7 @@ mod secret;
 mod settings;
 
 pub use allowed_values::allowed_range;
+pub use influx::InfluxConfig;
 pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use profile::Profile;
 pub(crate) use rules::{CommandsConfig, RulesConfig};

@@ -66,6 +66,8 @@ impl Config {
         config.rules.max_timers = 10_000;
         config.dsh.latest_bytes = 4 * MIB;
         config.kafka.spool_bytes = 16 * MIB;
+        config.influx.series_per_tenant = 5_000;
+        config.influx.query_bytes = 8 * MIB;
         config.store.cache_bytes = 512 * KIB as u64;
         config
     }

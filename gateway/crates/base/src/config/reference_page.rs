@@ -47,6 +47,8 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
         "Large plugins must be [compiled elsewhere](#compile-plugins-elsewhere).",
     ),
     ("rules.max_rules", "110 MB → 11 MB (5.5 KB each, with one instance)", "Fewer rules."),
+    ("influx.series_per_tenant", "20 MB → 5 MB (up to 1 KB each)", "Fewer series."),
+    ("influx.query_bytes", "An eighth for each running query", "Fewer buckets and series in one query."),
     ("rules.max_instances", "A tenth", "Rules with `*` cover fewer devices."),
     ("rules.max_timers", "A tenth", "Fewer delayed actions."),
     ("dsh.latest_bytes", "34 MB → 4 MB per stream", "Fewer latest values per stream."),

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandsConfig, KafkaConfig, Profile, RulesConfig};
+use super::{CommandsConfig, InfluxConfig, KafkaConfig, Profile, RulesConfig};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,8 @@ pub struct Config {
     pub kafka: KafkaConfig,
     /// These keys apply to the [NGSI-LD API](../compatibility/ngsi-ld.md).
     pub ngsi: NgsiConfig,
+    /// These keys apply to the [InfluxDB API](../compatibility/influxdb/api.md).
+    pub influx: InfluxConfig,
     /// How long objects are kept.
     pub retention: RetentionConfig,
     /// See [Storage](storage.md) for the database and its files.

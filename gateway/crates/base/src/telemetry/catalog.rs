@@ -77,7 +77,8 @@ const MESSAGES: &[Metric] = &[
             (`unknown_topic`), not permitted (`forbidden`), not added to a full topic (`topic_full`), no space in the \
             latest values of a stream or the retained messages of a tenant (`latest_full`), in flight with QoS 0 when \
             the store failed (`interrupted`). `row_warning` counts rows that were processed with a warning, and \
-            `ignored_command` the commands from Home Assistant that were not executed.",
+            `ignored_command` the commands from Home Assistant that were not executed. `influx_line` counts the lines \
+            that the InfluxDB API has refused.",
         alert: "Any reason except `row_warning`.",
     },
     metric! {

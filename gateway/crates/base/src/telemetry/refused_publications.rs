@@ -51,10 +51,12 @@ pub enum RefusalReason {
     RowWarning,
     /// An output to Home Assistant has not executed a command.
     IgnoredCommand,
+    /// A line was refused by the InfluxDB API, whose clients drop it.
+    InfluxLine,
 }
 
 impl RefusalReason {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::InvalidRow,
         Self::InvalidJson,
         Self::TooLarge,
@@ -65,6 +67,7 @@ impl RefusalReason {
         Self::Interrupted,
         Self::RowWarning,
         Self::IgnoredCommand,
+        Self::InfluxLine,
     ];
 
     /// The label value, such as `invalid_row`.
@@ -80,6 +83,7 @@ impl RefusalReason {
             Self::Interrupted => "interrupted",
             Self::RowWarning => "row_warning",
             Self::IgnoredCommand => "ignored_command",
+            Self::InfluxLine => "influx_line",
         }
     }
 

@@ -2,7 +2,8 @@
 //! while a client deletes it. New measurements and reads do not need the lock.
 //!
 //! A deletion by id holds the lock while it passes the pipeline, so that it shares a commit with its notification.
-//! Nothing that the pipeline or the writer waits for may therefore take the lock.
+//! A replacement also holds it while rules react. Nothing that the pipeline or the writer waits for may therefore take
+//! the lock, nor may the holder of a device's lock or of the rules' lock.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ impl History {
         Self { reads, writer, lock: Arc::default(), request_queue: Arc::default() }
     }
 
-    /// Waits for the lock. Take it after all other locks, and hold it for one read and its commit.
+    /// Waits for the lock. Hold it for one read and its commit.
     pub async fn lock(&self) -> HistoryLock {
         let guard = self.lock.clone().write_owned().await;
         HistoryLock { history: self.clone(), _guards: Arc::new((guard, None)) }
@@ -37,7 +38,7 @@ impl History {
 
     /// Like [`History::lock`], for a client's request. Requests queue among themselves first. Otherwise each step of
     /// sealing or eviction would wait for all of them, and a burst of deletions could let the store fill up.
-    pub(crate) async fn lock_for_request(&self) -> HistoryLock {
+    pub async fn lock_for_request(&self) -> HistoryLock {
         let request_guard = self.request_queue.clone().lock_owned().await;
         let guard = self.lock.clone().write_owned().await;
         HistoryLock { history: self.clone(), _guards: Arc::new((guard, Some(request_guard))) }
@@ -53,7 +54,7 @@ impl History {
 /// Holds the lock until the last clone is dropped.
 #[derive(Clone)]
 pub struct HistoryLock {
-    history: History,
+    pub(super) history: History,
     _guards: Arc<(OwnedRwLockWriteGuard<()>, Option<OwnedMutexGuard<()>>)>,
 }
 

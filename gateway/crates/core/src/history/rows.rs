@@ -20,10 +20,12 @@ const IS_UNSEALED: &str =
 pub struct MeasurementRef<'a> {
     /// Its time and id.
     pub position: Position,
-    pub(crate) source: u64,
-    pub(crate) kind: &'a str,
+    /// The id of its device.
+    pub source: u64,
+    /// `type`.
+    pub kind: &'a str,
     /// The JSON fields, without braces.
-    pub(crate) body: &'a [u8],
+    pub body: &'a [u8],
 }
 
 impl<'a> MeasurementRef<'a> {

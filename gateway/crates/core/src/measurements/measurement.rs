@@ -48,7 +48,7 @@ pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
 }
 
 /// The [`NewObject::series_hash`] of a stored body that has series.
-pub(crate) fn series_hash(fields: &[u8]) -> u64 {
+pub fn series_hash(fields: &[u8]) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     StoredReadings::Measurement(fields)
         .for_each(|reading| (reading.name.fragment, reading.name.series).hash(&mut hasher));

@@ -22,6 +22,7 @@ const BRIDGE_MIGRATION: i64 = 39;
 const DISCOVERY_MIGRATION: i64 = 40;
 const DESCRIPTION_MIGRATION: i64 = 41;
 const OUTAGE_MIGRATION: i64 = 47;
+const INFLUX_MIGRATION: i64 = 50;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -229,6 +230,7 @@ const REPAIRS: &[Repair] = &[
     repair(DESCRIPTION_MIGRATION, "", "DELETE FROM retained_value WHERE device NOT IN (SELECT id FROM managed_object)"),
     repair(DESCRIPTION_MIGRATION, "", "DELETE FROM pinned_value WHERE device NOT IN (SELECT id FROM managed_object)"),
     repair(OUTAGE_MIGRATION, "", "DELETE FROM unavailable_value WHERE source NOT IN (SELECT id FROM managed_object)"),
+    repair(INFLUX_MIGRATION, "", "DELETE FROM influx_series WHERE device NOT IN (SELECT id FROM managed_object)"),
     // Streams.
     repair(18, "", "DELETE FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)"),
     repair(

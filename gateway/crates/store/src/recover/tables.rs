@@ -50,7 +50,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 70] = [
+pub(super) const TABLES: [TableSpec; 73] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -104,6 +104,20 @@ pub(super) const TABLES: [TableSpec; 70] = [
         },
         advice: "Set lost settings of devices again, for example by applying your site file.",
         ..table("device_settings", "settings of devices", JSON_BODY)
+    },
+    // Indistinguishable from several indexes. A database that has series does not need its row.
+    TableSpec { recognizes: |_| false, ..table("influx_database", "InfluxDB databases", ANY) },
+    TableSpec {
+        recognizes: |values| starts_with(&values[4], "[[\"") || starts_with(&values[4], "[]"),
+        advice: "InfluxQL no longer finds the points of a lost series, but its device still has them.",
+        ..table("influx_series", "InfluxDB series", "json_valid(tags)")
+    },
+    TableSpec {
+        recognizes: |values| {
+            ["float", "integer", "unsigned", "boolean", "string"].iter().any(|name| starts_with(&values[4], name))
+        },
+        advice: "InfluxQL finds a lost field again once a point with that field is written.",
+        ..table("influx_field", "InfluxDB fields", ANY)
     },
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),
@@ -292,7 +306,9 @@ pub(super) const TABLES: [TableSpec; 70] = [
 ];
 
 /// Tables whose rows a repair always replaces, so the report leaves them out.
-pub(super) const UNREPORTED: [TableSpec; 4] = [
+pub(super) const UNREPORTED: [TableSpec; 5] = [
+    // The next query builds it again.
+    TableSpec { recognizes: |_| false, ..table("influx_own_index", "", "0") },
     // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
     TableSpec { recognizes: |_| false, ..table("meta", "", ANY) },
     // `allowed_destination` has the same column type.

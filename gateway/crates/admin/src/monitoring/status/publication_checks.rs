@@ -44,7 +44,8 @@ pub(super) fn check_publications(
         let subject = (summary.reason == RefusalReason::TopicFull).then(|| TOPIC_FULL_SUBJECT.to_owned());
         let description = format!("{} since startup, {}", label(summary), describe_latest(summary));
         let of_tenant = names.of_tenant(summary.tenant.as_ref().unwrap_or(names.own_tenant));
-        let sentence = format!("An MQTT client{of_tenant} {}", refusal_phrase(summary.reason));
+        let protocol = if summary.reason == RefusalReason::InfluxLine { "InfluxDB" } else { "MQTT" };
+        let sentence = format!("An {protocol} client{of_tenant} {}", refusal_phrase(summary.reason));
         StatusProblem { subject, ..StatusProblem::saying(sentence, "refused", description) }
     };
     let summary = refusals.first().map(|newest| {
@@ -64,6 +65,7 @@ fn refusal_phrase(reason: RefusalReason) -> &'static str {
         RefusalReason::TopicFull => "sent data that a full queue has missed",
         RefusalReason::LatestFull => "sent a message for which there is no space to retain it",
         RefusalReason::IgnoredCommand => "sent a command that the output to Home Assistant has ignored",
+        RefusalReason::InfluxLine => "sent a point that cannot be stored",
         RefusalReason::Interrupted => "sent a message that may be lost",
     }
 }

@@ -148,7 +148,7 @@ impl SettingsIndex {
     }
 
     /// Whether any settings of the tenant meet the condition.
-    pub(crate) fn any(&self, tenant: &Tenant, condition: impl Fn(&DeviceSettings) -> bool) -> bool {
+    pub fn any(&self, tenant: &Tenant, condition: impl Fn(&DeviceSettings) -> bool) -> bool {
         self.tenants.read().get(tenant).is_some_and(|stored| {
             stored.by_external_id.values().chain(stored.by_object_id.values()).any(|settings| condition(settings))
         })

@@ -67,6 +67,10 @@ pub struct ValueSettings {
     /// Whether the console's first page leaves the value out, unless it is pinned. It is still stored and sent.
     #[serde(rename = "hidden", skip_serializing_if = "Option::is_none")]
     pub is_hidden: Option<bool>,
+    /// A value that InfluxDB's clients write, as `DEVICE/VALUE`. Its new points are also readings of this value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1000))]
+    pub from_influx: Option<String>,
 }
 
 impl DeviceSettings {
@@ -104,6 +108,10 @@ impl ValueSettings {
     fn validate(&mut self) -> Result<(), InvalidInput> {
         check_text("unit", self.unit.as_deref())?;
         check_text("label", self.label.as_deref())?;
+        if self.from_influx.as_deref().is_some_and(|address| !address.contains('/')) {
+            let reason = "must be DEVICE/VALUE, such as telegraf:mem,host=pi/mem.used";
+            return Err(InvalidInput::new("fromInflux", reason));
+        }
         if let Some((min, max)) = self.min.zip(self.max).filter(|(min, max)| min > max) {
             return Err(InvalidInput::new("min", format!("is {min}, which is above `max` ({max})")));
         }

@@ -1,0 +1,24 @@
+//! The HTTP API of InfluxDB 1, over the gateway's own devices and history.
+//!
+//! A series is a device, and a point is one of its measurements. So charts, rules, outputs, retention and backups need
+//! to know nothing of this API.
+//!
+//! - [`line_protocol`]: the parser of what clients write.
+//! - `catalog/`: the databases, measurements, series and field types of each tenant.
+//! - [`import`]: past points, which go straight into chunks.
+//! - `point.rs`: the stored form of a point.
+//! - `query/`: `/query`, over written series and the gateway's own values.
+//! - `write/`: `/write`, and the merging of points with the same series and time.
+
+mod catalog;
+mod error;
+pub mod import;
+pub mod line_protocol;
+mod login;
+mod point;
+mod query;
+pub mod routes;
+mod state;
+mod write;
+
+pub use self::state::InfluxApp;

@@ -1,0 +1,60 @@
+//! The routes, below `/influx` on the HTTP listeners and at the root of `influx.addr`.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::{IntoResponse as _, Response};
+use hyper::{StatusCode, Uri};
+use serde_json::json;
+use tidegate_server::http::methods::{get, post};
+use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::routes::{HttpRoute, route, router};
+
+use crate::error::{InfluxError, json_response};
+use crate::query::handler;
+use crate::state::{InfluxApp, VERSION, with_version};
+use crate::write;
+
+/// The path below which the gateway's HTTP listeners serve this API.
+pub const PREFIX: &str = "/influx";
+
+/// All routes, below `prefix`.
+pub fn routes(prefix: &str) -> Vec<HttpRoute<Arc<InfluxApp>>> {
+    vec![
+        route(format!("{prefix}/write"), "POST", post(write::write_v1)),
+        route(format!("{prefix}/api/v2/write"), "POST", post(write::write_v2)),
+        // A disconnect must cancel a query. What it changes, it changes on its own thread.
+        route(format!("{prefix}/query"), "GET, POST", get(handler::query).post(handler::query)).stateless(),
+        route(format!("{prefix}/ping"), "GET", get(ping)).stateless(),
+        route(format!("{prefix}/health"), "GET", get(health)).stateless(),
+    ]
+}
+
+/// The router of `influx.addr`, which serves nothing but this API.
+pub fn own_router(app: Arc<InfluxApp>) -> Router {
+    router(routes(""), app).fallback(async |uri: Uri| unknown_path(uri.path()))
+}
+
+/// The response for a path, without the prefix, that has no route.
+pub fn unknown_path(path: &str) -> Response {
+    let error = if path == "/api/v2/query" {
+        // To a client, a 404 would mean that the bucket is missing.
+        InfluxError::bad_request("Flux is not supported; use InfluxQL at /query")
+    } else {
+        let message = "not found: this API has /write, /api/v2/write, /query, /ping and /health";
+        InfluxError::new(StatusCode::NOT_FOUND, message)
+    };
+    with_version(if path.starts_with("/api/v2/") { error.into_v2_response() } else { error.into_response() })
+}
+
+async fn ping(uri: Uri) -> Response {
+    match parameter(&query(&uri), "verbose") {
+        None | Some("0" | "false") => StatusCode::NO_CONTENT.into_response(),
+        Some(_) => json_response(StatusCode::OK, &json!({"version": VERSION})),
+    }
+}
+
+async fn health() -> Response {
+    let body = json!({"name": "influxdb", "message": "ready", "status": "pass", "checks": [], "version": VERSION});
+    json_response(StatusCode::OK, &body)
+}

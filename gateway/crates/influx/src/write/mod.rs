@@ -1,0 +1,22 @@
+//! `/write` and `/api/v2/write`.
+//!
+//! ```text
+//! handlers ─▶ body (gzip) ─▶ batch (parse, find devices, copy mapped values) ─▶ store (merge, commit)
+//! ```
+//!
+//! A large request is committed in several batches. If one fails, the client repeats the request, and the points that
+//! are already stored change nothing.
+
+mod admission;
+mod batch;
+mod body;
+mod handlers;
+mod mappings;
+mod new_point;
+mod refusals;
+mod store;
+
+pub(crate) use self::admission::WriteAdmission;
+pub(crate) use self::handlers::{write_v1, write_v2};
+pub(crate) use self::mappings::Mapping;
+pub(crate) use self::store::PointStore;
