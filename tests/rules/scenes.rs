@@ -8,6 +8,7 @@ use super::guide::recipe;
 use super::plug_site::{PlugSite, set_plug, thermostat};
 use super::{MINUTE_MS, RULES, put_rule, rule_status, wait_for_alarm, wait_for_rule};
 use crate::harness::{Gateway, PASSWORD, TestRequest};
+use crate::inputs::find_device;
 use crate::storage::fill_store;
 
 const FAMILY_ROLES: &str = "ROLE_INVENTORY_READ,ROLE_MEASUREMENT_READ,ROLE_TIDEGATE_VALUE_SET";
@@ -28,6 +29,7 @@ async fn users_run_the_rules_for_whose_actions_they_have_the_rights() {
     nobody_gains_a_right(&site).await;
     what_has_no_clear_meaning_is_refused(&site).await;
     a_failure_is_reported_with_names(&site).await;
+    another_address_does_not_end_an_enforcement(&site).await;
 
     site.apply(&(0..100).map(|index| format!("rules.s{index}.then = [{{ event = 'x' }}]\n")).collect::<String>());
     assert_eq!(scenes_of(&site.gateway, "admin").await.as_array().unwrap().len(), 100);
@@ -93,6 +95,15 @@ async fn a_failure_is_reported_with_names(site: &PlugSite) {
     let start = r#"The rule "Dim the porch" could not set Front door lamp: Switch to dim: "#;
     assert_contains(alarm["text"].as_str().unwrap(), &[start]);
     assert_eq!(rule_status(gateway, "dim").await["firings"][1]["actions"][0]["target"], "porch/POWER");
+}
+
+async fn another_address_does_not_end_an_enforcement(site: &PlugSite) {
+    let gateway = &site.gateway;
+    let address = format!("id:{}", find_device(gateway, "lights").await.unwrap());
+    site.add_rule("guard", &json!({"then": [{"set": "lights/POWER", "to": true, "enforce": true}]})).await;
+    site.add_rule("dark", &json!({"then": [set_plug(&address, false)]})).await;
+    run_as(gateway, "admin", "guard").await.expect(202);
+    run_as(gateway, "family", "dark").await.expect_error(422, "another rule enforces the value");
 }
 
 #[tokio::test]

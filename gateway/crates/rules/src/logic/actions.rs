@@ -38,6 +38,7 @@ impl InstanceStep<'_> {
                     action: Some(index),
                     decided_ms: self.now_ms,
                     ends_sequence: action.ends_sequence,
+                    run_addresses: Vec::new(),
                 }),
                 Err(reason) => {
                     lacks_an_end |= action.ends_sequence;
@@ -190,7 +191,7 @@ impl InstanceStep<'_> {
         self.record_incident("timer_limit", text.to_owned());
     }
 
-    /// Notes what the action leaves behind. Returns `None` for a late command whose target has been set since.
+    /// Notes what the action leaves behind. Returns `None` for a command that must no longer be sent.
     pub(super) fn perform(&mut self, action: DelayedAction) -> Option<Effect> {
         if action.effect.is_command() {
             return self.request(&action).then_some(action.effect);
@@ -215,6 +216,9 @@ impl InstanceStep<'_> {
 
     /// Passes a command to the reconciler, and returns whether to send it.
     fn request(&mut self, planned: &DelayedAction) -> bool {
+        if self.yields_to_enforcement(planned) {
+            return false;
+        }
         let DelayedAction { effect, branch, action, ends_sequence, .. } = planned;
         let action = action.map(|index| &self.rule.actions[index]);
         let lifetime = if action.is_some() || effect.has_target_of(self.rule, &self.instance.name) {

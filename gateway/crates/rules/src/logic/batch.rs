@@ -235,7 +235,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
             }
             Event::Started { doubt, is_clock_trusted } => self.engine.review_after_start(*doubt, *is_clock_trusted),
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
-            Event::Run(rule) => self.run_by_hand(rule).await,
+            Event::Run { rule, devices } => self.run_by_hand(rule, devices).await,
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {
@@ -300,7 +300,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
         }
     }
 
-    async fn run_by_hand(&mut self, rule: &Name) {
+    async fn run_by_hand(&mut self, rule: &Name, devices: &[Vec<Name>]) {
         let engine = &mut *self.engine;
         let key = InstanceKey { rule: rule.clone(), instance: Name::default() };
         let Some(running) = engine.rules.get(rule) else { return };
@@ -308,7 +308,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
         let row = engine.environment.row(&running.rule, instance);
         let results = self.cache.get(&running.rule, &row, self.evaluator).await;
         engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
-        engine.environment.outcome.run_refusal = engine.run_by_hand(&key, results).err();
+        engine.environment.outcome.run_refusal = engine.run_by_hand(&key, devices, results).err();
     }
 
     /// Announces the commands of the new firings, and queues their stored values for the rules that read them.

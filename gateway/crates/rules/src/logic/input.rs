@@ -31,8 +31,12 @@ pub(crate) enum Event {
     },
     /// A user or an uplink has asked for this value.
     ManualSet(Report),
-    /// A user runs the rule with this name.
-    Run(Name),
+    /// A user runs a rule.
+    Run {
+        rule: Name,
+        /// For each existing device that the rule sets: all its addresses, the usual one first.
+        devices: Vec<Vec<Name>>,
+    },
     /// A user has acknowledged or cleared the rule's alarm.
     Acknowledged {
         rule: Name,

@@ -12,21 +12,27 @@ use super::index::InstanceKey;
 use super::input::{Freshness, Report};
 use super::state::{DelayedAction, count_timers};
 use super::step::InstanceStep;
-use crate::spec::Branch;
+use crate::spec::{Branch, Name};
 
 /// A second run within this time is a double tap, which would undo a toggle or press a button twice.
 const DOUBLE_TAP_MS: i64 = 1_000;
 
 impl RuleEngine {
     /// The rule must have no [obstacle](crate::spec::Rule::run_obstacle). The error says why nothing was done.
-    #[allow(clippy::redundant_closure_for_method_calls, reason = "the method is not general over the step's lifetime")]
-    pub(super) fn run_by_hand(&mut self, key: &InstanceKey, results: &[Evaluated]) -> Result<(), String> {
-        let Some(planned) = self.step(key, results, |step| step.plan_run()) else { return Ok(()) };
+    pub(super) fn run_by_hand(
+        &mut self,
+        key: &InstanceKey,
+        devices: &[Vec<Name>],
+        results: &[Evaluated],
+    ) -> Result<(), String> {
+        let Some(planned) = self.step(key, results, |step| step.plan_run(devices)) else { return Ok(()) };
         let (branch, actions) = planned?;
         for action in actions.iter().filter(|action| action.after_ms == 0) {
             if let Effect::Set { target, to, .. } = &action.effect {
                 let values = vec![(target.value.clone(), to.clone())];
-                let command = Report::new(target.device.clone(), values, self.environment.now_ms, Freshness::Live);
+                let addresses = addresses_of(&target.device, devices);
+                let mut command = Report::new(addresses[0].clone(), values, self.environment.now_ms, Freshness::Live);
+                command.other_addresses = addresses[1..].to_vec();
                 self.suspend_for(&command, Some(&key.rule));
             }
         }
@@ -41,8 +47,13 @@ impl RuleEngine {
     }
 }
 
+/// All addresses of a device, the usual one first.
+fn addresses_of<'a>(device: &'a Name, devices: &'a [Vec<Name>]) -> &'a [Name] {
+    devices.iter().find(|addresses| addresses.contains(device)).map_or(std::slice::from_ref(device), Vec::as_slice)
+}
+
 impl InstanceStep<'_> {
-    fn plan_run(&mut self) -> Result<(Branch, Vec<DelayedAction>), String> {
+    fn plan_run(&mut self, devices: &[Vec<Name>]) -> Result<(Branch, Vec<DelayedAction>), String> {
         if self.instance.run_ms.is_some_and(|run_ms| (self.now_ms - run_ms).abs() < DOUBLE_TAP_MS) {
             return Err("it has just run; wait a second".to_owned());
         }
@@ -58,9 +69,14 @@ impl InstanceStep<'_> {
         if count == 0 {
             return Err("its condition does not hold".to_owned());
         }
-        let actions = self.plan_branch(branch, |_| true);
+        let mut actions = self.plan_branch(branch, |_| true);
         if actions.len() < count {
             return Err("one of its actions cannot be evaluated; the rule's problem has the reason".to_owned());
+        }
+        for action in &mut actions {
+            if let Effect::Set { target, .. } = &action.effect {
+                action.run_addresses = addresses_of(&target.device, devices).iter().map(ToString::to_string).collect();
+            }
         }
         let actions = self.without_kept_values(actions)?;
         self.check_limits(&actions)?;
@@ -87,21 +103,41 @@ impl InstanceStep<'_> {
     fn without_kept_values(&self, actions: Vec<DelayedAction>) -> Result<Vec<DelayedAction>, String> {
         let mut remaining = Vec::new();
         for action in actions {
-            if self.environment.reconciler.disables_enforced_limit(&action.effect, self.key) {
-                return Err("it would disable a limit that another rule enforces".to_owned());
+            if action.after_ms == 0 && self.is_already_kept(&action) {
+                continue;
             }
-            let kept = self.environment.reconciler.kept_by_other(&action.effect, self.key);
-            if let (Some(kept), Effect::Set { target, to, .. }) = (kept, &action.effect) {
-                if kept.matches(to) && action.after_ms == 0 {
-                    continue;
-                }
-                if kept.options().upkeep.enforces {
-                    return Err(format!("another rule enforces the value of {target}"));
-                }
-            }
+            self.check_enforcement(&action)?;
             remaining.push(action);
         }
         Ok(remaining)
+    }
+
+    fn is_already_kept(&self, action: &DelayedAction) -> bool {
+        let kept = self.environment.reconciler.kept_by_other(&action.effect, &action.run_addresses, self.key);
+        kept.zip(action.effect.value()).is_some_and(|(kept, value)| kept.matches(&value))
+    }
+
+    /// Fails if an action that a user has run would end another rule's `enforce`.
+    fn check_enforcement(&self, action: &DelayedAction) -> Result<(), String> {
+        let Effect::Set { target, .. } = &action.effect else { return Ok(()) };
+        let reconciler = &self.environment.reconciler;
+        if reconciler.disables_enforced_limit(&action.effect, &action.run_addresses, self.key) {
+            return Err("it would disable a limit that another rule enforces".to_owned());
+        }
+        let kept = reconciler.kept_by_other(&action.effect, &action.run_addresses, self.key);
+        if kept.is_some_and(|kept| kept.options().upkeep.enforces) {
+            return Err(format!("another rule enforces the value of {target}"));
+        }
+        Ok(())
+    }
+
+    /// Whether to skip a run's action, because another rule has begun to enforce its target during its delay.
+    pub(super) fn yields_to_enforcement(&mut self, action: &DelayedAction) -> bool {
+        let Err(reason) = self.check_enforcement(action) else { return false };
+        if !self.is_already_kept(action) {
+            self.record_incident("action", format!("skipped a delayed command, because {reason}"));
+        }
+        true
     }
 
     fn check_limits(&mut self, actions: &[DelayedAction]) -> Result<(), String> {

@@ -90,6 +90,9 @@ pub(super) struct DelayedAction {
     pub(crate) after_ms: i64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) ends_sequence: bool,
+    /// Only for a `set` that a user has run: the addresses under which other rules may enforce its device's values.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) run_addresses: Vec<String>,
 }
 
 impl DelayedAction {
@@ -118,7 +121,8 @@ pub(super) fn count_timers(actions: &[DelayedAction]) -> usize {
         Effect::ClearAlarm { .. } => 0,
     };
     let delayed = actions.iter().filter(|action| action.after_ms > 0);
-    delayed.map(|action| 1 + text_bytes(&action.effect) / TEXT_BYTES_PER_TIMER).sum()
+    let address_bytes = |action: &DelayedAction| action.run_addresses.iter().map(String::len).sum::<usize>();
+    delayed.map(|action| 1 + (text_bytes(&action.effect) + address_bytes(action)) / TEXT_BYTES_PER_TIMER).sum()
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -253,6 +253,25 @@ impl LiveRules {
         Ok(addresses.flat_map(|address| self.engine.desired_values(address)).collect())
     }
 
+    /// Lets the next step run a rule for a user.
+    pub(super) async fn add_run(&mut self, rule: &Rule, run: PendingRun) {
+        let app = &self.context.app;
+        let mut devices = Vec::new();
+        let targets: Vec<_> = rule.set_targets().collect();
+        for target in targets {
+            // A store that cannot be read must not keep a safe scene from running.
+            let Ok(Some(id)) = find(app, &self.tenant, &target.device).await else { continue };
+            let Ok(addresses) = self.devices.all_addresses(app, &self.tenant, id).await else { continue };
+            let mut addresses: Vec<_> = addresses.cloned().collect();
+            if !addresses.contains(&target.device) {
+                addresses.push(target.device.clone());
+            }
+            devices.push(addresses);
+        }
+        self.run = Some(run);
+        self.events.push(Event::Run { rule: rule.name.clone(), devices });
+    }
+
     /// Waits for the next poll if a person's command is queued. The safe command would replace that one, but the rules
     /// would take the person's for the later request, and give up the safe state.
     pub(super) fn secure_blind_instances(&mut self) {

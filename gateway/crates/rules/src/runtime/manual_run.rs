@@ -19,7 +19,6 @@ use super::names::with_value_names;
 use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{TenantRules, own_request};
-use crate::logic::Event;
 use crate::spec::{Name, Rule};
 
 /// An earlier step can wait for a disk that hangs. A scene must not run long after its user has given up.
@@ -67,8 +66,7 @@ impl TenantRules {
         }
         let mut live = self.begin_step(&mut steps).await?;
         let recorded = live.unsaved.is_none();
-        live.run = Some(PendingRun { user, result: Err(CHANGED.to_owned()) });
-        live.events.push(Event::Run(rule.name.clone()));
+        live.add_run(rule, PendingRun { user, result: Err(CHANGED.to_owned()) }).await;
         let mut request = own_request();
         let mut reaction = self.finish_step(&mut steps, live, &set, Vec::new(), &mut request, Vec::new()).await?;
         let run = steps.live.as_mut().and_then(|live| live.run.take()).expect("invariant: a step keeps its run");

@@ -93,22 +93,31 @@ impl Reconciler {
         Admission::Accepted
     }
 
-    /// The value that another instance enforces, refreshes or leases on the target of `command`.
-    pub(super) fn kept_by_other(&self, command: &Effect, owner: &InstanceKey) -> Option<&DesiredValue> {
-        let desired = self.table.get(&command.target()?)?;
-        let is_kept =
-            desired.is_held() && !desired.is_manually_changed && desired.options().upkeep != Upkeep::default();
-        (is_kept && desired.owner != *owner).then_some(desired)
+    /// The value that another instance enforces, refreshes or leases on the target of `command`, whose device has these
+    /// `addresses`.
+    pub(super) fn kept_by_other(
+        &self,
+        command: &Effect,
+        addresses: &[String],
+        owner: &InstanceKey,
+    ) -> Option<&DesiredValue> {
+        let Effect::Set { target, .. } = command else { return None };
+        let find = |address: &String| self.table.get(&Target::Value(ValueRef::new(address, &target.value)));
+        let is_kept = |desired: &DesiredValue| {
+            desired.is_held() && !desired.is_manually_changed && desired.options().upkeep != Upkeep::default()
+        };
+        addresses.iter().filter_map(find).find(|desired| is_kept(desired) && desired.owner != *owner)
     }
 
-    /// Whether `command` switches off a limit that another instance enforces.
-    pub(super) fn disables_enforced_limit(&self, command: &Effect, owner: &InstanceKey) -> bool {
+    /// Whether `command` switches off a limit that another instance enforces under one of the device's `addresses`.
+    pub(super) fn disables_enforced_limit(&self, command: &Effect, addresses: &[String], owner: &InstanceKey) -> bool {
         let Effect::Set { target, to, .. } = command else { return false };
         let needs_target = |desired: &DesiredValue| {
             let is_enforced = desired.is_held() && desired.options().upkeep.enforces && desired.owner != *owner;
             is_enforced && desired.traits.enabled_by.as_deref() == Some(&*target.value)
         };
-        is_off(to) && self.table.of_device(&target.device).any(|(_, desired)| needs_target(desired))
+        let mut values = addresses.iter().flat_map(|address| self.table.of_device(address));
+        is_off(to) && values.any(|(_, desired)| needs_target(desired))
     }
 
     fn note_displacement(&mut self, target: &Target, successor: &DesiredValue) {

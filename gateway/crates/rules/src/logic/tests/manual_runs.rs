@@ -84,6 +84,21 @@ fn a_scene_cannot_end_what_another_rule_enforces() {
 }
 
 #[test]
+fn a_delayed_action_yields_to_a_later_enforcement_under_any_address() {
+    for (device, is_on) in [("pipes", false), ("pipes", true), ("id:7", false)] {
+        let mut site = Site::from_guide(&["frost"]);
+        site.addresses = vec![vec!["pipes".into(), "id:7".into()]];
+        site.put(0, "later", &fields(&format!("then = [{{ set = '{device}/POWER', to = {is_on}, after = '5m' }}]")));
+        assert_eq!(site.run(0, "later"), None);
+        site.restart(1);
+        site.read("cellar/temperature", &[(4, 2)]);
+        site.expect(5, &["4 pipes on"]);
+        assert_eq!(site.status(5, "later").to_string().contains("skipped a delayed command"), !is_on);
+        assert_refused(&mut site, 5, "later", "another rule enforces");
+    }
+}
+
+#[test]
 fn a_scene_cannot_disable_a_limit_that_another_rule_enforces() {
     let limit = "{ set = 'inverter/limit', to = 60, enforce = true }";
     let mut site = Site::with(&format!("values.x = 'a/x'; when = 'x'; then = [{limit}]"));
@@ -94,6 +109,9 @@ fn a_scene_cannot_disable_a_limit_that_another_rule_enforces() {
     let traits = Some(TargetTraits { step: None, enabled_by: Some("enabled".into()) });
     site.send(0, Event::CommandFinished(Box::new(FinishedCommand { owner, command, result: CONFIRMED, traits })));
     assert_refused(&mut site, 1, "lift", "disable a limit");
+    site.addresses = vec![vec!["inverter".into(), "id:7".into()]];
+    site.put(1, "lift", &fields("then = [{ set = 'id:7/enabled', to = false }]"));
+    assert_refused(&mut site, 2, "lift", "disable a limit");
 }
 
 #[test]

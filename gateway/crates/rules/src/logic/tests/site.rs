@@ -97,6 +97,8 @@ pub(super) struct Site {
     pub(crate) stored: BTreeMap<(Name, Name), Bytes>,
     pub(crate) desired: BTreeMap<String, Bytes>,
     pub(crate) writes: usize,
+    /// The devices that have several addresses.
+    pub(crate) addresses: Vec<Vec<Name>>,
     run_refusal: Option<String>,
     rules: BTreeMap<Name, Arc<Rule>>,
     current: BTreeMap<(Name, Name), Report>,
@@ -112,6 +114,7 @@ impl Site {
             stored: BTreeMap::new(),
             desired: BTreeMap::new(),
             writes: 0,
+            addresses: Vec::new(),
             run_refusal: None,
             rules: BTreeMap::new(),
             current: BTreeMap::new(),
@@ -185,7 +188,7 @@ impl Site {
 
     /// Runs a rule by hand, and returns why it has refused.
     pub(super) fn run(&mut self, minute: i64, rule: &str) -> Option<String> {
-        self.send(minute, Event::Run(rule.into()));
+        self.send(minute, Event::Run { rule: rule.into(), devices: self.addresses.clone() });
         self.run_refusal.take()
     }
 
