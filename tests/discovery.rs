@@ -249,6 +249,8 @@ async fn costly_templates_do_not_hold_the_message() {
     let templates = [
         ("level", "{{ value | int * 2 }}"),
         ("loops", "{% for i in range(999) %}{% for j in range(999) %}{% endfor %}{% endfor %}"),
+        ("long", "{{ range(99999) | sum }}"),
+        ("total", "{{ range(100) | sum }}"),
         ("text", "{{ 'a' * 10**8 }}"),
         ("list", "{{ [0] * 10**8 ~ '' }}"),
         ("blocks", &format!("{}{deepest}{}", "{%if 1%}".repeat(64), "{%endif%}".repeat(64))),
@@ -260,6 +262,7 @@ async fn costly_templates_do_not_hold_the_message() {
     wait_for_counts(&gateway, json!({"active": templates.len()})).await;
     hub.publish("tank/level", 1, "21").await;
     wait_for_level(&gateway, "tank", 42).await;
+    wait_for_device(&gateway, "tank", json!({"values": {"total": {"value": 4950}}})).await;
     assert_notice(&gateway, "home", "state:tank/list", "too much time or memory").await;
 }
 

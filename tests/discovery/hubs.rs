@@ -32,6 +32,19 @@ async fn wildcard_topic_needs_the_rights_for_all_that_it_matches_or_an_approval(
     wait_for_counts(&gateway, json!({"active": 2, "waiting": 1})).await;
     connect(&gateway, USER).await.publish("shed/roof/BTtoMQTT/A4", 1, "2").await;
     wait_for_device(&gateway, "tank", json!({"values": {"level": {"value": 2, "unit": "mm"}}})).await;
+
+    // Only the approved topic outlasts its publisher's right.
+    allow(&gateway, "ble", &["homeassistant/#", "home/attic/#"], &[]).await;
+    wait_for_counts(&gateway, json!({"active": 1, "waiting": 2})).await;
+    assert_prints(&gateway, "input entities home", "all topics that match 'home/+/BTtoMQTT/B5'");
+    hub.publish("home/attic/BTtoMQTT/B5", 1, "8").await;
+    hub.publish("home/attic/BTtoMQTT/A4", 1, "3").await;
+    wait_for_level(&gateway, "tank", 3).await;
+    wait_for_level(&gateway, "well", 7).await;
+    allow(&gateway, "ble", &["homeassistant/#", "home/#"], &[]).await;
+    wait_for_counts(&gateway, json!({"active": 2, "waiting": 1})).await;
+    hub.publish("home/attic/BTtoMQTT/B5", 1, "9").await;
+    wait_for_level(&gateway, "well", 9).await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //!
 //! A state topic with wildcards needs the right to publish to all topics that it matches. Few logins have that, although
 //! Bluetooth gateways usually announce wildcard topics, so an approval can replace the right to publish to them.
+//! Without an approval, the right is checked again whenever permissions change.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -80,14 +81,24 @@ pub(super) fn authorize(
 }
 
 /// The approval of a topic holds for all entities that its user announces for the device.
-fn check_wildcards(catalog: &Catalog, entry: &CatalogEntry, rights: &impl TopicRights) -> Result<(), Objection> {
-    let user = entry.user();
-    let is_approved = |topic: &str| {
+pub(super) fn approved_wildcards(catalog: &Catalog, entry: &CatalogEntry) -> Vec<String> {
+    let is_approved = |topic: &String| {
         let siblings = entry.identity().map(|identity| catalog.of_device(EntryState::Active, identity));
-        let mut of_user = siblings.iter().flatten().filter(|sibling| sibling.user() == user);
-        of_user.any(|sibling| sibling.state_topics().any(|approved| approved == topic))
+        let mut of_user = siblings.iter().flatten().filter(|sibling| sibling.user() == entry.user());
+        of_user.any(|sibling| sibling.approved_wildcards.contains(topic))
     };
-    match entry.state_topics().find(|topic| has_wildcard(topic) && !rights.may_publish(topic) && !is_approved(topic)) {
+    entry.wildcard_topics().into_iter().map(str::to_owned).filter(is_approved).collect()
+}
+
+pub(super) fn check_wildcards(
+    catalog: &Catalog,
+    entry: &CatalogEntry,
+    rights: &impl TopicRights,
+) -> Result<(), Objection> {
+    let user = entry.user();
+    let approved = approved_wildcards(catalog, entry);
+    let is_allowed = |topic: &str| rights.may_publish(topic) || approved.iter().any(|other| other == topic);
+    match entry.wildcard_topics().into_iter().find(|topic| !is_allowed(topic)) {
         Some(topic) => Err(Objection::NeedsApproval(format!(
             "it would read all topics that match '{topic}', and the user '{user}' may not publish to all of them"
         ))),

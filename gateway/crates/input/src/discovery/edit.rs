@@ -14,7 +14,7 @@ use tidegate_core::error::ApiError;
 use tidegate_plugin::{AnnouncedEntity, Announcement};
 use tidegate_store::{Statement, StoreError};
 
-use super::authorization::{Objection, authorize};
+use super::authorization::{Objection, approved_wildcards, authorize, check_wildcards};
 use super::budget::CatalogBytes;
 use super::command_topics::{Candidate, CommandTopics, active_claims};
 use super::devices::{DeviceChanges, unique_name};
@@ -80,6 +80,7 @@ impl<'a> CatalogEdit<'a> {
     fn decide(&mut self, plan: &mut DevicePlan<'_>, mut entry: CatalogEntry) {
         let repeated =
             self.get(EntryState::Active, entry.key()).filter(|active| active.announcement == entry.announcement);
+        entry.approved_wildcards = approved_wildcards(&self.discovery.catalog.read(), &entry);
         let decision = self.authorize(&entry).and_then(|()| self.topics.grant(&mut entry));
         match (decision, repeated) {
             (Ok(()), None) => self.accept(plan, entry, false),
@@ -87,8 +88,14 @@ impl<'a> CatalogEdit<'a> {
                 self.remove(EntryState::Waiting, entry.key());
                 // The entry follows a device to its new login, so that the old one can be deleted.
                 if active.is_suspended() || (active.publisher.is_some() && entry.publisher.is_some()) {
-                    let CatalogEntry { publisher, grant, allows_timers, .. } = entry;
-                    let renewed = CatalogEntry { publisher, grant, allows_timers, ..CatalogEntry::clone(&active) };
+                    let CatalogEntry { publisher, grant, allows_timers, approved_wildcards, .. } = entry;
+                    let renewed = CatalogEntry {
+                        publisher,
+                        grant,
+                        allows_timers,
+                        approved_wildcards,
+                        ..CatalogEntry::clone(&active)
+                    };
                     self.insert(EntryState::Active, renewed);
                 }
             }
@@ -109,8 +116,23 @@ impl<'a> CatalogEdit<'a> {
             self.remove(EntryState::Waiting, key);
             self.decide(plan, waiting.proposal());
         }
+        self.review_wildcards(key);
         if let Some(active) = self.get(EntryState::Active, key).filter(|active| active.has_commands()) {
             self.review_commands(&active);
+        }
+    }
+
+    /// Makes an active entry wait for approval if its publisher has lost the right to a topic with wildcards.
+    fn review_wildcards(&mut self, key: &str) {
+        let Some(active) = self.get(EntryState::Active, key) else { return };
+        let Some(publisher) = &active.publisher else { return };
+        let rights = self.topics.access(publisher);
+        let decision = check_wildcards(&self.discovery.catalog.read(), &active, &*rights);
+        let Err(objection) = decision else { return };
+        self.remove(EntryState::Active, key);
+        // It must not replace a change that waits.
+        if self.get(EntryState::Waiting, key).is_none() {
+            self.set_aside(active.proposal(), objection);
         }
     }
 
@@ -156,6 +178,7 @@ impl<'a> CatalogEdit<'a> {
             return self.set_aside(entry, refusal);
         }
         self.topics.set_grant(&mut entry, CommandGrant::Approved);
+        entry.approved_wildcards = entry.wildcard_topics().into_iter().map(str::to_owned).collect();
         self.accept(plan, entry, true);
     }
 
@@ -248,7 +271,9 @@ impl<'a> CatalogEdit<'a> {
             statements.push(self.discovery.catalog.read().save_statement(self.queue.rows(), *state, key));
             let active = self.get(EntryState::Active, key);
             if *state == EntryState::Waiting {
-                grows_store |= current.is_some() && !active.is_some_and(|active| active.is_suspended());
+                let was_active = matches!(self.originals.get(&(EntryState::Active, key.clone())), Some(Some(_)));
+                let has_lost_rights = active.map_or(was_active, |active| active.is_suspended());
+                grows_store |= current.is_some() && !has_lost_rights;
                 continue;
             }
             by_device.extend(active.and_then(|entry| Some((self.device_of(&entry)?, entry))));
@@ -266,7 +291,7 @@ impl<'a> CatalogEdit<'a> {
         if grows_store {
             self.app.writer.commit_rows(statements).await?;
         } else if !statements.is_empty() {
-            // A full store must not keep commands from being suspended.
+            // A full store must not keep a loss of rights from taking effect.
             self.app.writer.commit_bookkeeping(statements).await?;
         }
         self.originals.clear();

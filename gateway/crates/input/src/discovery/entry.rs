@@ -1,5 +1,6 @@
 //! One announcement in the catalog.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU8;
 
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,9 @@ pub struct CatalogEntry {
     /// Whether the topics of its timers may be used. Its commands work without them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) allows_timers: bool,
+    /// The state topics with wildcards that an administrator has approved. The others depend on the publisher's rights.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) approved_wildcards: Vec<String>,
 }
 
 impl CatalogEntry {
@@ -96,6 +100,7 @@ impl CatalogEntry {
             reason: None,
             grant: CommandGrant::Withheld,
             allows_timers: false,
+            approved_wildcards: Vec::new(),
         }
     }
 
@@ -145,6 +150,10 @@ impl CatalogEntry {
     /// They include the availability topics, and can have wildcards.
     pub(super) fn state_topics(&self) -> impl Iterator<Item = &str> {
         self.reads().map(|(_, _, read)| read.topic.as_str())
+    }
+
+    pub(super) fn wildcard_topics(&self) -> BTreeSet<&str> {
+        self.state_topics().filter(|topic| has_wildcard(topic)).collect()
     }
 
     /// What the decoder needs in order to read a message on this topic, for the values that `is_read` selects.
@@ -206,7 +215,8 @@ impl CatalogEntry {
         };
         let choices: usize = announced_commands(&self.announcement).map(count_choices).sum();
         let pairs = self.reads().count() + requests.len() + unusable.len();
-        let texts = 2 * pairs + choices + self.names.len() + self.timer_topics().count();
+        let texts =
+            2 * pairs + choices + self.names.len() + self.timer_topics().count() + self.approved_wildcards.len();
         let structures =
             size_of::<Self>() + size_of_val(entities.as_slice()) + size_of_val(availability.as_slice()) + NODE_BYTES;
         // The catalog has a copy of the key.

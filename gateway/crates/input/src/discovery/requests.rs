@@ -1,7 +1,7 @@
 //! Asks devices for their announcements and states. That needs the same rights as a command.
 
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
+use std::hash::Hash;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -42,12 +42,10 @@ impl BirthReceivers {
     pub(crate) fn send_to_new(&mut self, app: &App, queue: &InputQueue, active: &ActiveInput) {
         let Some((topic, payload)) = active.decoder.birth_message() else { return };
         // A hub may answer with states alone, and the input takes those only once it knows their topics.
-        if !queue.discovery.as_ref().is_some_and(|discovery| discovery.has_read_retained.load(Ordering::Acquire)) {
+        if !queue.discovery.as_ref().is_some_and(|discovery| discovery.has_read_retained()) {
             return;
         }
-        let subscribers = app.broker.connected_subscribers(&queue.tenant, topic).into_iter();
-        let capacity = MAX_BIRTH_RECEIVERS - self.0.len();
-        let new: HashSet<_> = subscribers.filter(|id| !self.0.contains(id)).take(capacity).collect();
+        let new = new_receivers(&self.0, app.broker.connected_subscribers(&queue.tenant, topic));
         if new.is_empty() {
             return;
         }
@@ -62,6 +60,12 @@ impl BirthReceivers {
             self.0.extend(new);
         }
     }
+}
+
+/// The subscribers that have not had the message, as far as they can be remembered.
+pub(super) fn new_receivers<Id: Eq + Hash>(served: &HashSet<Id>, subscribers: Vec<Id>) -> HashSet<Id> {
+    let capacity = MAX_BIRTH_RECEIVERS - served.len();
+    subscribers.into_iter().filter(|id| !served.contains(id)).take(capacity).collect()
 }
 
 fn to_outbound(topic: String, payload: String) -> Outbound {

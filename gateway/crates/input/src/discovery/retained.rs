@@ -49,7 +49,7 @@ pub(super) struct RetainedScan {
 impl RetainedScan {
     pub(super) fn of_everything(discovery: &Discovery, decoder: &PluginInstance) -> Self {
         let mut reviewed = discovery.entries(EntryState::Active);
-        reviewed.retain(|entry| entry.has_commands());
+        reviewed.retain(|entry| entry.has_commands() || entry.state_topics().any(has_wildcard));
         reviewed.extend(discovery.entries(EntryState::Waiting).into_iter().filter(|entry| entry.publisher.is_some()));
         Self {
             unreviewed_entries: reviewed.iter().map(|entry| entry.key().to_owned()).collect(),

@@ -34,6 +34,14 @@ struct PendingAnnouncement {
     since: Instant,
 }
 
+/// How far an input has read the retained messages.
+#[derive(PartialEq, Eq)]
+enum ScanProgress {
+    NotStarted,
+    Running,
+    Complete,
+}
+
 /// The discovery of one input.
 pub struct Discovery {
     /// How the input's devices announce themselves.
@@ -47,8 +55,7 @@ pub struct Discovery {
     /// By user, which is empty for an unknown one.
     pending: Mutex<HashMap<String, PendingAnnouncement>>,
     is_scan_requested: AtomicBool,
-    /// Whether the first scan of the retained messages is complete.
-    pub(super) has_read_retained: AtomicBool,
+    first_scan: Mutex<ScanProgress>,
 }
 
 impl Discovery {
@@ -70,7 +77,7 @@ impl Discovery {
             filters: RwLock::new(vec!["#".to_owned()]),
             pending: Mutex::default(),
             is_scan_requested: AtomicBool::new(false),
-            has_read_retained: AtomicBool::new(false),
+            first_scan: Mutex::new(ScanProgress::NotStarted),
         })
     }
 
@@ -87,8 +94,20 @@ impl Discovery {
         self.is_scan_requested.store(true, Ordering::Release);
     }
 
+    /// Call this when no scan is running. Returns whether to start one.
     pub(super) fn take_scan_request(&self) -> bool {
-        self.is_scan_requested.swap(false, Ordering::Acquire)
+        let is_requested = self.is_scan_requested.swap(false, Ordering::Acquire);
+        let mut progress = self.first_scan.lock();
+        match *progress {
+            ScanProgress::NotStarted if is_requested => *progress = ScanProgress::Running,
+            ScanProgress::Running if !is_requested => *progress = ScanProgress::Complete,
+            _ => {}
+        }
+        is_requested
+    }
+
+    pub(super) fn has_read_retained(&self) -> bool {
+        *self.first_scan.lock() == ScanProgress::Complete
     }
 
     fn is_announcement_topic(&self, topic: &str) -> bool {

@@ -17,6 +17,7 @@ use super::device_details::AnnouncedDetails;
 use super::edit::value_names;
 use super::entry::EntryState::{Active, Refused, Waiting};
 use super::entry::{Announcer, CatalogEntry, CommandGrant};
+use super::requests::new_receivers;
 
 /// A user may use the topics that start with its name.
 impl TopicRights for Announcer {
@@ -72,7 +73,9 @@ fn change_needs_the_rights_of_the_whole_device_or_an_approval() {
     catalog.insert(Active, sensor("bob", "own", "barrel", "bob/1").into());
     catalog.insert(Waiting, sensor("?", "waiting", "pond", "ann/3").into());
     catalog.insert(Waiting, sensor("?", "foreign", "tank", "bob/2").into());
-    catalog.insert(Active, sensor("ann", "beacon", "tag", "+/tag").into());
+    let approved_wildcards = vec!["+/tag".to_owned()];
+    catalog.insert(Active, CatalogEntry { approved_wildcards, ..sensor("ann", "beacon", "tag", "+/tag") }.into());
+    catalog.insert(Active, sensor("ann", "unapproved", "fob", "+/fob").into());
     let mut other_client = sensor("ann", "new", "tag", "+/tag");
     other_client.publisher.as_mut().unwrap().client_id = "attic".to_owned();
     let mut with_unit = sensor("?", "approved", "well", "ann/2");
@@ -100,6 +103,7 @@ fn change_needs_the_rights_of_the_whole_device_or_an_approval() {
         (sensor("ann", "new", "new", "ann/+"), "accepted"),
         (sensor("ann", "new", "new", "+/tag"), "waits"),
         (sensor("ann", "beacon", "tag", "#"), "waits"),
+        (sensor("ann", "new", "fob", "+/fob"), "waits"),
         (other_client, "accepted"),
         (sensor("bob", "new", "tag", "+/tag"), "'bob' may not publish to '+/tag'"),
     ];
@@ -308,4 +312,12 @@ fn memory_is_limited_per_tenant_and_in_sum() {
     assert_eq!(budget.max_bytes(2, &"b".into()), CatalogBytes { stored: 1_600, refused: 100 });
     budget.release(1);
     assert_eq!(budget.max_bytes(2, &"a".into()), LIMIT);
+}
+
+#[test]
+fn birth_message_goes_once_to_a_limited_number_of_clients() {
+    let mut served = new_receivers(&[].into(), (0..9_999).collect());
+    assert_eq!(new_receivers(&served, (0..20_000).collect()), [9_999].into());
+    served.insert(9_999);
+    assert!(new_receivers(&served, vec![10_000]).is_empty());
 }

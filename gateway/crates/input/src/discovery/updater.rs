@@ -2,7 +2,6 @@
 //! deletions.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tidegate_core::error::ApiError;
 use tidegate_engine::plugin_state::StateTable;
@@ -25,7 +24,6 @@ pub(crate) struct CatalogUpdater {
     input: Arc<BatchCommitter>,
     discovery: Arc<Discovery>,
     scan: RetainedScan,
-    has_started_scan: bool,
     /// The revision of the inventory at which deleted devices were last looked for.
     checked_revision: Option<u64>,
     described: StoredDescriptions,
@@ -38,7 +36,6 @@ impl CatalogUpdater {
             discovery: input.queue.discovery.clone()?,
             input: input.clone(),
             scan: RetainedScan::default(),
-            has_started_scan: false,
             checked_revision: None,
             described: StoredDescriptions::default(),
         })
@@ -179,11 +176,9 @@ impl CatalogUpdater {
     ) -> Result<bool, ApiError> {
         if self.scan.is_done() && self.discovery.take_scan_request() {
             self.scan = RetainedScan::of_everything(&self.discovery, &active.decoder);
-            self.has_started_scan = true;
             forget_removed_devices(&self.discovery.catalog.read(), states);
         }
         if self.scan.is_done() {
-            self.discovery.has_read_retained.store(self.has_started_scan, Ordering::Release);
             return Ok(false);
         }
         if !self.scan.unreviewed_entries.is_empty() {
