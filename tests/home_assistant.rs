@@ -263,6 +263,44 @@ async fn another_broker_gets_devices_that_do_not_come_back() {
 }
 
 #[tokio::test]
+async fn status_shows_a_withdrawal_until_the_broker_takes_it() {
+    let (central, gateway) = tokio::join!(Gateway::start(), Gateway::with_config(crate::bridges::CONFIG));
+    central.add_user("edge", "box", "ROLE_TIDEGATE_MQTT_ADMIN").await;
+    let uri = format!("mqtt://{}", central.listener_addr("mqtt"));
+    let push = json!({"format": "homeassistant", "uri": uri, "user": "box", "password": PASSWORD});
+    let output = create_output(&gateway, "ha", &push).await;
+    eventually("the output has topics", async || {
+        (count_rows(&gateway, "SELECT count(*) FROM home_assistant_topics").await == 1).then_some(())
+    })
+    .await;
+    central.delete("/user/edge/users/box").await.expect(204);
+    gateway.delete(&output).await.expect(204);
+
+    let text = format!("still withdrawing devices from Home Assistant, for up to a week, at {uri}");
+    let is_shown = async |user: &str| {
+        gateway.get("/tidegate/v1/status").user(user, PASSWORD).await.expect(200).text().contains(&text)
+    };
+    eventually("the withdrawal is shown", async || is_shown("admin").await.then_some(())).await;
+    assert!(gateway.run(&["status"], "").1.contains("still withdrawing"));
+    assert!(!is_shown(&gateway.tenant("other").await).await);
+    central.add_user("edge", "box", "ROLE_TIDEGATE_MQTT_ADMIN").await;
+    eventually("the withdrawal has ended", async || (!is_shown("admin").await).then_some(())).await;
+}
+
+#[tokio::test]
+async fn devices_beyond_the_limit_are_reported() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "sensors", &json_input("sensors/+")).await;
+    let mut hub = connect(&gateway, "hub").await;
+    for number in 0..=1000 {
+        hub.publish(&format!("sensors/s{number}"), 0, r#"{"t":1}"#).await;
+    }
+    eventually("all devices exist", async || find_device(&gateway, "s1000").await).await;
+    let output = create_output(&gateway, "ha", &json!({"format": "homeassistant"})).await;
+    wait_for_error(&gateway, &output, "only 1000 devices are announced").await;
+}
+
+#[tokio::test]
 async fn authors_need_rights_and_outputs_have_limits() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "bob", "ROLE_NOTIFICATION_2_ADMIN").await;
@@ -336,4 +374,21 @@ async fn rule_can_retain_its_publication() {
     heater.subscribe("heater", 1).await;
     let message = heater.receive().await;
     assert_eq!((&message.payload[..], message.retain), (&b"OFF"[..], true));
+}
+
+#[tokio::test]
+async fn publication_that_cannot_be_retained_is_delivered_and_leaves_no_outdated_one() {
+    let gateway = Gateway::with_config("[mqtt]\nretained_bytes = 1024").await;
+    let mut heater = connect(&gateway, "heater").await;
+    heater.subscribe("heater", 1).await;
+    for (name, payload, is_retained) in [("short", "ON", true), ("long", &"OFF".repeat(1000), false)] {
+        let scene = json!({"then": [{"publish": "heater", "payload": payload, "retain": true}]});
+        put_rule(&gateway, name, &scene).await.expect(201);
+        gateway.post(&format!("/tidegate/v1/rules/{name}/run"), &json!({})).await.expect(202);
+        assert_eq!(heater.receive().await.payload, payload.as_bytes());
+        eventually("only a current message is retained", async || {
+            (count_rows(&gateway, "SELECT count(*) FROM mqtt_retained").await == i64::from(is_retained)).then_some(())
+        })
+        .await;
+    }
 }

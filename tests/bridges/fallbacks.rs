@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use jiff::Timestamp;
 use serde_json::json;
 
 use super::{CONFIG, edit_bridge, expect_messages, get_bridge, put_bridge, wait_for_bridge, wait_for_text};
-use crate::harness::{BrokerAction, Gateway, MockBroker, Mqtt5Client, Mqtt5Login, PASSWORD};
+use crate::harness::{BrokerAction, Gateway, MockBroker, Mqtt5Client, Mqtt5Login, PASSWORD, eventually};
 use crate::inputs::{connect, publish};
 
 const USER: &str = "office/keeper";
@@ -20,6 +21,16 @@ async fn open_office(gateway: &Gateway) -> Mqtt5Client {
     let mut watcher = Mqtt5Login::new("watcher").user(USER, PASSWORD).connect(gateway.listener_addr("mqtt")).await;
     watcher.subscribe("up/#", 2).await;
     watcher
+}
+
+/// How long the broker keeps the session of a bridge that has left.
+async fn session_hours(broker: &Gateway) -> f64 {
+    let expiry: Timestamp = eventually("the session is offline", async || {
+        let list = broker.get("/tidegate/v1/mqtt/sessions").user(USER, PASSWORD).await.expect(200).json();
+        list["sessions"].as_array()?.iter().find_map(|session| session["expiresAt"].as_str()?.parse().ok())
+    })
+    .await;
+    (expiry.duration_since(Timestamp::now()).as_secs_f64() / 3600.0).round()
 }
 
 /// The first broker refuses the login until it has the tenant. Another tenant of the site is the fallback.
@@ -58,6 +69,7 @@ async fn bridge_falls_back_and_returns_and_tells_each_broker_its_state() {
     edit_bridge(&site, "office", json!({"enabled": false})).await;
     expect_messages(&mut local, &["up/online 0"]).await;
     expect_messages(&mut at_primary, &["up/online 0"]).await;
+    assert_eq!([session_hours(&site).await, session_hours(&primary).await], [24.0, 720.0]);
     edit_bridge(&site, "office", json!({"enabled": true})).await;
     expect_messages(&mut at_primary, &["up/online 1", "up/mode eco"]).await;
     // This waits for the commit of the local notification too.

@@ -170,6 +170,11 @@ impl Broker {
         let retained = self.retained_message(&message.topic, &message.payload, 1)?;
         let mut state = self.state.lock();
         if let Err(reason) = state.retain_own(tenant, &retained) {
+            // The topic's previous message would undo this one whenever the device subscribes again.
+            let deletion = Arc::new(ApplicationMessage { topic: message.topic.clone(), ..Default::default() });
+            if state.retained_message(tenant, &message.topic).is_some() && state.retain_own(tenant, &deletion).is_ok() {
+                state.writes.mark_retained(tenant, message.topic.clone());
+            }
             drop(state);
             // A connected device must get its safe state, even if nothing more can be retained.
             return self.publish(tenant, message).map_err(|_| reason);

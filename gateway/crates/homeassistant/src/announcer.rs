@@ -6,7 +6,7 @@ use tidegate_base::message::Tenant;
 use tidegate_client::failure::{PushFailure, PushFailureKind};
 use tidegate_client::mqtt::Reconnection;
 use tidegate_engine::output::PushConsumer;
-use tidegate_engine::output::kinds::home_assistant::HomeAssistantConfig;
+use tidegate_engine::output::kinds::home_assistant::{HomeAssistantConfig, PendingWithdrawal};
 use tokio::time::{Instant, sleep};
 
 use crate::HomeAssistantContext;
@@ -21,8 +21,13 @@ pub(crate) struct Announcer<'a> {
     pub(crate) context: &'a HomeAssistantContext,
     pub(crate) destination: &'a Destination,
     pub(crate) record: &'a mut Record,
-    /// `None` withdraws everything.
-    pub(crate) output: Option<&'a PushConsumer>,
+    pub(crate) job: Job<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Job<'a> {
+    Announce(&'a PushConsumer),
+    Withdraw(&'a PendingWithdrawal),
 }
 
 impl Announcer<'_> {
@@ -32,7 +37,10 @@ impl Announcer<'_> {
         let target = self.record.target.clone();
         let Some(config) = target.home_assistant() else { return };
         let tenant = Tenant::from(self.destination.tenant.as_str());
-        let name = self.output.map(|output| output.consumer.to_string()).unwrap_or_default();
+        let name = match self.job {
+            Job::Announce(output) => output.consumer.to_string(),
+            Job::Withdraw(_) => String::new(),
+        };
         let issuer = Issuer { tenant: tenant.clone(), output: name.clone() };
         let topics = Topics { prefix: config.discovery_prefix().to_owned(), id: self.destination.id.clone() };
         let inbox = Inbox::start(issuer, topics.birth(), commands.clone());
@@ -60,11 +68,12 @@ impl Announcer<'_> {
         let (context, destination) = (self.context, self.destination);
         let app = &context.app;
         let reader = SnapshotReader { context, tenant, config, topics };
-        let mut link = Link::open(app, tenant, (config, topics), inbox, self.output.is_some()).await?;
+        let is_announcing = matches!(self.job, Job::Announce(_));
+        let mut link = Link::open(app, tenant, (config, topics), inbox, is_announcing).await?;
         let mut ledger = Ledger::new(link.withdrawal_grace());
         loop {
             let mut snapshot = Snapshot::default();
-            if self.output.is_some() {
+            if is_announcing {
                 snapshot = link.serve_during(reader.read()).await?.map_err(|error| {
                     let reason = format!("the current values cannot be read: {}", error.message);
                     PushFailure::new(PushFailureKind::Unavailable, reason)
@@ -88,12 +97,15 @@ impl Announcer<'_> {
         }
     }
 
-    /// Shows a problem as the output's `lastError`, or clears that.
+    /// Shows a problem in the status, or clears that.
     fn report(&self, problem: Option<&str>) {
-        let Some(output) = self.output else { return };
+        let status = match self.job {
+            Job::Announce(output) => &output.status,
+            Job::Withdraw(withdrawal) => &withdrawal.status,
+        };
         match problem {
-            Some(reason) => output.status.record_failure(reason, self.context.app.clock.now_ms()),
-            None => output.status.clear(),
+            Some(reason) => status.record_failure(reason, self.context.app.clock.now_ms()),
+            None => status.clear(),
         };
     }
 }

@@ -44,13 +44,20 @@ impl Issuer {
         RefusedPublication { reason, tenant: Some(&self.tenant), client, topic, payload, explanation }.record(1);
     }
 
+    /// Refuses the commands that are no longer expected.
+    async fn next_command(&self, waiting: &mut mpsc::Receiver<WaitingCommand>) -> Option<WaitingCommand> {
+        loop {
+            let command = waiting.recv().await?;
+            if command.since.elapsed() <= MAX_WAIT {
+                return Some(command);
+            }
+            self.refuse(&command.topic, b"", "it has waited too long behind other commands");
+        }
+    }
+
     /// Runs as a task of its own, because creating a command must not be cancelled.
     async fn execute(self, commands: Arc<Commands>, mut waiting: mpsc::Receiver<WaitingCommand>) {
-        while let Some(WaitingCommand { topic, action, since }) = waiting.recv().await {
-            if since.elapsed() > MAX_WAIT {
-                self.refuse(&topic, b"", "it has waited too long behind other commands");
-                continue;
-            }
+        while let Some(WaitingCommand { topic, action, .. }) = self.next_command(&mut waiting).await {
             let origin = CommandIssuer::Uplink(self.output.clone());
             let request = CommandRequest { action, timeout_ms: None, origin, options: CommandOptions::default() };
             if let Err(error) = commands.set(&self.tenant, request).await {
@@ -70,9 +77,14 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     pub(crate) fn start(issuer: Issuer, birth_topic: String, commands: Arc<Commands>) -> Arc<Self> {
+        let (inbox, receiver) = Self::new(issuer.clone(), birth_topic);
+        tokio::spawn(supervised("commands from Home Assistant", issuer.execute(commands, receiver)));
+        Arc::new(inbox)
+    }
+
+    fn new(issuer: Issuer, birth_topic: String) -> (Self, mpsc::Receiver<WaitingCommand>) {
         let (waiting, receiver) = mpsc::channel(MAX_WAITING_COMMANDS);
-        tokio::spawn(supervised("commands from Home Assistant", issuer.clone().execute(commands, receiver)));
-        Arc::new(Self { issuer, birth_topic, has_birth: AtomicBool::new(false), targets: RwLock::default(), waiting })
+        (Self { issuer, birth_topic, has_birth: AtomicBool::new(false), targets: RwLock::default(), waiting }, receiver)
     }
 
     pub(crate) fn set_targets(&self, targets: CommandTargets) {
@@ -145,4 +157,56 @@ impl DurableSubscriber for Inbox {
     }
 
     fn finish(&self, _ticket: u64, _is_stored: bool) {}
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn inbox() -> (Inbox, mpsc::Receiver<WaitingCommand>) {
+        let (inbox, receiver) = Inbox::new(Issuer { tenant: "edge".into(), output: "ha".into() }, "status".into());
+        let settable = json!({"name": "note", "type": "text", "atMostOnce": false, "confirmation": "report"});
+        inbox.set_targets([("set".to_owned(), (1, serde_json::from_value(settable).unwrap()))].into());
+        (inbox, receiver)
+    }
+
+    #[test]
+    fn commands_are_limited_in_size_and_number() {
+        let (inbox, mut receiver) = inbox();
+        let queue = |payload: &[u8]| inbox.queue_command("set", payload, true);
+        assert_eq!(queue(&[b'a'; MAX_PAYLOAD_BYTES + 1]).unwrap_err(), "the payload is not a short text");
+        for _ in 0..MAX_WAITING_COMMANDS {
+            queue(b"a").unwrap();
+        }
+        assert_eq!(queue(b"a").unwrap_err(), "64 commands are already waiting");
+        receiver.try_recv().unwrap();
+        queue(b"a").unwrap();
+    }
+
+    #[tokio::test]
+    async fn command_that_has_waited_too_long_is_skipped() {
+        let (inbox, mut receiver) = inbox();
+        inbox.receive("set", b"a", true);
+        let since = Instant::now() - 2 * MAX_WAIT;
+        let old = WaitingCommand { topic: "old".to_owned(), since, ..receiver.try_recv().unwrap() };
+        inbox.waiting.try_send(old).unwrap();
+        inbox.receive("set", b"b", true);
+        assert_eq!(inbox.issuer.next_command(&mut receiver).await.unwrap().topic, "set");
+    }
+
+    #[test]
+    fn many_birth_messages_cause_one_repetition() {
+        let (inbox, _) = inbox();
+        inbox.receive("status", b"offline", true);
+        assert!(!inbox.take_birth());
+        for payload in ["online", "online", "offline"] {
+            inbox.receive("status", payload.as_bytes(), true);
+        }
+        assert!(inbox.take_birth());
+        assert!(!inbox.take_birth());
+    }
 }

@@ -142,7 +142,7 @@ impl RemoteLink {
         let timeout = Duration::from_secs(app.config.push.timeout_seconds);
         let options = ClientOptions {
             client_id: login.client_id().map_or_else(default_id, str::to_owned),
-            is_persistent: false,
+            session_seconds: None,
             // With MQTT 5, this only makes the broker keep the retain flag of the commands that it passes on.
             is_bridge: login.version == BrokerProtocolVersion::V5,
             max_payload_bytes: MAX_PAYLOAD_BYTES,

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::HomeAssistantContext;
-use crate::announcer::Announcer;
+use crate::announcer::{Announcer, Job};
 use crate::record::{Destination, Record};
 
 /// Each output has its own copy of all announcements.
@@ -117,21 +117,27 @@ fn admitted_outputs(app: &App) -> BTreeMap<Destination, ActiveOutput> {
         let id = config.gateway_id(app.push_manager.gateway_ids(), tenant);
         let destination =
             Destination { tenant: tenant.to_string(), broker: settings.target.endpoint().to_string(), id };
-        let of_tenant = admitted.keys().filter(|other| other.tenant == destination.tenant).count();
-        let problem = if admitted.contains_key(&destination) {
-            "another output has the same topics at this broker; give this one its own gatewayId".to_owned()
-        } else if of_tenant >= MAX_OUTPUTS_PER_TENANT || admitted.len() >= MAX_OUTPUTS {
-            format!(
-                "a tenant can have {MAX_OUTPUTS_PER_TENANT} outputs to Home Assistant, and the gateway {MAX_OUTPUTS}; \
-                 delete one"
-            )
+        if let Err(problem) = check_admission(&admitted, &destination) {
+            output.status.record_failure(&problem, app.clock.now_ms());
         } else {
             admitted.insert(destination, (output, settings));
-            continue;
-        };
-        output.status.record_failure(&problem, app.clock.now_ms());
+        }
     }
     admitted
+}
+
+fn check_admission<T>(admitted: &BTreeMap<Destination, T>, destination: &Destination) -> Result<(), String> {
+    if admitted.contains_key(destination) {
+        return Err("another output has the same topics at this broker; give this one its own gatewayId".to_owned());
+    }
+    let of_tenant = admitted.keys().filter(|other| other.tenant == destination.tenant).count();
+    if of_tenant >= MAX_OUTPUTS_PER_TENANT || admitted.len() >= MAX_OUTPUTS {
+        return Err(format!(
+            "a tenant can have {MAX_OUTPUTS_PER_TENANT} outputs to Home Assistant, and the gateway {MAX_OUTPUTS}; \
+             delete one"
+        ));
+    }
+    Ok(())
 }
 
 async fn serve(
@@ -145,7 +151,7 @@ async fn serve(
     let mut record = record.lock().await;
     if let Some((output, settings)) = &output {
         record.target = settings.target.clone();
-        return Announcer { context, destination, record: &mut record, output: Some(&**output) }.run().await;
+        return Announcer { context, destination, record: &mut record, job: Job::Announce(output) }.run().await;
     }
     // The topics of a removed tenant's own broker are gone with it.
     let has_broker =
@@ -153,10 +159,32 @@ async fn serve(
     if has_broker && !record.topics.is_empty() {
         let permit = withdrawal_permits.try_acquire();
         let limit = if permit.is_ok() { WITHDRAWAL_TIMEOUT } else { SHORT_WITHDRAWAL_TIMEOUT };
-        let mut announcer = Announcer { context, destination, record: &mut record, output: None };
+        let ids = context.app.push_manager.gateway_ids();
+        let withdrawal = ids.start_withdrawal(destination.tenant.as_str().into(), destination.broker.clone());
+        let mut announcer = Announcer { context, destination, record: &mut record, job: Job::Withdraw(&withdrawal) };
         if timeout(limit, announcer.run()).await.is_err() {
             tracing::warn!(broker = destination.broker, "gave up withdrawing the devices of a deleted output");
         }
     }
     record.delete(&context.app, destination).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outputs_are_limited_for_each_tenant_and_in_sum() {
+        let mut admitted = BTreeMap::new();
+        let counts = ["a", "b", "c", "d", "e"].map(|tenant| {
+            for id in 0..5 {
+                let destination = Destination { tenant: tenant.into(), broker: String::new(), id: id.to_string() };
+                if check_admission(&admitted, &destination).is_ok() {
+                    admitted.insert(destination, ());
+                }
+            }
+            admitted.len()
+        });
+        assert_eq!(counts, [4, 8, 12, 16, 16]);
+    }
 }

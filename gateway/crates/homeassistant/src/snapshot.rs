@@ -50,6 +50,19 @@ impl Snapshot {
     pub(crate) fn interval(&self) -> Duration {
         Duration::from_secs(1 + ((self.device_count + self.entity_count) / ITEMS_PER_SECOND) as u64)
     }
+
+    /// Returns how many of a device's values are within the limits, and counts them.
+    fn admit_values(&mut self, address: &str, count: usize) -> usize {
+        let admitted = count.min(MAX_ENTITIES_PER_DEVICE).min(MAX_ENTITIES - self.entity_count);
+        if admitted < count && self.problem.is_none() {
+            self.problem = Some(format!(
+                "values of '{address}' are left out: the limits are {MAX_ENTITIES_PER_DEVICE} for a device, and \
+                 {MAX_ENTITIES} in all; remove some, or choose devices with `devices`"
+            ));
+        }
+        self.entity_count += admitted;
+        admitted
+    }
 }
 
 pub(crate) struct SnapshotReader<'a> {
@@ -152,18 +165,7 @@ impl SnapshotReader<'_> {
             values.retain(|name, _| computed.iter().any(|it| *it.value == **name && self.stores_on(it, device.id)));
         }
 
-        let capacity = MAX_ENTITIES_PER_DEVICE.min(MAX_ENTITIES - snapshot.entity_count);
-        if values.len() > capacity {
-            snapshot.problem.get_or_insert_with(|| {
-                format!(
-                    "values of '{}' are left out: the limits are {MAX_ENTITIES_PER_DEVICE} for a device, and \
-                     {MAX_ENTITIES} in all; remove some, or choose devices with `devices`",
-                    device.address
-                )
-            });
-        }
-        let count = values.len().min(capacity);
-        snapshot.entity_count += count;
+        let count = snapshot.admit_values(&device.address, values.len());
         for (name, &(current, settable)) in values.iter().take(count) {
             snapshot.publications.extend(Entity { device, name, current, settable }.publications(self.topics));
             if let Some(settable) = settable {
@@ -175,5 +177,23 @@ impl SnapshotReader<'_> {
             snapshot.publications.push(Publication::availability(topic, device.online != Some(false)));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_limited_in_sum_and_lengthen_the_interval() {
+        let mut snapshot = Snapshot::default();
+        assert_eq!(snapshot.interval(), Duration::from_secs(1));
+        for _ in 0..10 {
+            assert_eq!(snapshot.admit_values("meter", 199), 199);
+        }
+        assert_eq!(snapshot.admit_values("pump", 11), 10);
+        assert_eq!(snapshot.admit_values("fan", 1), 0);
+        assert_eq!(snapshot.interval(), Duration::from_secs(9));
+        assert!(snapshot.problem.is_some_and(|problem| problem.contains("'pump' are left out")));
     }
 }

@@ -33,6 +33,9 @@ use super::suspects::Suspects;
 
 /// The index of `uri` among the addresses.
 const PRIMARY: usize = 0;
+/// Bounds the age of the backlog at an address that the bridge has left without unsubscribing. A clean start would
+/// instead lose current messages if two addresses lead to one broker.
+const TEMPORARY_SESSION_SECONDS: u32 = 24 * 3600;
 
 /// What the gateway provides to all bridges.
 pub(super) struct BridgeServices {
@@ -154,6 +157,11 @@ impl BridgeTask {
         !self.definition.has_clean_session && !self.definition.routes.incoming.is_empty()
     }
 
+    /// Whether the bridge may stay away from this address although it works.
+    fn is_temporary(&self, address: usize) -> bool {
+        address != PRIMARY || (self.definition.is_round_robin && self.definition.logins.len() > 1)
+    }
+
     /// Tries each address once.
     async fn connect_to_any(&self, history: &ConnectionHistory) -> Result<RemoteConnection, PushFailure> {
         // The broker may have had no memory for the filters before.
@@ -216,9 +224,11 @@ impl BridgeTask {
     async fn log_in(&self, address: usize, dialect: Dialect) -> Result<(MqttClient, bool), BrokerRefusal> {
         let mut login = self.definition.logins[address].clone();
         login.version = dialect.version();
+        let session_seconds =
+            if self.is_temporary(address) { TEMPORARY_SESSION_SECONDS } else { ClientOptions::LONG_SESSION_SECONDS };
         let options = ClientOptions {
             client_id: self.client_id.clone(),
-            is_persistent: !self.definition.has_clean_session,
+            session_seconds: (!self.definition.has_clean_session).then_some(session_seconds),
             is_bridge: dialect != Dialect::V3,
             max_payload_bytes: self.services.max_payload_bytes,
             timeout: Duration::from_secs(self.services.settings.timeout_seconds),
@@ -272,7 +282,7 @@ impl BridgeTask {
         }
     }
 
-    fn report_connection(&self, remote: &RemoteConnection, has_connected_before: bool) {
+    fn report_connection(&self, remote: &RemoteConnection, expects_session: bool) {
         let mut status = self.status.lock();
         status.set_state(BridgeState::Connected, None);
         status.protocol = Some(remote.dialect.description().to_owned());
@@ -282,7 +292,7 @@ impl BridgeTask {
             let bridge = &self.definition.name;
             tracing::warn!(tenant = %self.local.tenant, bridge, reason, "a bridge uses a fallback address");
         }
-        if has_connected_before && self.needs_session() && !remote.has_session {
+        if expects_session && self.needs_session() && !remote.has_session {
             status.record_lost_session();
         }
     }
@@ -301,10 +311,11 @@ impl BridgeTask {
         let routes = &self.definition.routes;
         let mut session = self.local.connect().await.map_err(local_failure)?;
         let known = &mut history.addresses[remote.address];
-        self.report_connection(&remote, known.dialect.is_some());
+        let is_same_address = history.last_address.replace(remote.address) == Some(remote.address);
+        let may_have_expired = !is_same_address && self.is_temporary(remote.address);
+        self.report_connection(&remote, known.dialect.is_some() && !may_have_expired);
         let RemoteConnection { mut client, has_session, address, dialect, .. } = remote;
         known.dialect = Some(dialect);
-        let is_same_address = history.last_address.replace(address) == Some(address);
         // A broker that keeps no session would not repeat the ignored messages, but a failing store loses them anyway.
         let pause = pause.filter(|_| has_session || self.local.is_store_rejecting());
         known.backlog.resume(has_session && self.needs_session());

@@ -15,8 +15,6 @@ pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
 const PROTOCOL_NAME: &[u8] = b"\0\x04MQTT";
 /// Mosquitto's addition to the protocol level.
 const BRIDGE_FLAG: u8 = 0x80;
-/// Finite, so that the session of a deleted input or bridge does not collect messages forever.
-const SESSION_EXPIRY_SECONDS: u32 = 30 * 24 * 3600;
 
 /// Queues packets for the broker. A packet that fails leaves nothing in the queue.
 pub struct RemotePacketEncoder {
@@ -59,7 +57,7 @@ impl RemotePacketEncoder {
         let connect = v3::Connect {
             keep_alive: login.keep_alive_seconds(),
             client_id: options.client_id.clone(),
-            clean_session: !options.is_persistent,
+            clean_session: options.session_seconds.is_none(),
             last_will: will.map(|will| v3::LastWill::new(&will.topic, &*will.payload, to_qos(will.qos), will.retained)),
             auth,
         };
@@ -88,15 +86,15 @@ impl RemotePacketEncoder {
         let will =
             will.map(|will| v5::LastWill::new(&will.topic, &*will.payload, to_qos(will.qos), will.retained, None));
         // No maximum packet size is announced, because the broker would drop larger messages without our counting them.
-        let properties = options.is_persistent.then(|| v5::ConnectProperties {
-            session_expiry_interval: Some(SESSION_EXPIRY_SECONDS),
+        let properties = options.session_seconds.map(|seconds| v5::ConnectProperties {
+            session_expiry_interval: Some(seconds),
             receive_maximum: Some(MAX_IN_FLIGHT),
             ..v5::ConnectProperties::new()
         });
         let connect = v5::Connect {
             keep_alive: login.keep_alive_seconds(),
             client_id: options.client_id.clone(),
-            clean_start: !options.is_persistent,
+            clean_start: options.session_seconds.is_none(),
             properties,
         };
         self.append(|bytes| connect.write(&will, &auth, bytes))

@@ -18,14 +18,19 @@ pub(super) const MAX_OVERHEAD_BYTES: usize = 128 << 10;
 pub struct ClientOptions {
     /// The broker closes any older connection with the same id.
     pub client_id: String,
-    /// Whether the broker keeps the session while the client is away.
-    pub is_persistent: bool,
+    /// How long the broker keeps the session while the client is away, if at all. MQTT 3.1.1 cannot limit the time.
+    pub session_seconds: Option<u32>,
     /// Asks the broker to keep the retain flag of messages, and not to send the client's own ones back.
     pub is_bridge: bool,
     /// Larger messages from the broker are skipped.
     pub max_payload_bytes: usize,
     /// How long to wait for the broker's response.
     pub timeout: Duration,
+}
+
+impl ClientOptions {
+    /// Finite, so that the session of a deleted input or bridge does not collect messages forever.
+    pub const LONG_SESSION_SECONDS: u32 = 30 * 24 * 3600;
 }
 
 /// MQTT 3.1.1 brokers are only required to accept client ids of up to 23 letters and digits.

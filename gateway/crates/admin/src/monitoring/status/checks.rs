@@ -20,7 +20,7 @@ use super::identity_checks::check_identities;
 use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
-use super::output_checks::check_endpoints;
+use super::output_checks::{check_endpoints, check_withdrawals};
 use super::publication_checks::check_publications;
 use super::rule_checks::check_rules;
 use super::section::{StatusProblem, StatusSection};
@@ -89,6 +89,9 @@ pub(super) fn collect_status(
     stalled.extend(endpoints.paused_consumers());
     sections.push(StatusSection::new("consumers", check_consumers(topic_stats, &stalled, &names)));
     sections.push(StatusSection::new("endpoints", check_endpoints(endpoints, principal, &names)));
+    let mut withdrawals = app.push_manager.gateway_ids().withdrawals();
+    withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);
+    sections.push(StatusSection::new("endpoints", check_withdrawals(&withdrawals, principal)));
     sections.push(StatusSection::new("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
     if let Some(SharedChecks { usage }) = shared {
         let usages =

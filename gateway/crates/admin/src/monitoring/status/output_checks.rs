@@ -1,13 +1,16 @@
 //! The lines of the status about outputs and other endpoints: failures, drops, dead letters, loops and pauses.
 
+use std::sync::Arc;
+
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_client::failure::without_response_body;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
+use tidegate_engine::output::kinds::home_assistant::PendingWithdrawal;
 use tidegate_engine::output::loop_detection::FeedbackLoop;
 use tidegate_server::access::{Principal, Role};
 
 use super::display_names::DisplayNames;
-use super::{REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, format_bytes, pluralize};
+use super::{REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, format_bytes, pluralize, tenant_suffix};
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, OutputHealth};
 
 /// The states of the `endpoints` lines, most severe first.
@@ -46,6 +49,25 @@ pub(super) fn check_endpoints(
         )
     };
     (counts + &summarize_outputs(outputs), problems)
+}
+
+/// Lists the withdrawals that wait for their broker. They are no problem, because that broker may be gone for good.
+pub(super) fn check_withdrawals(
+    withdrawals: &[Arc<PendingWithdrawal>],
+    viewer: &Principal,
+) -> (String, StatusProblems) {
+    let mut waiting = Vec::new();
+    for withdrawal in withdrawals {
+        if let Some(error) = withdrawal.status.failures().last_error {
+            let of_tenant = tenant_suffix(&withdrawal.tenant, viewer);
+            waiting.push(format!("{}{of_tenant} ({})", withdrawal.broker, without_response_body(&error)));
+        }
+    }
+    if waiting.is_empty() {
+        return Default::default();
+    }
+    let brokers = waiting.join(", ");
+    (format!("still withdrawing devices from Home Assistant, for up to a week, at {brokers}"), Vec::new())
 }
 
 /// Returns the problems of an output, without its name.

@@ -50,7 +50,7 @@ impl RemoteConnection {
         let login = BrokerLogin::new(endpoint, spec.version, spec.user.clone(), spec.password.clone());
         let options = ClientOptions {
             client_id: spec.client_id().to_owned(),
-            is_persistent: true,
+            session_seconds: Some(ClientOptions::LONG_SESSION_SECONDS),
             is_bridge: false,
             max_payload_bytes: app.config.mqtt.payload_bytes,
             timeout: limit,

@@ -3,19 +3,32 @@
 //! Inputs recognise the gateway's own announcements and states by them, even if a bridge or another broker brings
 //! those back. The default id is random, so that gateways with the same site file can share a broker.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::RwLock;
 use tidegate_base::message::Tenant;
 
+use crate::output::status::PushStatus;
+
 /// Precedes the id in the topics of states and commands.
 pub const STATE_PREFIX: &str = "tidegate/";
+
+/// An id that no output uses any more, while its topics are being removed from a broker.
+pub struct PendingWithdrawal {
+    /// The owner of the former output.
+    pub tenant: Tenant,
+    /// The broker's address, without secrets.
+    pub broker: String,
+    /// Why the broker has not taken the withdrawal.
+    pub status: PushStatus,
+}
 
 /// The ids of all tenants.
 #[derive(Default)]
 pub struct GatewayIds {
     seed: OnceLock<u32>,
     in_use: RwLock<Vec<(Tenant, String)>>,
+    withdrawals: RwLock<Vec<Weak<PendingWithdrawal>>>,
 }
 
 impl GatewayIds {
@@ -34,6 +47,20 @@ impl GatewayIds {
     /// Replaces the ids under which something is announced, or is still to be withdrawn.
     pub fn set_in_use(&self, ids: Vec<(Tenant, String)>) {
         *self.in_use.write() = ids;
+    }
+
+    /// Lists a withdrawal until the result is dropped.
+    pub fn start_withdrawal(&self, tenant: Tenant, broker: String) -> Arc<PendingWithdrawal> {
+        let withdrawal = Arc::new(PendingWithdrawal { tenant, broker, status: PushStatus::default() });
+        let mut withdrawals = self.withdrawals.write();
+        withdrawals.retain(|other| other.strong_count() > 0);
+        withdrawals.push(Arc::downgrade(&withdrawal));
+        withdrawal
+    }
+
+    /// The withdrawals of all tenants, oldest first.
+    pub fn withdrawals(&self) -> Vec<Arc<PendingWithdrawal>> {
+        self.withdrawals.read().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Whether the topic belongs to one of the tenant's outputs to Home Assistant. Other topics rarely take the lock.

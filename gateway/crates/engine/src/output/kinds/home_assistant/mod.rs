@@ -22,7 +22,7 @@ use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion, pars
 use tidegate_client::mqtt::login_options::{LoginFields, WillOptions};
 use tidegate_client::mqtt::{ClientOptions, MqttClient, random_client_id};
 
-pub use self::gateway_ids::{GatewayIds, STATE_PREFIX};
+pub use self::gateway_ids::{GatewayIds, PendingWithdrawal, STATE_PREFIX};
 use super::{Destination, KindConfig};
 use crate::output::formats::{Format, HOME_ASSISTANT};
 use crate::output::services::{OutputServices, TransportContext};
@@ -221,7 +221,7 @@ impl PushTransport for LoginTest {
         Box::pin(async move {
             let options = ClientOptions {
                 client_id: random_client_id(),
-                is_persistent: false,
+                session_seconds: None,
                 is_bridge: false,
                 max_payload_bytes: 0,
                 timeout: TEST_TIMEOUT,

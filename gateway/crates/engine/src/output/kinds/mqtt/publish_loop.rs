@@ -177,7 +177,7 @@ impl BrokerPublisher {
     async fn connect(&self) -> Result<MqttClient, PushFailure> {
         let options = ClientOptions {
             client_id: self.client_id.clone(),
-            is_persistent: false,
+            session_seconds: None,
             is_bridge: false,
             max_payload_bytes: 0,
             timeout: self.timeout,
