@@ -56,7 +56,8 @@ pub(crate) fn request(method: &str, user: &str, path: &str) -> String {
     format!("{}\r\n", head(method, user, path))
 }
 
-fn head(method: &str, user: &str, path: &str) -> String {
+/// The request line and the common headers.
+pub(crate) fn head(method: &str, user: &str, path: &str) -> String {
     let credentials = STANDARD.encode(format!("{user}:{PASSWORD}"));
     format!("{method} {path} HTTP/1.1\r\nHost: tidegate.local\r\nAuthorization: Basic {credentials}\r\n")
 }

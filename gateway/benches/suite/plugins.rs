@@ -53,7 +53,7 @@ const fn script(text: &str) -> PluginSource<'_> {
     PluginSource::Script { world: World::Filter, text }
 }
 
-/// The median of many short rounds is steadier on a busy machine. `docs/benchmarks.md` states these numbers.
+/// The median of many short rounds is steadier on a busy machine. `README.md` states these numbers.
 const ROUNDS: usize = 24;
 const ROUND_DURATION: Duration = Duration::from_millis(20);
 /// The number of scripts that are loaded to measure their memory.

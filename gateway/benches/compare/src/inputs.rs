@@ -1,6 +1,6 @@
 //! The throughput of inputs, compared with Mosquitto and Node-RED.
 //!
-//! `docs/benchmarks.md` states the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 pub(crate) mod clients;
 pub(crate) mod node_red;

@@ -1,6 +1,6 @@
 //! How long a single message takes to reach a connected subscriber.
 //!
-//! `docs/benchmarks.md` states the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 use anyhow::Result;
 use rumqttc::QoS;

@@ -7,6 +7,7 @@ mod builds;
 mod executables;
 mod flash_wear;
 mod history;
+mod influx;
 mod inputs;
 mod jetstream;
 mod latency;

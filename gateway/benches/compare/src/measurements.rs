@@ -1,6 +1,6 @@
 //! The throughput of measurements that are sent to Cumulocity's APIs, compared with NATS JetStream.
 //!
-//! `docs/benchmarks.md` states the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 use anyhow::Result;
 

@@ -1,7 +1,7 @@
 //! Polling Modbus registers from libmodbus, beside Telegraf.
 //!
 //! A poller sets its own pace, so each round starts a new process and observes it for a fixed time. Only the values
-//! that it has stored count. `docs/benchmarks.md` states the numbers in this file.
+//! that it has stored count. `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

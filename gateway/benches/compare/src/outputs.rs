@@ -1,6 +1,6 @@
 //! Outputs: how fast an HTTP output drains a backlog over a slow link, with and without batches.
 //!
-//! `docs/benchmarks.md` states the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 mod endpoint;
 

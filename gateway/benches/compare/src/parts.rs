@@ -11,8 +11,8 @@ use crate::report::log_progress;
 use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
 use crate::{
-    executables, flash_wear, history, inputs, latency, measurements, modbus, outputs, page, rules, suite_sections,
-    topics,
+    executables, flash_wear, history, influx, inputs, latency, measurements, modbus, outputs, page, rules,
+    suite_sections, topics,
 };
 
 pub(crate) struct Part {
@@ -25,10 +25,11 @@ pub(crate) struct Part {
 
 const TARGETS: &str = "targets";
 const HISTORY: &str = "history";
+const INFLUX: &str = "influx";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 15] = [
+static PARTS: [Part; 18] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
@@ -39,6 +40,9 @@ static PARTS: [Part; 15] = [
     Part { name: "sizes", group: HISTORY, peers: &[&INFLUXDB], measure: history::sizes::measure },
     Part { name: "year", group: HISTORY, peers: &[&INFLUXDB], measure: history::year::measure },
     Part { name: "sealing", group: HISTORY, peers: &[], measure: history::sealing::measure },
+    Part { name: "influx-writes", group: INFLUX, peers: &[&INFLUXDB], measure: influx::writes::measure },
+    Part { name: "influx-panels", group: INFLUX, peers: &[&INFLUXDB], measure: influx::panels::measure },
+    Part { name: "influx-import", group: INFLUX, peers: &[], measure: influx::import::measure },
     Part { name: "measurements", group: DELIVERY, peers: &[&NATS], measure: measurements::measure },
     Part { name: "outputs", group: DELIVERY, peers: &[], measure: outputs::measure },
     Part { name: "resources", group: SUITE, peers: &[], measure: suite_sections::measure_resources },
@@ -53,7 +57,7 @@ pub(crate) fn select(names: &[&str]) -> Result<Vec<&'static Part>> {
         ensure!(
             PARTS.iter().any(|part| matches(part, name)),
             "unknown argument {name:?}; expected --quick, --write, builds, profile LOAD, {TARGETS}, {HISTORY}, \
-             {DELIVERY}, {SUITE}, {}",
+             {INFLUX}, {DELIVERY}, {SUITE}, {}",
             PARTS.each_ref().map(|part| part.name).join(", ")
         );
     }

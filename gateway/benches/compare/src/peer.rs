@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::process::ChildGuard;
-use crate::slow_disk::ensure_preloaded;
+use crate::slow_disk::{ensure_preloaded, traced_command};
 use crate::testbed::Testbed;
 
 /// The file in a server's directory that receives its output.
@@ -21,12 +21,22 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Peer {
     name: &'static str,
     program: &'static str,
-    /// Whether it flushes through the C library, where the slow disk delays it. Go programs call the kernel directly.
-    uses_libc: bool,
+    flush_delay: FlushDelay,
     /// The option that precedes the path of the configuration file.
     config_option: Option<&'static str>,
     version: VersionSource,
     install_command: &'static str,
+}
+
+/// How the slow disk reaches a program.
+#[derive(PartialEq)]
+enum FlushDelay {
+    /// The program flushes through the C library.
+    Preloaded,
+    /// Go programs call the kernel directly.
+    None,
+    /// `strace` delays every flush, as long as the program runs.
+    Traced,
 }
 
 enum VersionSource {
@@ -39,7 +49,7 @@ enum VersionSource {
 pub(crate) const NATS: Peer = Peer {
     name: "NATS",
     program: "nats-server",
-    uses_libc: false,
+    flush_delay: FlushDelay::None,
     config_option: Some("-c"),
     version: VersionSource::Option("--version"),
     install_command: "GOBIN=~/.local/bin go install github.com/nats-io/nats-server/v2@v2.15.3",
@@ -48,7 +58,7 @@ pub(crate) const NATS: Peer = Peer {
 pub(crate) const MOSQUITTO: Peer = Peer {
     name: "Mosquitto",
     program: "mosquitto",
-    uses_libc: true,
+    flush_delay: FlushDelay::Preloaded,
     config_option: Some("-c"),
     version: VersionSource::Option("-h"),
     install_command: "apt-get install mosquitto",
@@ -57,7 +67,7 @@ pub(crate) const MOSQUITTO: Peer = Peer {
 pub(crate) const RUMQTTD: Peer = Peer {
     name: "rumqttd",
     program: "rumqttd",
-    uses_libc: true,
+    flush_delay: FlushDelay::Preloaded,
     config_option: None,
     version: VersionSource::LockFile(include_str!("../../../../tests/peers/rumqttd/Cargo.lock")),
     install_command: "cargo install --locked --path tests/peers/rumqttd",
@@ -66,7 +76,7 @@ pub(crate) const RUMQTTD: Peer = Peer {
 pub(crate) const NODE_RED: Peer = Peer {
     name: "Node-RED",
     program: "node-red",
-    uses_libc: true,
+    flush_delay: FlushDelay::Preloaded,
     config_option: Some("--settings"),
     version: VersionSource::Option("--version"),
     install_command: "npm install --global node-red@4.1.18",
@@ -75,7 +85,7 @@ pub(crate) const NODE_RED: Peer = Peer {
 pub(crate) const TELEGRAF: Peer = Peer {
     name: "Telegraf",
     program: "telegraf",
-    uses_libc: false,
+    flush_delay: FlushDelay::None,
     config_option: Some("--config"),
     version: VersionSource::Option("--version"),
     install_command: "GOBIN=~/.local/bin go install -tags custom,inputs.modbus,outputs.file,serializers.influx \
@@ -85,13 +95,18 @@ pub(crate) const TELEGRAF: Peer = Peer {
 pub(crate) const INFLUXDB: Peer = Peer {
     name: "InfluxDB",
     program: "influxd",
-    uses_libc: false,
+    flush_delay: FlushDelay::None,
     config_option: Some("-config"),
     version: VersionSource::Option("version"),
     install_command: "apt-get install influxdb",
 };
 
 impl Peer {
+    /// The same program, permanently on the slow disk.
+    pub(crate) fn traced(self) -> Self {
+        Self { flush_delay: FlushDelay::Traced, ..self }
+    }
+
     /// The peer's name and version. If the peer is missing, the error says how to install it.
     pub(crate) fn label(&self) -> Result<String> {
         let Self { name, program, install_command, .. } = self;
@@ -121,7 +136,10 @@ impl Peer {
         let config_path = dir.join("config");
         std::fs::write(&config_path, config)?;
         let log = File::create(dir.join(LOG_FILE))?;
-        let mut command = Command::new(self.program);
+        let mut command = match self.flush_delay {
+            FlushDelay::Traced => traced_command(self.program),
+            FlushDelay::Preloaded | FlushDelay::None => Command::new(self.program),
+        };
         command.args(self.config_option.map(OsStr::new)).arg(config_path);
         command.envs(testbed.run.slow_disk.variables());
         ChildGuard::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))
@@ -147,7 +165,7 @@ impl Peer {
             );
             std::thread::sleep(Duration::from_millis(10));
         }
-        if self.uses_libc {
+        if self.flush_delay == FlushDelay::Preloaded {
             ensure_preloaded(&server).context(self.name)?;
         }
         Ok((server, address))

@@ -1,6 +1,6 @@
 //! Rules: from a reading to its command beside Mosquitto and Node-RED, the cost of idle rules, and trials.
 //!
-//! `docs/benchmarks.md` states the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 mod trials;
 

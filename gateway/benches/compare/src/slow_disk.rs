@@ -18,7 +18,7 @@ use crate::process::ChildGuard;
 use crate::scenario::create_device;
 use crate::stats::median;
 
-const DELAY: Duration = Duration::from_millis(30);
+pub(crate) const DELAY: Duration = Duration::from_millis(30);
 const LIBRARY_FILE: &str = "slow_disk.so";
 /// The number of flushes from which a flush time is determined.
 const SAMPLES: usize = 15;
@@ -129,6 +129,17 @@ impl SlowDisk {
         );
         Ok(median(flushes))
     }
+}
+
+/// A command that runs a Go program with [`DELAY`] after each flush. The child process is the program itself.
+pub(crate) fn traced_command(program: &str) -> Command {
+    let mut command = Command::new("strace");
+    command.args(["--daemonize", "--follow-forks", "--seccomp-bpf", "--output=/dev/null"]);
+    // strace stops a thread at every system call until it has made a traced one. Go's threads start with `sigaltstack`.
+    command.arg("--trace=fsync,fdatasync,sigaltstack");
+    command.arg(format!("--inject=fsync,fdatasync:delay_exit={}", DELAY.as_micros()));
+    command.arg(program);
+    command
 }
 
 /// Fails if `server` has not loaded the library, for example because it is linked statically.

@@ -1,6 +1,6 @@
 //! The throughput of ordinary MQTT topics, with connected sessions only and with one more that is offline.
 //!
-//! `docs/benchmarks.md` states the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 use anyhow::Result;
 

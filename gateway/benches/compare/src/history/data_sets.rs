@@ -120,7 +120,7 @@ impl DataSetSpec {
 }
 
 /// A random number from 0 to below 1, which is the same for this key in each run.
-pub(super) fn uniform(key: impl Hash) -> f64 {
+pub(crate) fn uniform(key: impl Hash) -> f64 {
     let bits = BuildHasherDefault::<DefaultHasher>::new().hash_one(key) as u32;
     f64::from(bits) / 2_f64.powi(32)
 }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::Read as _;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -88,9 +88,8 @@ impl<'a> HistoryStore<'a> {
     /// Fails unless this seals exactly the measurements of so many days.
     pub(super) fn compact(&self, gateway: &Gateway, days: usize) -> Result<()> {
         let count = days * self.fleet.messages_per_day();
-        let progress = exchange(&mut HttpClient::connect(gateway.http)?, &post(USER, "/tidegate/v1/compact", "", ""))?;
-        let result: Value = serde_json::from_str(progress.lines().next_back().context("`compact` has no result")?)?;
-        ensure!(result["phase"] == "done" && result["sealed"] == count, "sealing {count} measurements gave {result}");
+        let result = compact(gateway)?;
+        ensure!(result["sealed"] == count, "sealing {count} measurements gave {result}");
         Ok(())
     }
 
@@ -114,16 +113,28 @@ impl<'a> HistoryStore<'a> {
         Ok(post(USER, MEASUREMENTS, "Content-Type: application/json\r\n", &body))
     }
 
-    /// The size of the database file without its free pages, of which the gateway keeps a fixed number for new
-    /// messages. The gateway must be stopped, so that the file is complete.
     pub(super) fn used_bytes(&self) -> Result<u64> {
-        const PAGE_SIZE: Range<usize> = 16..18;
-        const FREE_PAGES: Range<usize> = 36..40;
-        let mut file = File::open(self.dir.join("tidegate.db"))?;
-        let mut header = [0; 100];
-        file.read_exact(&mut header)?;
-        let page_size = u16::from_be_bytes(header[PAGE_SIZE].try_into()?);
-        let free_pages = u32::from_be_bytes(header[FREE_PAGES].try_into()?);
-        Ok(file.metadata()?.len() - u64::from(page_size) * u64::from(free_pages))
+        used_bytes(&self.dir)
     }
+}
+
+/// Seals what is old enough, and returns the last progress report.
+pub(crate) fn compact(gateway: &Gateway) -> Result<Value> {
+    let progress = exchange(&mut HttpClient::connect(gateway.http)?, &post(USER, "/tidegate/v1/compact", "", ""))?;
+    let result: Value = serde_json::from_str(progress.lines().next_back().context("`compact` has no result")?)?;
+    ensure!(result["phase"] == "done", "`compact` gave {result}");
+    Ok(result)
+}
+
+/// The size of the database file without its free pages, of which the gateway keeps a fixed number for new
+/// messages. The gateway must be stopped, so that the file is complete.
+pub(crate) fn used_bytes(dir: &Path) -> Result<u64> {
+    const PAGE_SIZE: Range<usize> = 16..18;
+    const FREE_PAGES: Range<usize> = 36..40;
+    let mut file = File::open(dir.join("tidegate.db"))?;
+    let mut header = [0; 100];
+    file.read_exact(&mut header)?;
+    let page_size = u16::from_be_bytes(header[PAGE_SIZE].try_into()?);
+    let free_pages = u32::from_be_bytes(header[FREE_PAGES].try_into()?);
+    Ok(file.metadata()?.len() - u64::from(page_size) * u64::from(free_pages))
 }
