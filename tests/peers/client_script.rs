@@ -26,6 +26,11 @@ impl ScriptTarget {
         Self { url, ca: Some(test_ca.file("ca.pem")), directory: gateway.path(".") }
     }
 
+    /// Connects to the plain HTTP listener that has this name in the ready file.
+    pub(crate) fn listener(gateway: &Gateway, name: &str) -> Self {
+        Self { url: format!("http://{}", gateway.listener_addr(name)), ..Self::plain(gateway) }
+    }
+
     /// Connects through the proxy at `addr`.
     pub(crate) fn via_proxy(gateway: &Gateway, addr: std::net::SocketAddr) -> Self {
         Self { url: format!("http://{addr}"), ..Self::plain(gateway) }
