@@ -376,8 +376,17 @@ impl GatewayClient {
 
     /// Sends a request, and returns the unread body of a successful response. There is no timeout for the response.
     pub(crate) async fn open_download(&self, method: Method, path: &str, body: Bytes) -> Result<Incoming, Error> {
+        self.open_body(method, path, JSON, body).await
+    }
+
+    /// Like [`GatewayClient::open_download`], for an encoded form.
+    pub(crate) async fn post_form(&self, path: &str, form: String) -> Result<Incoming, Error> {
+        self.open_body(Method::POST, path, "application/x-www-form-urlencoded", form.into()).await
+    }
+
+    async fn open_body(&self, method: Method, path: &str, media_type: &str, body: Bytes) -> Result<Incoming, Error> {
         let mut connection = HttpConnection::open(self).await?;
-        let (request, response) = connection.request(self, method, path, JSON, body).await?;
+        let (request, response) = connection.request(self, method, path, media_type, body).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }

@@ -17,13 +17,18 @@ pub(super) fn client(mut gateway: ClientArgs) -> anyhow::Result<GatewayClient> {
     if read_variable("TIDEGATE_PASSWORD").is_some() || !io::stdin().is_terminal() {
         return gateway.client();
     }
-    let password = ask_password(&format!("Tidegate's password for {user} at {}: ", gateway.url))?;
+    let password = read_password("TIDEGATE_PASSWORD", &format!("Tidegate's password for {user} at {}: ", gateway.url))?;
     Ok(GatewayClient::new(&gateway, &password)?)
 }
 
-fn ask_password(prompt: &str) -> anyhow::Result<String> {
+/// Reads a password from an environment variable, or else asks for it.
+pub(super) fn read_password(variable: &str, prompt: &str) -> anyhow::Result<String> {
+    if let Some(password) = read_variable(variable) {
+        return Ok(password);
+    }
+    ensure!(io::stdin().is_terminal(), "{variable} is not set");
     let stty = |setting: &str| Command::new("stty").arg(setting).status().is_ok_and(|status| status.success());
-    ensure!(stty("-echo"), "cannot hide what you type; set TIDEGATE_PASSWORD instead");
+    ensure!(stty("-echo"), "cannot hide what you type; set {variable} instead");
     let mut line = String::new();
     let result = write!(io::stderr(), "{prompt}").and_then(|()| io::stdin().read_line(&mut line));
     stty("echo");

@@ -1,6 +1,7 @@
-//! `tidegate import`: reads another broker's files or a CSV file, and sends what they describe to a running gateway.
+//! `tidegate import`: sends another broker's setup, a CSV file or InfluxDB's history to a running gateway.
 
 mod csv;
+mod influx;
 mod login;
 mod mosquitto;
 mod report;
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 
 use self::csv::CsvImportOptions;
+use self::influx::options::InfluxImportOptions;
 use self::mosquitto::ReadOptions;
 use self::report::ImportReport;
 use self::upload::Uploader;
@@ -45,6 +47,8 @@ enum ImportCommand {
         #[command(flatten)]
         options: CsvImportOptions,
     },
+    /// Copy InfluxDB's history; skips values that are already stored
+    Influx(InfluxImportOptions),
 }
 
 /// Runs `tidegate import`.
@@ -57,6 +61,7 @@ pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::
             import_mosquitto(gateway, &file, &options, dry_run).await
         }
         ImportCommand::Csv { file, options } => csv::run(&login::client(gateway)?, &file, &options).await,
+        ImportCommand::Influx(options) => influx::run(gateway, &options).await,
     }
 }
 

@@ -4,7 +4,7 @@
 //! reading, so an interrupted import can be repeated.
 
 mod report;
-mod targets;
+pub(super) mod targets;
 
 use std::collections::BTreeMap;
 use std::path::Path;

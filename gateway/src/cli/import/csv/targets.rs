@@ -17,7 +17,7 @@ use tidegate_rules::spec::ValueRef;
 use crate::cli::client::{self, GatewayClient, decode, decode_all};
 
 /// What becomes of a series.
-pub(super) enum Target {
+pub(crate) enum Target {
     Existing {
         value: ValueRef,
         unit: String,
@@ -85,7 +85,7 @@ pub(super) async fn find(
     Ok(targets)
 }
 
-pub(super) fn parse_address(text: &str) -> Option<ValueRef> {
+pub(crate) fn parse_address(text: &str) -> Option<ValueRef> {
     let (device, value) = split_value_address(text)?;
     (!device.is_empty() && !value.is_empty()).then(|| ValueRef::new(device, &value))
 }
@@ -110,7 +110,7 @@ async fn look_up_first(client: &GatewayClient, values: Vec<ValueRef>) -> anyhow:
     Ok(target)
 }
 
-async fn look_up(client: &GatewayClient, value: ValueRef) -> anyhow::Result<Target> {
+pub(crate) async fn look_up(client: &GatewayClient, value: ValueRef) -> anyhow::Result<Target> {
     // Only the kind and the unit are needed. The search for the unit of a value that has ended can take long.
     let parameters = [("device", &*value.device), ("value", &*value.value), ("from", "now"), ("limit", "1")];
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish();

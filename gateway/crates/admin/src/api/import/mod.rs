@@ -6,6 +6,7 @@
 
 mod bridges;
 pub mod document;
+pub mod influx;
 pub mod readings;
 mod retained;
 mod users;
@@ -31,7 +32,7 @@ use crate::{AdminRoute, AdminStateExtractor};
 pub const IMPORT_PATH: &str = "/tidegate/v1/import";
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
-    vec![HttpRoute::new(IMPORT_PATH).post(create, describe_create), readings::route()]
+    vec![HttpRoute::new(IMPORT_PATH).post(create, describe_create), readings::route(), influx::route()]
 }
 
 fn describe_create() -> Operation {

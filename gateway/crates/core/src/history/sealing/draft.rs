@@ -61,7 +61,7 @@ impl Draft {
         self.rows.iter().map(|row| row.body.len()).sum()
     }
 
-    fn encode(&mut self, boundaries: &Boundaries) -> Encoded {
+    pub(super) fn encode(&mut self, boundaries: &Boundaries) -> Encoded {
         self.rows.sort_unstable_by_key(|row| row.position);
         let positions: Vec<Position> = self.rows.iter().map(|row| row.position).collect();
         // Split an overfull chunk in the middle. Otherwise each late row would split off a chunk of one row.
