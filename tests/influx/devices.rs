@@ -48,16 +48,16 @@ async fn only_a_mapping_reaches_an_existing_device() {
     assert_eq!(history(&gateway, "db:twin/twin.total").await, [1]);
 
     let (is_ok, _, errors) =
-        gateway.run(&["device", "configure", "meter", "twin.total", "--from-influx", "db:kWh/kWh.value"], "");
+        gateway.run(&["device", "configure", "meter", "twin.total", "--from-influx", "db:kWh/d/kWh_d.value"], "");
     assert!(is_ok, "{errors}");
     let time = days_ago_ns(1);
     for value in [3, 4, 4] {
-        write(&gateway, &format!("kWh other=9,value={value} {time}")).await.expect(204);
+        write(&gateway, &format!("kWh/d other=9,value={value} {time}")).await.expect(204);
     }
     assert_eq!(history(&gateway, "meter/twin.total").await, [1, 4]);
     let (_, shown, _) = gateway.run(&["device", "show", "meter"], "");
     assert!(shown.contains("kWh"), "{shown}");
-    assert_eq!(rows(&gateway, "SELECT value FROM kWh").await, json!([[time, 4]]));
+    assert_eq!(rows(&gateway, "SELECT value FROM \"kWh/d\"").await, json!([[time, 4]]));
 }
 
 #[tokio::test]

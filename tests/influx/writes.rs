@@ -94,14 +94,15 @@ async fn good_lines_are_stored_and_the_first_bad_one_is_named() {
     for (lines, reason) in [
         ("m f=on", "partial write: unable to parse 'm f=on': invalid boolean"),
         ("m f=1i 1700000000", "check the precision"),
-        (&wide_point, "256 KiB as JSON (line 3)"),
+        ("m f=1i -1", "the years 1970 to 2261"),
+        (&wide_point, "256 KiB; use several measurements (line 3)"),
         (r"m,device=db:m\,id\=1 f=1i", "writes to itself"),
         ("m,id=3 f=1i", "tag \"id\" of measurement \"m\" has 2 values"),
     ] {
         write(&gateway, lines).await.expect_error(400, reason);
     }
     let (_, status, _) = gateway.run(&["status"], "");
-    assert!(status.contains("7 influx_line") && status.contains("max-values-per-tag"), "{status}");
+    assert!(status.contains("8 influx_line") && status.contains("max-values-per-tag"), "{status}");
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! An output with `"format":"influx"` writes to a real InfluxDB 1, which is then queried.
 
+mod comparison;
 mod guide;
+mod import;
 
 use std::collections::BTreeMap;
 use std::fs;

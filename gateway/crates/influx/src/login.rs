@@ -2,6 +2,7 @@
 
 use axum::extract::FromRequestParts as _;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
 use tidegate_server::http::caller::Caller;
@@ -17,7 +18,15 @@ pub(crate) async fn authenticate(app: &InfluxApp, parts: &mut Parts) -> Result<C
         let header = HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(credentials)));
         parts.headers.insert(AUTHORIZATION, header.expect("invariant: Base64 is valid in a header"));
     }
-    Caller::from_request_parts(parts, app).await
+    let mut result = Caller::from_request_parts(parts, app).await;
+    // InfluxDB needs no login by default, so a client that has moved here may have none.
+    if let Err(error) = &mut result
+        && error.status == StatusCode::UNAUTHORIZED
+        && !parts.headers.contains_key(AUTHORIZATION)
+    {
+        error.message = "login required: give this client the name and password of a gateway user".to_owned();
+    }
+    result
 }
 
 /// Returns `USER:PASSWORD` from the URL or from a token. As in InfluxDB, the URL wins.

@@ -14,6 +14,8 @@
 //! A device has at most one such measurement for each nanosecond. Within a millisecond, they can be in any order.
 
 use std::borrow::Cow;
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
+use std::ops::Range;
 
 use tidegate_base::json::{self, JsonField};
 use tidegate_base::time::timestamps;
@@ -30,21 +32,55 @@ pub(crate) const NANOSECONDS_FIELD: &str = "tidegate_Nanoseconds";
 pub(crate) const STATE_FIELD: &str = "state";
 pub(crate) const NS_PER_MS: i64 = 1_000_000;
 
-/// The fragment that holds the fields of a measurement. A name that already has a meaning gets an underscore.
+/// The fragment that holds the fields of a measurement. Home Assistant names measurements after units such as `km/h`,
+/// and a slash would split the address `DEVICE/VALUE` at the wrong point.
 pub(crate) fn fragment_name(measurement: &str) -> Cow<'_, str> {
-    let is_reserved = matches!(measurement, "source" | "type" | "time")
-        || SERVER_FIELDS.contains(&measurement)
-        || measurement.starts_with("tidegate_");
-    if is_reserved { format!("{measurement}_").into() } else { measurement.into() }
+    if measurement.contains('/') {
+        return avoid_reserved(&measurement.replace('/', "_")).into_owned().into();
+    }
+    avoid_reserved(measurement)
+}
+
+/// Adds an underscore to a name that has another meaning in a measurement's body.
+pub(crate) fn avoid_reserved(name: &str) -> Cow<'_, str> {
+    let is_reserved =
+        matches!(name, "source" | "type" | "time") || SERVER_FIELDS.contains(&name) || name.starts_with("tidegate_");
+    if is_reserved { format!("{name}_").into() } else { name.into() }
 }
 
 pub(crate) fn is_number(field_type: FieldType) -> bool {
     !matches!(field_type, FieldType::Boolean | FieldType::String)
 }
 
+/// The `NewObject::series_hash` of a point, without parsing its body.
+pub(crate) fn series_hash(fragment: &str, fields: &[Field<'_>]) -> u64 {
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+    let mut has_numbers = false;
+    for field in fields.iter().filter(|field| is_number(field.field_type)) {
+        (fragment, &*field.key).hash(&mut hasher);
+        has_numbers = true;
+    }
+    if has_numbers { hasher.finish().max(1) } else { 0 }
+}
+
 /// The millisecond that contains a time.
 pub(crate) fn to_ms(time_ns: i64) -> i64 {
     time_ns.div_euclid(NS_PER_MS)
+}
+
+/// Fails for a time that the gateway cannot store, or that retention would delete at once.
+pub(crate) fn check_time(time_ms: i64, expired_ms: &[Range<i64>]) -> Result<(), String> {
+    if !(0..timestamps::END_MS).contains(&time_ms) {
+        return Err("time outside range, which is the years 1970 to 2261; check the sender's clock".to_owned());
+    }
+    if expired_ms.iter().any(|range| range.contains(&time_ms)) {
+        return Err(format!(
+            "points beyond retention policy: history of {} is not kept; check the precision and the sender's clock, or \
+             use `tidegate retention set`",
+            timestamps::format_ms(time_ms)
+        ));
+    }
+    Ok(())
 }
 
 /// Writes the body of a point, without the braces. A `unit` that is not empty applies to all fields.

@@ -11,7 +11,7 @@ use super::chunk_cursor::{ChunkCursor, ChunkEntry};
 use super::lock::HistoryLock;
 use super::lookup;
 use super::removal::RemovalScope;
-use super::rows::{MeasurementRef, position_at};
+use super::rows::{MeasurementRef, recent_rows};
 use super::selection::Selection;
 
 /// These limit the duration of one [`visit_at`], and the size of a commit that replaces all that it has found.
@@ -30,7 +30,7 @@ pub fn newest_times(snapshot: &Snapshot, sources: &[u64]) -> Result<BTreeMap<u64
             query.query_row([source.cast_signed()], |row| Ok((row.get(0)?, row.get(1)?)))?;
         newest.insert(source, in_rows.max(in_chunks).unwrap_or(i64::MIN));
     }
-    for (source, position) in recent_rows(snapshot, i64::MIN, i64::MAX)? {
+    for (source, position) in recent_rows(snapshot, 0)? {
         if let Some(time_ms) = newest.get_mut(&source) {
             *time_ms = position.time_ms.max(*time_ms);
         }
@@ -45,9 +45,8 @@ pub fn visit_at(
     times: &[(u64, i64)],
     visit: &mut dyn FnMut(MeasurementRef<'_>),
 ) -> Result<usize, StoreError> {
-    let all_ms = || times.iter().map(|(_, time_ms)| *time_ms);
     let mut recent_ids: BTreeMap<(u64, i64), Vec<u64>> = BTreeMap::new();
-    for (source, position) in recent_rows(snapshot, all_ms().min().unwrap_or(0), all_ms().max().unwrap_or(0))? {
+    for (source, position) in recent_rows(snapshot, 0)? {
         if times.binary_search(&(source, position.time_ms)).is_ok() {
             recent_ids.entry((source, position.time_ms)).or_default().push(position.id);
         }
@@ -97,17 +96,6 @@ pub async fn removal_statements(
         statements.extend(lock.remove_from_chunk(chunk, RemovalScope::Ids(ids)).await?.statements);
     }
     Ok(statements)
-}
-
-/// The source and position of the rows in a period that are not yet indexed by source.
-fn recent_rows(snapshot: &Snapshot, first_ms: i64, last_ms: i64) -> rusqlite::Result<Vec<(u64, Position)>> {
-    let mut query = snapshot.prepare_cached(
-        "SELECT source, time, id FROM measurement_recent WHERE time BETWEEN ?1 AND ?2
-         UNION ALL SELECT source, time, id FROM measurement_unindexed WHERE time BETWEEN ?1 AND ?2",
-    )?;
-    query
-        .query_map([first_ms, last_ms], |row| Ok((row.get::<_, i64>(0)?.cast_unsigned(), position_at(row, 1)?)))?
-        .collect()
 }
 
 /// Keeps the last chunk decoded, because the next time usually falls into it too.

@@ -68,6 +68,18 @@ pub(crate) fn position_at(row: &Row<'_>, column: usize) -> rusqlite::Result<Posi
     Ok(Position { time_ms: row.get(column)?, id: row.get::<_, i64>(column + 1)?.cast_unsigned() })
 }
 
+/// The source and position of the rows from an id on that are not yet indexed by source.
+pub(super) fn recent_rows(snapshot: &Snapshot, first_id: u64) -> rusqlite::Result<Vec<(u64, Position)>> {
+    // With `measurement_unindexed`, SQLite could start at the lower of the two bounds.
+    let mut query = snapshot.prepare_cached(
+        "SELECT source, time, id FROM measurement_recent WHERE id >= ?1
+         UNION ALL SELECT source, time, id FROM measurement
+         WHERE id >= (SELECT max(v + 1, ?1) FROM meta WHERE k = 'indexed_measurement')",
+    )?;
+    let read = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?.cast_unsigned(), position_at(row, 1)?));
+    query.query_map([first_id.cast_signed()], read)?.collect()
+}
+
 /// Visits the selected rows in order.
 pub(crate) fn for_each_row(
     snapshot: &Snapshot,

@@ -10,7 +10,7 @@ use tidegate_store::chunk::Position;
 use tidegate_store::{InsertWatch, LongReads, Snapshot, StoreError};
 
 use super::chunk_cursor::{ChunkCursor, ChunkEntry};
-use super::rows::position_at;
+use super::rows::{position_at, recent_rows};
 use super::selection::Selection;
 
 /// The positions in memory are loaded afresh after this many additions, to drop those that have been indexed since.
@@ -178,17 +178,6 @@ impl RecentRows {
         self.max_length = max_length;
         Ok(())
     }
-}
-
-fn recent_rows(snapshot: &Snapshot, first_id: u64) -> rusqlite::Result<Vec<(u64, Position)>> {
-    // With `measurement_unindexed`, SQLite could start at the lower of the two bounds.
-    let mut query = snapshot.prepare_cached(
-        "SELECT source, time, id FROM measurement_recent WHERE id >= ?1
-         UNION ALL SELECT source, time, id FROM measurement
-         WHERE id >= (SELECT max(v + 1, ?1) FROM meta WHERE k = 'indexed_measurement')",
-    )?;
-    let read = |row: &rusqlite::Row<'_>| Ok((row.get::<_, i64>(0)?.cast_unsigned(), position_at(row, 1)?));
-    query.query_map([first_id.cast_signed()], read)?.collect()
 }
 
 fn indexed_rows(

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidegate_base::config::InfluxConfig;
+use tidegate_base::message::Tenant;
 use tidegate_influxql::{FieldKey, SeriesKey};
+use tidegate_server::access::DEFAULT_TENANT;
 
 use super::model::{Catalog, MeasurementSchema, TIME_KEY, Tags};
 use crate::line_protocol::Line;
@@ -18,9 +21,21 @@ const BYTES_PER_SERIES: usize = 1024;
 const NO_DEVICE: u64 = 0;
 
 #[derive(Clone, Copy)]
-pub(super) struct CatalogLimits {
-    pub(super) series: usize,
-    pub(super) values_per_tag: usize,
+pub(crate) struct CatalogLimits {
+    pub(crate) series: usize,
+    values_per_tag: usize,
+}
+
+impl CatalogLimits {
+    pub(crate) fn of_tenant(config: &InfluxConfig, tenant: &Tenant) -> Self {
+        let divisor = if tenant.as_str() == DEFAULT_TENANT { 1 } else { 4 };
+        Self { series: config.series_per_tenant / divisor, values_per_tag: config.values_per_tag }
+    }
+
+    /// The memory for all names.
+    pub(crate) fn bytes(self) -> usize {
+        self.series * BYTES_PER_SERIES
+    }
 }
 
 /// The distinct values of each tag of one measurement.
@@ -68,7 +83,7 @@ impl<'a> Additions<'a> {
                 line.measurement
             ));
         }
-        if self.after.bytes >= self.limits.series * BYTES_PER_SERIES {
+        if self.after.bytes >= self.limits.bytes() {
             return Err("the names of all tags and fields take too much memory; delete the devices of unused series, \
                         or raise influx.series_per_tenant"
                 .to_owned());
@@ -149,7 +164,7 @@ fn check_names(line: &Line<'_>) -> Result<(), String> {
 }
 
 /// SQLite's JSON functions end a name at U+0000.
-pub(super) fn check_name(kind: &str, name: &str) -> Result<(), String> {
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
     if name.is_empty() || name.chars().count() > MAX_NAME_CHARS || name.contains('\0') {
         return Err(format!("invalid {kind}: a name has 1 to {MAX_NAME_CHARS} characters, and no U+0000"));
     }

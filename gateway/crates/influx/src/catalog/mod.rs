@@ -8,6 +8,7 @@ mod model;
 mod registry;
 mod storage;
 
+pub(crate) use self::additions::{CatalogLimits, check_name};
 pub(crate) use self::model::Catalog;
 pub(crate) use self::registry::Catalogs;
 pub(crate) use self::storage::{SERIES_ID_TYPE, free_address};

@@ -8,7 +8,7 @@ use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
-use tidegate_server::access::{DEFAULT_TENANT, Role};
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
 use super::additions::{Additions, CatalogLimits, check_name};
@@ -100,10 +100,14 @@ impl Catalogs {
     ) -> Result<Vec<Result<u64, String>>, ApiError> {
         let tenant = &caller.principal.tenant;
         let before = self.get_locked(tenant).await?;
-        let mut additions = Additions::new(&before, database, self.limits(tenant));
+        let mut additions =
+            Additions::new(&before, database, CatalogLimits::of_tenant(&self.app.config.influx, tenant));
         let outcomes: Vec<_> = lines.iter().map(|line| additions.add(line, || check_new_device(line))).collect();
-        let after = Arc::new(storage::commit(&self.app, caller, database, additions).await?);
-        self.replace(tenant, after.clone());
+        let mut after = before.clone();
+        if !additions.series.is_empty() || !additions.fields.is_empty() {
+            after = Arc::new(storage::commit(&self.app, caller, database, additions).await?);
+            self.replace(tenant, after.clone());
+        }
         let device_of = |line| after.resolve(database, line).expect("invariant: an accepted line has been added");
         Ok(outcomes.into_iter().zip(lines).map(|(outcome, line)| outcome.and_then(|()| device_of(line))).collect())
     }
@@ -122,16 +126,6 @@ impl Catalogs {
                 .to_owned());
         }
         Ok(())
-    }
-
-    pub(crate) fn max_series(&self, tenant: &Tenant) -> usize {
-        self.limits(tenant).series
-    }
-
-    fn limits(&self, tenant: &Tenant) -> CatalogLimits {
-        let config = &self.app.config.influx;
-        let divisor = if tenant.as_str() == DEFAULT_TENANT { 1 } else { 4 };
-        CatalogLimits { series: config.series_per_tenant / divisor, values_per_tag: config.values_per_tag }
     }
 
     /// Returns `None` also if a device has been deleted, for which triggers have changed the tables.

@@ -79,9 +79,7 @@ pub(super) async fn commit(
         });
     }
     if series.is_empty() {
-        if !statements.is_empty() {
-            app.writer.commit_rows(statements).await?;
-        }
+        app.writer.commit_rows(statements).await?;
         return Ok(after);
     }
 

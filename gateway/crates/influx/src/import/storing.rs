@@ -135,9 +135,8 @@ impl Importer<'_> {
             }
             let measurement = to_measurement(point.time_ns, &fragment, &point.fields, "");
             let time = || format_ms(measurement.time_ms);
-            if expired_ms.iter().any(|range| range.contains(&measurement.time_ms)) {
-                let reason = || format!("history of {} is not kept; use `tidegate retention set`", time());
-                self.refuse(index, point.fields.len(), &reason);
+            if let Err(reason) = point::check_time(measurement.time_ms, &expired_ms) {
+                self.refuse(index, point.fields.len(), &|| reason.clone());
             } else if measurement.body.len() > MAX_ROW_BYTES {
                 let reason = || format!("the fields at {} take over {} KiB as JSON", time(), MAX_ROW_BYTES >> 10);
                 self.refuse(index, point.fields.len(), &reason);

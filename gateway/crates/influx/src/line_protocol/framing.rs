@@ -71,6 +71,10 @@ fn find_end(text: &[u8]) -> LineEnd {
             [b'\n', ..] => return LineEnd::At(offset),
             [b'\\', b'=', ..] => offset += 2,
             [b'=', b'"', ..] => match string_length(&text[offset + 1..]) {
+                // This quote opens a string of a later line, so the one that should close this string is missing.
+                Some(length) if text.get(offset + 1 + length).is_some_and(|next| !b", \r\n".contains(next)) => {
+                    return memchr(b'\n', &text[offset..]).map_or(LineEnd::EndOfText, |n| LineEnd::At(offset + n));
+                }
                 Some(length) => offset += 1 + length,
                 None => return LineEnd::OpenString(offset),
             },

@@ -166,7 +166,7 @@ impl<'a> LineParser<'a> {
             return Err("bad timestamp; it must be a whole number");
         }
         let time_ns = text.parse().ok().and_then(|timestamp| precision.to_nanoseconds(timestamp));
-        time_ns.map(Some).ok_or("time outside range, which is the years 1677 to 2262; check the precision")
+        time_ns.map(Some).ok_or("time outside range, which is the years 1970 to 2261; check the precision")
     }
 
     /// Returns `None` for an empty name.

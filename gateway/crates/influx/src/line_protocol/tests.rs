@@ -74,6 +74,7 @@ fn bad_lines_name_their_fault() {
 fn only_a_string_field_continues_a_line() {
     let text = "\u{feff}# a=\"\r\n\r\nm,t=\" f=1\r\nm bad,f=\"a\nm f=2\" 5\n m f=\"open\nm f=3";
     assert_eq!(lines(text), [(3, "m,t=\" f=1"), (4, "m bad,f=\"a\nm f=2\" 5"), (6, "m f=\"open"), (7, "m f=3")]);
+    assert_eq!(lines("m s=\"a\nm f=1\nm s=\"b\""), [(1, "m s=\"a"), (2, "m f=1"), (3, "m s=\"b\"")]);
     assert_eq!(line_length(b"m f=\"a\nb"), None);
     assert_eq!(line_length(b"m f=\"a\nb\"\nm"), Some(9));
 }

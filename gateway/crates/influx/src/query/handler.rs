@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::body::Body as _;
+use hyper::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use tidegate_influxql::{QueryError, ResponseFormat};
 use tidegate_plugin::loading::compiler::lower_priority;
 use tidegate_server::access::Role;
@@ -19,7 +20,7 @@ use tokio::sync::mpsc;
 
 use super::reader::QueryReader;
 use super::request::QueryRequest;
-use super::response::{self, ResponsePart, ResponseWriter};
+use super::response::{self, ResponsePart, ResponseSender};
 use super::storage::UserStorage;
 use crate::error::InfluxError;
 use crate::login::authenticate;
@@ -38,6 +39,10 @@ const QUERY_LIMITS: StreamLimits = StreamLimits {
 pub(crate) async fn query(State(app): State<Arc<InfluxApp>>, request: Request) -> Result<Response, InfluxError> {
     let (mut parts, body) = request.into_parts();
     let caller = authenticate(&app, &mut parts).await?;
+    // With compression enabled, the Python client sends this header on requests without a body too.
+    if body.is_end_stream() {
+        parts.headers.remove(CONTENT_ENCODING);
+    }
     let (body, _reservation) = read_with_reservation(&app.core, &parts.headers, body, app.core.body_limit()).await?;
     let request = QueryRequest::parse(&parts, &body)?;
     drop(body);
@@ -105,7 +110,7 @@ fn run(
         open_cursors: Rc::default(),
     };
     let storage = UserStorage::new(app, caller, catalog, &reader);
-    let mut out = ResponseWriter::new(&app.core, parts);
+    let mut out = ResponseSender::new(&app.core, parts);
     if let Err(error) = tidegate_influxql::execute(&query, &options, &storage, &mut out).and_then(|()| out.finish()) {
         tracing::debug!(%error, "a client has not read the response to its InfluxQL query");
     }

@@ -27,13 +27,13 @@ pub(super) enum ResponsePart {
 }
 
 /// Blocks while the client is behind.
-pub(super) struct ResponseWriter<'a> {
+pub(super) struct ResponseSender<'a> {
     app: &'a App,
     parts: &'a Sender<ResponsePart>,
     buffer: Vec<u8>,
 }
 
-impl<'a> ResponseWriter<'a> {
+impl<'a> ResponseSender<'a> {
     pub(super) fn new(app: &'a App, parts: &'a Sender<ResponsePart>) -> Self {
         Self { app, parts, buffer: Vec::new() }
     }
@@ -53,7 +53,7 @@ impl<'a> ResponseWriter<'a> {
     }
 }
 
-impl io::Write for ResponseWriter<'_> {
+impl io::Write for ResponseSender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.buffer.len() == PART_BYTES {
             self.send(ResponsePart::More)?;

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
@@ -106,15 +105,9 @@ impl BatchWriter<'_> {
             }
         };
         if let Some(time_ms) = line.time_ns.map(point::to_ms)
-            && self.expired_ms.iter().any(|range| range.contains(&time_ms))
+            && let Err(reason) = point::check_time(time_ms, &self.expired_ms)
         {
-            self.refused.add(number, || {
-                format!(
-                    "points beyond retention policy: history of {} is not kept; check the precision and the sender's \
-                     clock, or use `tidegate retention set`",
-                    timestamps::format_ms(time_ms)
-                )
-            });
+            self.refused.add(number, || reason);
             return None;
         }
         Some(line)

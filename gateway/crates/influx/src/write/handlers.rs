@@ -6,10 +6,12 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::StatusCode;
+use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
+use tidegate_base::message::Tenant;
 use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
-use tidegate_server::access::Role;
-use tidegate_server::http::caller::Caller;
+use tidegate_server::access::{DEFAULT_TENANT, Role};
+use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::{parameter, query};
 
@@ -38,7 +40,15 @@ pub(crate) async fn write_v2(State(app): State<Arc<InfluxApp>>, request: Request
 
 async fn write(app: &InfluxApp, version: ApiVersion, request: Request) -> Result<StatusCode, InfluxError> {
     let (mut parts, body) = request.into_parts();
-    let caller = authenticate(app, &mut parts).await?;
+    let caller = match authenticate(app, &mut parts).await {
+        // A wrong password is recorded as a refused login, but a missing one is not.
+        Err(error) if !parts.headers.contains_key(AUTHORIZATION) => {
+            let address = client_connection(&parts.extensions)?.address().to_string();
+            record_refusal(&DEFAULT_TENANT.into(), &address, &error, 1);
+            return Err(error);
+        }
+        result => result?,
+    };
     let (error, count) = match write_as(app, &caller, version, parts, body).await {
         Ok(RefusedLines { first: None, .. }) => return Ok(StatusCode::NO_CONTENT),
         Ok(RefusedLines { first: Some((line, reason)), count }) => {
@@ -47,17 +57,21 @@ async fn write(app: &InfluxApp, version: ApiVersion, request: Request) -> Result
         Err(error) if error.status.is_server_error() => return Err(error),
         Err(error) => (error, 1),
     };
-    // The client drops these points, and nobody may be reading its log.
+    record_refusal(&caller.principal.tenant, &caller.principal.user, &error, count);
+    Err(error)
+}
+
+/// Shows the error in the status, because the client drops the points, and nobody may be reading its log.
+fn record_refusal(tenant: &Tenant, client: &str, error: &InfluxError, count: usize) {
     let refusal = RefusedPublication {
         reason: RefusalReason::InfluxLine,
-        tenant: Some(&caller.principal.tenant),
-        client: &caller.principal.user,
+        tenant: Some(tenant),
+        client,
         topic: "",
         payload: &[],
         explanation: &error.message,
     };
     refusal.record(count as u64);
-    Err(error)
 }
 
 async fn write_as(

@@ -16,7 +16,7 @@ use tidegate_core::fields::parse_id_address;
 use super::new_point::NewPoint;
 use crate::catalog::SERIES_ID_TYPE;
 use crate::line_protocol::Field;
-use crate::point::fragment_name;
+use crate::point::avoid_reserved;
 
 /// The mappings that apply to one batch, by the device of the series.
 #[derive(Default)]
@@ -84,6 +84,6 @@ impl Mapping {
             Some(value) => (value.fragment, value.series, value.unit),
             None => (name.to_owned(), name.to_owned(), String::new()),
         };
-        Ok(Self { source_name, device, fragment: fragment_name(&fragment).into_owned(), series, unit })
+        Ok(Self { source_name, device, fragment: avoid_reserved(&fragment).into_owned(), series, unit })
     }
 }

@@ -1,7 +1,5 @@
 //! A point on its way to the store.
 
-use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
-
 use tidegate_base::reading::{DiscreteValue, ValueName};
 use tidegate_base::time::timestamps;
 use tidegate_core::device_data::object::{Arrival, NewObject};
@@ -36,7 +34,6 @@ impl NewPoint {
         fields: &[Field<'_>],
         unit: &str,
     ) -> Self {
-        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         let mut states = Vec::new();
         for Field { key, field_type, value } in fields {
             let name = ValueName { fragment, series: key };
@@ -46,10 +43,10 @@ impl NewPoint {
                     let start = &value[..value.floor_char_boundary(MAX_TEXT_BYTES)];
                     states.push((name.to_string(), DiscreteValue::Text(start.to_owned())));
                 }
-                FieldType::Float | FieldType::Integer | FieldType::Unsigned => name.hash(&mut hasher),
+                FieldType::Float | FieldType::Integer | FieldType::Unsigned => {}
             }
         }
-        let series_hash = if states.len() < fields.len() { hasher.finish().max(1) } else { 0 };
+        let series_hash = point::series_hash(fragment, fields);
         Self { line_number, device, time_ns, body: point::encode(time_ns, fragment, fields, unit), series_hash, states }
     }
 

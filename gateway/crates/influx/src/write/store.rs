@@ -207,7 +207,7 @@ impl PendingPoints {
 fn check_size(point: &NewPoint, refused: &mut RefusedLines) -> bool {
     let fits = point.body.len() <= MAX_ROW_BYTES;
     if !fits {
-        let describe = || format!("all fields of one series and time can take {} KiB as JSON", MAX_ROW_BYTES >> 10);
+        let describe = || format!("the merged point exceeds {} KiB; use several measurements", MAX_ROW_BYTES >> 10);
         refused.add(point.line_number, describe);
     }
     fits

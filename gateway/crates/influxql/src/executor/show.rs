@@ -1,4 +1,4 @@
-//! The `SHOW` statements. They list the catalog, so conditions on time or on fields have no effect on them.
+//! The `SHOW` statements. They list the catalog, so only conditions on tags select anything.
 
 use std::collections::BTreeSet;
 

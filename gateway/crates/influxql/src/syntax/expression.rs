@@ -119,7 +119,9 @@ impl Parser<'_> {
             }
             Token::Duration => match lexer::duration(self.token_text()) {
                 Some(duration) => Expr::Duration(duration),
-                None => bail!("invalid duration"),
+                None => {
+                    bail!("invalid duration {:.64}; use ns, u, ms, s, m, h, d or w, up to 292 years", self.token_text())
+                }
             },
             _ => return Err(self.unexpected("identifier, string, number, bool")),
         };

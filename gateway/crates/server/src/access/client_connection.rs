@@ -87,7 +87,8 @@ impl ClientConnection {
         Self::on_socket(self.0.socket.clone(), LoginProtocol::WebSocket, self.0.closed.clone())
     }
 
-    pub(crate) fn address(&self) -> IpAddr {
+    /// The client's IP address.
+    pub fn address(&self) -> IpAddr {
         self.0.socket.address
     }
 

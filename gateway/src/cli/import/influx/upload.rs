@@ -89,6 +89,12 @@ impl<'a> PointUploader<'a> {
         self.send().await?;
         self.await_response().await?;
         self.journal.delete()?;
+        // Users delete InfluxDB after a successful import. In a file, the count includes repeated values.
+        anyhow::ensure!(
+            self.totals.handled >= value_count || !matches!(source, ImportSource::Server(_)),
+            "InfluxDB has counted {value_count} values, but returned {}; some may have expired meanwhile",
+            self.totals.handled
+        );
         Ok(self.totals)
     }
 

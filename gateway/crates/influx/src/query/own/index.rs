@@ -8,6 +8,8 @@ use tidegate_engine::output::formats::influx::names::{field_name, measurement_na
 
 /// For one measurement. A device that exceeds it cannot be read, but does not fill the index for the others.
 pub(super) const MAX_SERIES_PER_DEVICE: u32 = 250;
+/// Over 1,000 values. A device that sends ever new names must not fill the index for the others.
+const MAX_BYTES_PER_DEVICE: usize = 1 << 20;
 /// The estimated memory of a name without its text, and of a measurement without its names.
 const NAME_BYTES: usize = 80;
 const MEASUREMENT_BYTES: usize = 700;
@@ -18,6 +20,8 @@ pub(super) struct OwnIndex {
     pub(super) measurements: BTreeMap<String, OwnMeasurement>,
     /// The estimated memory.
     pub(super) bytes: usize,
+    /// The part of it that each device has added.
+    bytes_by_device: BTreeMap<u64, usize>,
     /// The highest id of a measurement that has been seen in a row, and in a chunk.
     pub(super) max_row_id: i64,
     pub(super) max_sealed_id: i64,
@@ -63,6 +67,20 @@ impl OwnIndex {
     }
 
     pub(super) fn add(&mut self, name: &str, device: u64, kind: &str, parts: u32, field: Option<&str>) {
+        let device_bytes = self.bytes_by_device.get(&device).copied().unwrap_or(0);
+        if device_bytes >= MAX_BYTES_PER_DEVICE {
+            return;
+        }
+        let bytes_before = self.bytes;
+        self.insert(name, device, kind, parts, field);
+        let device_bytes = device_bytes + self.bytes - bytes_before;
+        self.bytes_by_device.insert(device, device_bytes);
+        if device_bytes >= MAX_BYTES_PER_DEVICE {
+            tracing::warn!(device, "a device has too many names of values; InfluxQL will not find its further ones");
+        }
+    }
+
+    fn insert(&mut self, name: &str, device: u64, kind: &str, parts: u32, field: Option<&str>) {
         let measurement = match self.measurements.get_mut(name) {
             Some(known) => known,
             None => {
@@ -86,5 +104,21 @@ impl OwnIndex {
             series.0.reserve_exact(1);
             series.0.push((kind.to_owned(), parts));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_with_ever_new_names_leaves_memory_for_others() {
+        let mut index = OwnIndex::default();
+        for number in 0..5000 {
+            index.add(&format!("key{number}"), 1, "t", 1, Some("value"));
+        }
+        index.add("temperature", 2, "t", 1, Some("value"));
+        assert!((1000..1500).contains(&index.measurements.len()));
+        assert!(index.measurements.contains_key("temperature"));
     }
 }

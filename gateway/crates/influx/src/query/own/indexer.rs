@@ -12,10 +12,9 @@ use tidegate_influxql::QueryError;
 use tidegate_store::{InsertWatch, Snapshot, Statement, Value};
 
 use super::index::{MAX_SERIES_PER_DEVICE, OwnIndex};
+use crate::catalog::CatalogLimits;
 use crate::query::reader::{QueryReader, STEP_TIME, StepError};
 
-/// The memory of the index for each of `influx.series_per_tenant`.
-const BYTES_PER_SERIES: usize = 1024;
 /// Ids are committed out of order. So this many are read again after a restart, as are events and alarms of this age.
 const UNSETTLED_IDS: i64 = 1 << 16;
 const UNSETTLED_MS: u64 = 300_000;
@@ -48,7 +47,7 @@ impl OwnIndexer {
         Self {
             tenant: tenant.clone(),
             watch: app.long_reads.watch_inserts(),
-            max_bytes: app.config.influx.series_per_tenant * BYTES_PER_SERIES,
+            max_bytes: CatalogLimits::of_tenant(&app.config.influx, tenant).bytes(),
             next_row_id: Some(index.max_row_id.max(index.max_sealed_id) - UNSETTLED_IDS),
             first_missed_id: None,
             unsaved_rows: 0,

@@ -40,6 +40,7 @@ impl InfluxServer {
     pub(super) async fn open(options: &InfluxImportOptions, survey: &mut Survey) -> anyhow::Result<Self> {
         let mut server =
             Self { client: QueryClient::new(options)?, period_ns: options.period_ns()?, clauses: Vec::new() };
+        eprint(&format!("asking {} for its series", options.source));
         let mut databases = BTreeSet::from_iter(options.databases.iter().cloned());
         if databases.is_empty() {
             databases.extend(server.client.names("", "SHOW DATABASES").await?);
@@ -73,7 +74,9 @@ impl InfluxServer {
             }
         }
         if let (None, Some(wanted)) = (&chosen, &options.retention_policy) {
-            eprint(&format!("warning: leaving out the database '{database}', which has no retention policy '{wanted}'"));
+            eprint(&format!(
+                "warning: leaving out the database '{database}', which has no retention policy '{wanted}'"
+            ));
         }
         Ok(chosen)
     }
@@ -115,8 +118,11 @@ impl InfluxServer {
         for row in self.client.query(database, &format!("SHOW FIELD KEYS {from}")).await? {
             keys.insert((cell(&row, 0)?, cell(&row, 1)?));
         }
-        let mut columns =
-            Vec::from_iter(keys.into_iter().map(|(field, field_type)| SourceColumn { field, field_type, last_ns: i64::MIN }));
+        let mut columns = Vec::from_iter(keys.into_iter().map(|(field, field_type)| SourceColumn {
+            field,
+            field_type,
+            last_ns: i64::MIN,
+        }));
         for types in columns.chunk_by_mut(|a, b| a.field == b.field).filter(|types| types.len() > 1) {
             let newest = format!("SELECT {} {from} ORDER BY time DESC", select_list(types));
             let Some(last_ns) = self.first_time(database, &newest).await? else { continue };
@@ -146,9 +152,9 @@ impl InfluxServer {
         let Some(row) = rows.first() else { return Ok(()) };
         let mut columns: Vec<SourceColumn> = Vec::new();
         for (index, column) in all_columns.iter().enumerate() {
-            let Some(count @ 1..) = cell::<Option<u64>>(row, index + 1)? else { continue };
+            let Some(count @ 1..) = cell::<Option<u32>>(row, index + 1)? else { continue };
             if !columns.last().is_some_and(|previous| are_casts(previous, column)) {
-                series.value_count += count;
+                series.value_count += u64::from(count);
             }
             columns.push(SourceColumn { field: column.field.clone(), ..*column });
         }
