@@ -134,7 +134,7 @@ async fn an_import_resumes_after_a_kill_unless_the_points_are_gone() {
         gateway.set_env("TIDEGATE_FAULT", "");
         gateway.start_process().await;
         if deletes_device {
-            assert!(gateway.run(&["device", "delete", "other:cpu,host=0", "--yes"], "").0);
+            assert!(gateway.run(&["device", "delete", "other:cpu,host=0"], "").0);
         }
         import(&gateway, arguments, &lines, true, &[if deletes_device { "6000 new values" } else { "resuming after" }]);
         assert_eq!(fs::read_dir(gateway.path("work")).unwrap().count(), 0);
