@@ -73,6 +73,9 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     for lamp in 0..10 {
         publish(&mut client, &format!("sensors/lamp{lamp}"), r#"{"power":1,"online":false}"#).await;
     }
+    // On a busy machine, a message can be acknowledged before it is decoded.
+    let shows_last_lamp = || gateway.run(&["device", "show", "lamp9"], "").1.contains("power");
+    eventually("the last lamp", async || shows_last_lamp().then_some(())).await;
     let lamps = "Tidegate: 10 devices offline: lamp0, lamp1, lamp2 and 7 more";
     expect_messages(&mut clock, &mut phone, &[&format!("ACTIVE: {lamps}")]).await;
 

@@ -134,14 +134,19 @@ async fn an_import_resumes_after_a_kill_unless_the_points_are_gone() {
         gateway.set_env("TIDEGATE_FAULT", "");
         gateway.start_process().await;
         if deletes_device {
-            assert!(gateway.run(&["device", "delete", "other:cpu,host=0"], "").0);
+            // The third commit has also stored the first points of the second host.
+            for device in ["other:cpu,host=0", "other:cpu,host=1"] {
+                assert!(gateway.run(&["device", "delete", device], "").0);
+            }
         }
         import(&gateway, arguments, &lines, true, &[if deletes_device { "6000 new values" } else { "resuming after" }]);
         assert_eq!(fs::read_dir(gateway.path("work")).unwrap().count(), 0);
     }
     assert_eq!(rows(&gateway, "SELECT count(a), sum(b) FROM cpu").await, json!([[0, 3000, 1499 * 1500]]));
-    // Each of the four series has a chunk for each of its two days.
-    let counts = sqlx::query_as("SELECT (SELECT count(*) FROM measurement), count(*) FROM measurement_chunk");
+    // Each of the four series has a chunk for each of its two days. Those of deleted devices are removed later.
+    let sql = "SELECT (SELECT count(*) FROM measurement), count(*) FROM measurement_chunk
+               WHERE source IN (SELECT device FROM influx_series)";
+    let counts = sqlx::query_as(sql);
     let counts: (i64, i64) = counts.fetch_one(&mut gateway.database().await).await.unwrap();
     assert!(counts.0 == 0 && (8..=10).contains(&counts.1), "{counts:?}");
 }
