@@ -1,4 +1,4 @@
-//! A point on its way to the store.
+//! An encoded point that has not been committed yet.
 
 use tidegate_base::reading::{DiscreteValue, ValueName};
 use tidegate_base::time::timestamps;
