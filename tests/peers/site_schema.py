@@ -16,6 +16,8 @@ root = Path(sys.argv[2])
 examples = 0
 for page in [root / "README.md", *root.glob("docs/**/*.md")]:
     for block in re.findall(r"```toml\n(.*?)```", page.read_text(), re.DOTALL):
+        if block.startswith("# telegraf.conf"):
+            continue
         if re.search(r"^\[+(inputs|outputs|subscriptions|topics|mqtt\.permissions)\.", block, re.MULTILINE):
             errors = [error.message for error in validator.iter_errors(tomllib.loads(block))]
             assert not errors, f"{page}: {errors}"
