@@ -279,6 +279,9 @@ async fn lists_are_complete_and_ordered_during_indexing() {
         post(posted..posted + BULK).await;
         posted += BULK;
     }
+    // One move takes all rows of so few devices.
+    post(posted..posted + BULK).await;
+    posted += BULK;
     let (recent, indexed) = index_counts().await;
     assert!(
         recent > 0 && recent <= 16_384 && (recent + indexed).cast_unsigned() == posted,

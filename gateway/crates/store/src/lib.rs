@@ -249,12 +249,13 @@ impl Store {
         backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
         let (previous_run, data_loss) =
             wal::unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
+        let read_cache_bytes = config.cache_bytes / 4;
         let read_options = connect_options(&file)
             .read_only(true)
-            .pragma("cache_size", cache_size_pragma(config.cache_bytes / 2))
+            .pragma("cache_size", cache_size_pragma(read_cache_bytes))
             .pragma("temp_store", "MEMORY");
         let long_reads =
-            LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), config.cache_bytes / 8);
+            LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds), read_cache_bytes);
         let readers = pool_options(MAX_SHORT_READERS).connect_lazy_with(read_options);
         let writer =
             WriteConnection::new(connection, dir.to_owned(), config, readers.clone(), long_reads.clone()).await?;

@@ -175,7 +175,7 @@ impl Default for InfluxConfig {
             series_per_tenant: 20_000,
             values_per_tag: 2_000,
             query_seconds: 120,
-            query_bytes: 64 * MIB,
+            query_bytes: 32 * MIB,
         }
     }
 }

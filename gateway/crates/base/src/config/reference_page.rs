@@ -48,7 +48,7 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
     ),
     ("rules.max_rules", "110 MB → 11 MB (5.5 KB each, with one instance)", "Fewer rules."),
     ("influx.series_per_tenant", "20 MB → 5 MB (up to 1 KB each)", "Fewer series."),
-    ("influx.query_bytes", "An eighth for each running query", "Fewer buckets and series in one query."),
+    ("influx.query_bytes", "A quarter for each running query", "Fewer buckets and series in one query."),
     ("rules.max_instances", "A tenth", "Rules with `*` cover fewer devices."),
     ("rules.max_timers", "A tenth", "Fewer delayed actions."),
     ("dsh.latest_bytes", "34 MB → 4 MB per stream", "Fewer latest values per stream."),
@@ -57,7 +57,7 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
         "67 MB → 17 MB of disk space per stream",
         "Publications are refused sooner while Kafka is unreachable.",
     ),
-    ("store.cache_bytes", "35 MB → 3 MB over all database connections", "Slower list and chart queries."),
+    ("store.cache_bytes", "31 MB → 2 MB over all database connections", "Slower list and chart queries."),
 ];
 
 fn split_key(key: &str) -> (&str, &str) {

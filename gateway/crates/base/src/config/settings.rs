@@ -612,8 +612,8 @@ pub struct StoreConfig {
     /// How often the gateway looks for old measurements to [seal](storage.md#sealed-history). With 0, only
     /// `tidegate compact` seals them.
     pub seal_interval_seconds: u64,
-    /// Size of the database page cache. The write connection gets this size or 2 MiB, whichever is smaller. Each of up
-    /// to 8 read connections gets half of this size, and each of about 6 more for measurements gets an eighth.
+    /// Size of the database page cache. The write connection gets this size or 2 MiB, whichever is smaller. Each of
+    /// about 14 read connections gets a quarter of this size.
     pub cache_bytes: u64,
     /// When data is flushed to disk. `commit` flushes before the gateway confirms a request. `second` flushes once per
     /// second, so [a power cut can lose the last second](storage.md#what-a-crash-can-lose).

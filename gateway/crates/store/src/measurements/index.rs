@@ -10,7 +10,7 @@
 //! would write one page per device. The move must not use the reserve of a full store. Events are rarer and are updated
 //! in place, so they have an ordinary index.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, OptionalExtension as _};
 
 use crate::{Statement, Transaction, Value};
 
@@ -25,10 +25,11 @@ pub(crate) const INDEX_NEW: [&str; 3] = [
 /// Limit for stage 2. A query for one device scans all of `measurement_recent`, which takes half a millisecond at this
 /// size.
 const MAX_RECENT: u64 = 16_384;
-/// Approximate number of rows that one commit moves to stage 3.
-const MOVE_BATCH_ROWS: u64 = 2048;
+/// How many of the sampled sources one commit moves to stage 3. A move writes about a page for each source, so the rows
+/// of a few fast devices share one flush.
+const SAMPLED_SOURCES_PER_MOVE: i64 = 256;
 /// One row in this many is sampled to choose the range of sources to move.
-const SAMPLE_INTERVAL: u64 = 8;
+const SAMPLE_INTERVAL: i64 = 8;
 
 /// Tracks the sizes of stages 1 and 2, and plans the moves to stage 3.
 pub(crate) struct MeasurementIndexer {
@@ -76,13 +77,11 @@ impl MeasurementIndexer {
     /// Builds the transaction that moves the next range of sources to stage 3.
     pub(crate) fn next_move(&mut self, connection: &Connection) -> rusqlite::Result<Transaction> {
         let mut last_source = connection.prepare_cached(
-            "SELECT max(source) FROM (
-               SELECT source FROM measurement_recent WHERE source >= ?1 AND (id + id / ?2) % ?2 = 0 \
-                 ORDER BY source LIMIT ?3)",
+            "SELECT DISTINCT source FROM measurement_recent WHERE source >= ?1 AND (id + id / ?2) % ?2 = 0
+             ORDER BY source LIMIT 1 OFFSET ?3",
         )?;
-        let sample =
-            (self.next_source, SAMPLE_INTERVAL.cast_signed(), (MOVE_BATCH_ROWS / SAMPLE_INTERVAL).cast_signed());
-        let last_source: Option<i64> = last_source.query_row(sample, |row| row.get(0))?;
+        let sample = (self.next_source, SAMPLE_INTERVAL, SAMPLED_SOURCES_PER_MOVE - 1);
+        let last_source: Option<i64> = last_source.query_row(sample, |row| row.get(0)).optional()?;
         let sources = [Value::Int(self.next_source), Value::Int(last_source.unwrap_or(i64::MAX))];
         // Wrap around after the last source.
         self.next_source = last_source.map_or(0, |last_source| last_source.saturating_add(1));
@@ -188,6 +187,40 @@ mod tests {
             assert!(unindexed <= MAX_UNINDEXED.cast_signed() && (commit >= 28 || unindexed == stored));
         }
         store.close().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn size_of_a_move_depends_on_its_sources() {
+        const ROWS: u64 = 20_000;
+        for (sources, moved_rows) in [(100, 20_000..=20_000), (ROWS, 2000..=2100)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
+            let writer = &mut store.writer;
+            let measurements = (1..=ROWS).map(|id| row(id, id % sources)).collect();
+            writer.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
+            let reader = Connection::open(dir.path().join(crate::FILE_NAME)).unwrap();
+            let first_move = MeasurementIndexer::load(&reader).unwrap().next_move(&reader).unwrap();
+            writer.commit(&first_move).await.unwrap();
+            let moved = ROWS.cast_signed() - query_count(writer, RECENT).await;
+            assert!(moved_rows.contains(&moved), "{moved} rows of {sources} sources");
+        }
+    }
+
+    #[tokio::test]
+    async fn log_stays_bounded_with_and_without_bulk_commits() {
+        for (rows, wal_mib, max_mib) in [(499, 64, 7), (500, 64, 17), (500, 16, 10)] {
+            let dir = tempfile::tempdir().unwrap();
+            let config = config::StoreConfig { wal_bytes: wal_mib << 20, ..config::StoreConfig::default() };
+            let mut store = Store::open(dir.path(), &config).await.unwrap();
+            let file = dir.path().join(crate::FILE_NAME);
+            let wide_row = |id| ObjectRow { body: vec![b' '; 1200].into(), ..row(id, 1) };
+            for commit in 0..30 {
+                let measurements = (1..=rows).map(|index| wide_row(commit * rows + index)).collect();
+                store.writer.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
+            }
+            let length_mib = crate::wal_path(&file).metadata().unwrap().len() >> 20;
+            assert!(length_mib < max_mib, "{length_mib} MiB with {rows} rows");
+        }
     }
 
     #[tokio::test]

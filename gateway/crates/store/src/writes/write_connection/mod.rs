@@ -15,7 +15,9 @@ use tidegate_base::config::Durability;
 use tidegate_base::process::fault_points;
 use tokio::time::Instant;
 
-use self::wal_maintenance::{BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_BACKLOG, WAL_RESTART_PAGES};
+use self::wal_maintenance::{
+    BACKGROUND_CHECKPOINT_PAGES, BACKGROUND_CHECKPOINT_PAGES_BACKLOG, BULK_MEASUREMENTS, WAL_RESTART_PAGES,
+};
 use crate::disk_space::{
     HeldReserve, SpaceRequest, StoreFill, available_bytes_for_file, create_start_reserve, file_len,
 };
@@ -71,6 +73,8 @@ pub struct WriteConnection {
     /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a
     /// checkpoint.
     pending_maintenance: Option<u64>,
+    /// Whether the last commit of new data had at least [`BULK_MEASUREMENTS`].
+    is_writing_bulk: bool,
     /// Earliest retry after a failed checkpoint.
     next_checkpoint_retry: Option<Instant>,
     /// Consecutive failed checkpoints.
@@ -129,6 +133,7 @@ impl WriteConnection {
             long_reads,
             checkpointer: BackgroundCheckpointer::spawn(&file)?,
             pending_maintenance: None,
+            is_writing_bulk: false,
             next_checkpoint_retry: None,
             failed_checkpoints: 0,
             next_truncate: None,
@@ -194,6 +199,9 @@ impl WriteConnection {
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
         self.watch.record(&transaction.measurements);
+        if grows && !transaction.moves_rows {
+            self.is_writing_bulk = transaction.measurements.len() >= BULK_MEASUREMENTS;
+        }
         if let Some(periodic_flush) = &mut self.periodic_flush {
             periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
         }

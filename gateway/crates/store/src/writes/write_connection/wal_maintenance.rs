@@ -17,6 +17,10 @@ pub(super) const BACKGROUND_CHECKPOINT_PAGES_BACKLOG: u64 = 1100;
 /// At this WAL length, the writer finishes the checkpoint itself between two commits, so that the next commit restarts
 /// the WAL.
 pub(super) const WAL_RESTART_PAGES: u64 = 1500;
+/// A restart costs three flushes, and bulk commits would need one every few commits. They get this length instead.
+const WAL_RESTART_PAGES_BULK: u64 = 4000;
+/// A bulk commit has at least this many measurements.
+pub(super) const BULK_MEASUREMENTS: usize = 500;
 /// Delay before retrying a failed checkpoint.
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// This many consecutive checkpoint failures count as a persistent fault.
@@ -83,7 +87,7 @@ impl WriteConnection {
         // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
         // if the WAL cannot restart, no deletion can free any.
         let must_drain = self.disk_is_low && wal_status.checkpointed < wal_status.pages;
-        if must_drain || wal_status.pages >= WAL_RESTART_PAGES {
+        if must_drain || wal_status.pages >= self.restart_pages() {
             self.checkpointer.wait()?;
             fault_points::point("end-log");
             self.prepare_checkpoint();
@@ -94,6 +98,14 @@ impl WriteConnection {
             self.checkpointer.start_checkpoint();
         }
         Ok(())
+    }
+
+    fn restart_pages(&self) -> u64 {
+        if !self.is_writing_bulk {
+            return WAL_RESTART_PAGES;
+        }
+        // Stay clear of the limit at which reads are interrupted.
+        (self.max_wal_bytes / 2 / PAGE_BYTES).clamp(WAL_RESTART_PAGES, WAL_RESTART_PAGES_BULK)
     }
 
     /// Frees the space by which the next checkpoint will grow the database file, if the disk lacks it.
