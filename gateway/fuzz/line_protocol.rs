@@ -2,9 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tidegate_influxql::FieldType;
 
-#[allow(dead_code, reason = "the fuzz target uses only part of the module")]
+#[allow(dead_code, unused_imports, reason = "the fuzz target uses only part of the module")]
 #[path = "../crates/influx/src/line_protocol/mod.rs"]
 mod line_protocol;
 
@@ -16,9 +15,7 @@ fuzz_target!(|text: &[u8]| {
         let written = format!("{} f=1", series_key(&line.measurement, &line.tags));
         let reparsed = parse_line(written.as_bytes(), Precision::NANOSECONDS).expect("a series key is valid");
         assert_eq!((reparsed.measurement, reparsed.tags), (line.measurement, line.tags));
-        for field in
-            line.fields.iter().filter(|field| !matches!(field.field_type, FieldType::String | FieldType::Boolean))
-        {
+        for field in line.fields.iter().filter(|field| field.field_type.is_numeric()) {
             assert!(field.value.parse::<f64>().is_ok_and(f64::is_finite), "{field:?}");
         }
     }

@@ -48,15 +48,11 @@ pub(crate) fn avoid_reserved(name: &str) -> Cow<'_, str> {
     if is_reserved { format!("{name}_").into() } else { name.into() }
 }
 
-pub(crate) fn is_number(field_type: FieldType) -> bool {
-    !matches!(field_type, FieldType::Boolean | FieldType::String)
-}
-
 /// The `NewObject::series_hash` of a point, without parsing its body.
 pub(crate) fn series_hash(fragment: &str, fields: &[Field<'_>]) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     let mut has_numbers = false;
-    for field in fields.iter().filter(|field| is_number(field.field_type)) {
+    for field in fields.iter().filter(|field| field.field_type.is_numeric()) {
         (fragment, &*field.key).hash(&mut hasher);
         has_numbers = true;
     }
@@ -113,7 +109,7 @@ pub(crate) fn encode(time_ns: i64, fragment: &str, fields: &[Field<'_>], unit: &
 fn encode_field(field: &Field<'_>, unit: &str, body: &mut Vec<u8>) {
     json::write_string(&field.key, body);
     body.extend_from_slice(b":{\"");
-    body.extend_from_slice(if is_number(field.field_type) { "value" } else { STATE_FIELD }.as_bytes());
+    body.extend_from_slice(if field.field_type.is_numeric() { "value" } else { STATE_FIELD }.as_bytes());
     body.extend_from_slice(b"\":");
     if field.field_type == FieldType::String {
         json::write_string(&field.value, body);

@@ -108,7 +108,9 @@ impl PartialEq for Value {
 impl Eq for Value {}
 
 impl FieldType {
-    pub(crate) fn is_numeric(self) -> bool {
+    /// Whether the values are numbers.
+    #[must_use]
+    pub fn is_numeric(self) -> bool {
         matches!(self, Self::Float | Self::Integer | Self::Unsigned)
     }
 }
@@ -134,7 +136,9 @@ macro_rules! with_values {
 pub(crate) use with_values;
 
 impl Column {
-    pub(crate) fn empty(field_type: FieldType) -> Self {
+    /// A column without values.
+    #[must_use]
+    pub fn empty(field_type: FieldType) -> Self {
         match field_type {
             FieldType::Float => Self::Float(Vec::new()),
             FieldType::Integer => Self::Integer(Vec::new()),

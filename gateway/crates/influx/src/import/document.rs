@@ -79,7 +79,7 @@ impl ImportedType {
     /// Whether it is neither a boolean nor a string.
     #[must_use]
     pub fn is_number(self) -> bool {
-        crate::point::is_number(self.into())
+        FieldType::from(self).is_numeric()
     }
 }
 

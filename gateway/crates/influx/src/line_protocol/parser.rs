@@ -53,9 +53,17 @@ pub fn parse_line(line: &[u8], precision: Precision) -> ParseResult<Line<'_>> {
     let mut parser = LineParser { rest, has_escapes: memchr::memchr(b'\\', line).is_some() };
     let measurement = parser.name(ends_value, NAME_ESCAPES).ok_or("missing measurement")?;
     let tags = parser.tags()?;
-    let fields = parser.fields()?;
-    let time_ns = parser.timestamp(precision)?;
+    let explain = |reason| {
+        if has_bare_return(rest) { "a line must end with a line feed, not only a carriage return" } else { reason }
+    };
+    let fields = parser.fields().map_err(explain)?;
+    let time_ns = parser.timestamp(precision).map_err(explain)?;
     Ok(Line { measurement, tags, fields, time_ns })
+}
+
+/// Whether there is a carriage return outside of strings.
+fn has_bare_return(line: &str) -> bool {
+    line.split('"').step_by(2).any(|part| part.contains('\r'))
 }
 
 /// The start of a series' lines, such as `cpu,host=pi`.

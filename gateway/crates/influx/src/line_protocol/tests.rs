@@ -58,6 +58,8 @@ fn bad_lines_name_their_fault() {
         ("m f=9223372036854775808i", "invalid number"),
         ("m f=\"a", "unbalanced quotes"),
         ("m f=\"a\"1", "unbalanced quotes"),
+        ("m f=1 1\rm f=2 2", "a line must end with a line feed"),
+        ("m f=\"a\rb\" x", "bad timestamp"),
         ("m f=1 1.5", "bad timestamp"),
         ("m f=1 9223372036854775807", "time outside range"),
         (&format!("m,{} f=1", list(101)), "the line has more than 100 tags"),

@@ -8,11 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use jiff::tz::TimeZone;
-use rusqlite::OptionalExtension as _;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
 use tidegate_base::reading::StoredReadings;
-use tidegate_base::time::time_zones;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::writer::Change;
 use tidegate_store::chunk::{ChunkRow, Position, table};
@@ -161,7 +159,7 @@ impl BackfillStep {
     /// Takes measurements from the front of the queue.
     fn gather(snapshot: &Snapshot, tenant: Tenant, kind: &str, queue: &mut Queue) -> Result<Self, StoreError> {
         let mut step = Self {
-            boundaries: read_boundaries(snapshot, &tenant)?,
+            boundaries: Boundaries::load(snapshot, tenant.as_str())?,
             tenant,
             drafts: Vec::new(),
             rewritten_bytes: 0,
@@ -278,13 +276,6 @@ impl BackfillStep {
         });
         statements.collect()
     }
-}
-
-fn read_boundaries(snapshot: &Snapshot, tenant: &Tenant) -> rusqlite::Result<Boundaries> {
-    let sql = "SELECT settings ->> 'timeZone' FROM rule_site WHERE tenant = ? AND json_valid(settings)";
-    let name = snapshot.prepare_cached(sql)?.query_row([tenant.as_str()], |row| row.get::<_, Option<String>>(0));
-    let zone = name.optional()?.flatten().and_then(|name| time_zones::find(&name).ok());
-    Ok(Boundaries(zone.unwrap_or(TimeZone::UTC)))
 }
 
 /// The space that measurements of one source would take in chunks.

@@ -6,6 +6,8 @@
 use jiff::Timestamp;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
+use rusqlite::{Connection, OptionalExtension as _};
+use tidegate_base::time::time_zones;
 use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_store::chunk::{MAX_ROWS, Position};
 
@@ -19,6 +21,14 @@ const MIN_ROWS_FOR_RATE: usize = 32;
 pub(super) struct Boundaries(pub(super) TimeZone);
 
 impl Boundaries {
+    /// Uses the time zone of the tenant's site, or else UTC.
+    pub(super) fn load(connection: &Connection, tenant: &str) -> rusqlite::Result<Self> {
+        let sql = "SELECT settings ->> 'timeZone' FROM rule_site WHERE tenant = ? AND json_valid(settings)";
+        let name = connection.prepare_cached(sql)?.query_row([tenant], |row| row.get::<_, Option<String>>(0));
+        let zone = name.optional()?.flatten().and_then(|name| time_zones::find(&name).ok());
+        Ok(Self(zone.unwrap_or(TimeZone::UTC)))
+    }
+
     pub(super) fn day_start(&self, time_ms: i64) -> i64 {
         self.start_of(self.date_at(time_ms)).unwrap_or(time_ms).min(time_ms)
     }

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jiff::tz::TimeZone;
 use rusqlite::Connection;
 use tidegate_base::process::fault_points;
-use tidegate_base::time::time_zones;
 use tidegate_engine::writer::{BackgroundJobError, Change, WriteError};
 use tidegate_store::chunk::Position;
 use tidegate_store::{SpaceRequest, StoreError};
@@ -300,12 +298,12 @@ fn read_tenants(connection: &Connection) -> rusqlite::Result<(Vec<(String, Bound
            SELECT min(tenant) FROM measurement_by_tenant
            UNION ALL
            SELECT (SELECT min(tenant) FROM measurement_by_tenant WHERE tenant > name) FROM listed WHERE name IS NOT NULL)
-         SELECT name, (SELECT settings ->> 'timeZone' FROM rule_site WHERE tenant = name AND json_valid(settings))
-         FROM (SELECT name FROM listed WHERE name IS NOT NULL UNION SELECT tenant FROM measurement_unindexed)",
+         SELECT name FROM listed WHERE name IS NOT NULL UNION SELECT tenant FROM measurement_unindexed",
     )?;
     let tenants = query.query_map([], |row| {
-        let zone = row.get::<_, Option<String>>(1)?.and_then(|name| time_zones::find(&name).ok());
-        Ok((row.get(0)?, Boundaries(zone.unwrap_or(TimeZone::UTC))))
+        let tenant: String = row.get(0)?;
+        let boundaries = Boundaries::load(connection, &tenant)?;
+        Ok((tenant, boundaries))
     })?;
     let tenants = tenants.collect::<rusqlite::Result<_>>()?;
     let newest_id: i64 = connection.query_row("SELECT ifnull(max(id), 0) FROM measurement", [], |row| row.get(0))?;

@@ -109,7 +109,7 @@ impl FieldLocator {
 }
 
 fn value_key(field: &FieldKey) -> &'static str {
-    if point::is_number(field.field_type) { "value" } else { STATE_FIELD }
+    if field.field_type.is_numeric() { "value" } else { STATE_FIELD }
 }
 
 /// Adds unsealed rows to a buffer.

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use tidegate_base::json;
 use tidegate_core::history::slices::ScanPeriod;
-use tidegate_influxql::{Block, Column, Direction, FieldKey, FieldType, PointBlock, ScanRequest};
+use tidegate_influxql::{Block, Column, Direction, FieldKey, PointBlock, ScanRequest};
 use tidegate_store::chunk::StoredValue;
 
 use crate::point::{NS_PER_MS, to_ms};
@@ -39,14 +39,8 @@ pub(super) struct PointBuffer(pub(super) PointBlock);
 
 impl PointBuffer {
     pub(super) fn new(fields: &[FieldKey]) -> Self {
-        let empty_column = |field: &FieldKey| match field.field_type {
-            FieldType::Float => Column::Float(Vec::new()),
-            FieldType::Integer => Column::Integer(Vec::new()),
-            FieldType::Unsigned => Column::Unsigned(Vec::new()),
-            FieldType::Boolean => Column::Boolean(Vec::new()),
-            FieldType::String => Column::String(Vec::new()),
-        };
-        Self(PointBlock { times: Vec::new(), columns: fields.iter().map(empty_column).collect() })
+        let columns = fields.iter().map(|field| Column::empty(field.field_type)).collect();
+        Self(PointBlock { times: Vec::new(), columns })
     }
 
     /// Adds points without values, and returns the index of the first.

@@ -4,7 +4,6 @@ use tidegate_influxql::{FieldSummary, FieldType};
 use tidegate_store::chunk::{SeriesStatistics, Summary};
 
 use super::locator::FieldLocator;
-use crate::point::is_number;
 
 const MAX_EXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
@@ -22,7 +21,7 @@ pub(super) fn examine(summary: &Summary, locator: &FieldLocator) -> SummaryVerdi
     if summary.kinds.iter().all(|(kind, _)| **kind != *locator.kind()) {
         return SummaryVerdict::Absent;
     }
-    if locator.may_read_aggregates || !locator.fields.iter().all(|field| is_number(field.field_type)) {
+    if locator.may_read_aggregates || !locator.fields.iter().all(|field| field.field_type.is_numeric()) {
         return SummaryVerdict::Unusable;
     }
     let mut fields = vec![None; locator.fields.len()];
