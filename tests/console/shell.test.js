@@ -34,14 +34,16 @@ const parse = (text) => require("acorn").parse(text, { ecmaVersion: "latest", so
 const withoutPositions = (tree) =>
   JSON.stringify(tree, (key, value) => (key === "start" || key === "end" ? undefined : value));
 
-/** The statements that the bundle must have for a module. */
-function expectedStatements(source) {
+/** The statements that the bundle must have for a module. `paths` lists the bundle's modules. */
+function expectedStatements(name, paths) {
+  const source = fs.readFileSync(SOURCES + name, "utf8");
   const exported = [];
   const statements = parse(source.replaceAll("import(`", "$import(`")).flatMap((node) => {
     if (node.type === "ImportDeclaration") {
       const names = node.specifiers.map(({ imported, local }) =>
         (imported.name === local.name ? local.name : `${imported.name}: ${local.name}`));
-      return parse(`const { ${names} } = $import(${node.source.raw});`);
+      const index = paths.indexOf(new URL(node.source.value, `file:///${name}`).pathname.slice(1));
+      return parse(`const { ${names} } = $import(${index});`);
     }
     if (node.type !== "ExportNamedDeclaration") return node;
     const { declaration, specifiers } = node;
@@ -65,7 +67,7 @@ test("the shell", async (t) => {
     const [modules] = parse(await (await fetch(`${gateway.url}/console/app.js`)).text());
     const served = new Map(modules.declarations[0].init.properties.map(({ key, value }) => [key.value, value.body]));
     for (const name of fs.readdirSync(SOURCES, { recursive: true }).filter((name) => name.endsWith(".js"))) {
-      const expected = expectedStatements(fs.readFileSync(SOURCES + name, "utf8"));
+      const expected = expectedStatements(name, [...served.keys()]);
       assert.ok(withoutPositions(served.get(name).body) === withoutPositions(expected), name);
     }
   });

@@ -1,7 +1,8 @@
 //! Joins the console's ES modules into one script, which compresses far better than its parts and takes one request.
 //!
-//! Each module becomes a function that runs at its first import and returns its exports. Indentation, type casts,
-//! lines that have only a comment, and spaces and line breaks that cannot matter are left out.
+//! Each module becomes a function that runs at its first import and returns its exports. Imports name a module by its
+//! index. Indentation, type casts, lines that have only a comment, and spaces, line breaks and trailing separators that
+//! cannot matter are left out.
 //!
 //! This works on lines and is not a parser, so the modules follow these rules:
 //!
@@ -16,50 +17,82 @@
 pub(super) const ENTRY: &str = "app.js";
 
 /// These need no spaces around them.
-const SPACED_TOKENS: [&str; 15] =
-    [" = ", " => ", " === ", " !== ", " && ", " || ", " ?? ", " ? ", " : ", ", ", ": ", " {", "{ ", " }", " ("];
+const SPACED_TOKENS: [&str; 23] = [
+    " = ", " => ", " === ", " !== ", " && ", " || ", " ?? ", " ? ", " : ", ", ", ": ", " {", "{ ", " }", " (", ") ",
+    " < ", " > ", " <= ", " >= ", " + ", " - ", " * ",
+];
 
+/// `$import` takes an index, or the path that [`ENTRY`] passes to `import()`.
 const LOADER: &str = r#"const $exports = {};
-const $importer = (base) => (specifier) => {
-  const path = new URL(specifier, `file:///${base}`).pathname.slice(1);
-  return ($exports[path] ??= $modules[path]($importer(path)));
+const $paths = Object.keys($modules);
+const $import = (key) => {
+  const path = $paths[key] ?? key.replace("./", "");
+  return ($exports[path] ??= $modules[path]());
 };
 "#;
 
 /// Takes the path and source of each module.
-pub(super) fn bundle<'a>(modules: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let functions: String = modules.map(|(path, source)| module_function(path, source)).collect();
-    format!("const $modules = {{\n{functions}}};\n{LOADER}await $importer(\"\")(\"{ENTRY}\");\n")
+pub(super) fn bundle<'a>(modules: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> String {
+    let paths: Vec<_> = modules.clone().map(|(path, _)| path).collect();
+    let functions: String = modules.map(|(path, source)| module_function(path, source, &paths)).collect();
+    format!("const $modules = {{\n{functions}}};\n{LOADER}await $import(\"{ENTRY}\");\n")
 }
 
-fn module_function(path: &str, source: &str) -> String {
-    let body = function_body(source);
+fn module_function(path: &str, source: &str, paths: &[&str]) -> String {
+    let body = function_body(path, source, paths);
     if path == ENTRY {
-        format!("\"{path}\": async ($import) => {{\n{}}},\n", body.replace("import(`", "$import(`"))
+        format!("\"{path}\":async()=>{{{}}},\n", body.replace("import(`", "$import(`"))
     } else {
-        format!("\"{path}\": ($import) => {{\n{body}}},\n")
+        format!("\"{path}\":()=>{{{body}}},\n")
     }
 }
 
-fn function_body(mut source: &str) -> String {
+fn function_body(path: &str, mut source: &str, paths: &[&str]) -> String {
     let mut body = String::new();
     let mut exports = Vec::new();
     while !source.is_empty() {
         let piece;
         (piece, source) = source.split_at(piece_length(source));
         if let Some(import) = piece.strip_prefix("import ") {
-            body.push_str("const ");
-            body.push_str(&import.replace(" as ", ": ").replace("} from ", "} = $import(").replace("\";", "\");"));
+            // An import of a file that is not embedded stays as it is, so that the browser reports it.
+            body.push_str(import_statement(path, import, paths).as_deref().unwrap_or(piece));
         } else if let Some(declaration) = piece.strip_prefix("export ") {
             // A module that has only types ends with `export {};`.
             let Some(name) = declared_name(declaration) else { continue };
             exports.push(name);
             body.push_str(&compact(declaration));
         } else if !is_comment(piece) {
-            body.push_str(&compact(piece.trim_start()));
+            let line = compact(piece.trim_start());
+            if line.starts_with(['}', ')', ']']) && body.ends_with([',', ';']) {
+                body.pop();
+            }
+            body.push_str(&line);
         }
     }
-    format!("{body}return {{ {} }};\n", exports.join(", "))
+    format!("{body}return{{{}}}", exports.join(","))
+}
+
+/// Turns `{ a as b } from "./a.js";` in the module `importer` into `const{a:b}=$import(7);`.
+fn import_statement(importer: &str, import: &str, paths: &[&str]) -> Option<String> {
+    let (names, rest) = import.split_once(" from \"")?;
+    let (specifier, _) = rest.split_once('"')?;
+    let imported = resolve(importer, specifier);
+    let index = paths.iter().position(|path| *path == imported)?;
+    let names = names.replace(" as ", ":").replace([' ', '\n'], "");
+    Some(format!("const{names}=$import({index});"))
+}
+
+fn resolve(importer: &str, specifier: &str) -> String {
+    let mut segments: Vec<_> = importer.split('/').collect();
+    segments.pop();
+    for segment in specifier.split('/') {
+        if segment == ".." {
+            segments.pop();
+        } else if segment != "." {
+            segments.push(segment);
+        }
+    }
+    segments.join("/")
 }
 
 /// Shortens one line of code. A piece of several lines is returned as it is.
@@ -81,17 +114,24 @@ fn compact(piece: &str) -> String {
     line
 }
 
-/// Removes spaces up to the first thing that needs a parser: a template, a regular expression, a comment or an escape.
+/// Removes spaces up to the first thing that needs a parser: a slash, a nested template or an escaped quote.
 fn remove_spaces(mut line: &str) -> String {
     let mut result = String::new();
     loop {
         let (code, rest) = line.split_at(line.find(['"', '\'', '`', '/']).unwrap_or(line.len()));
         result += &SPACED_TOKENS.iter().fold(code.to_owned(), |code, spaced| code.replace(spaced, spaced.trim()));
-        let string = rest.strip_prefix('"').and_then(|rest| rest.split_once('"'));
-        let Some((text, after)) = string.filter(|(text, _)| !text.contains('\\')) else { return result + rest };
-        result.extend(["\"", text, "\""]);
-        line = after;
+        let Some(literal) = leading_literal(rest) else { return result + rest };
+        result += literal;
+        line = &rest[literal.len()..];
     }
+}
+
+/// The string or template that `text` starts with, if the next quote is certain to end it.
+fn leading_literal(text: &str) -> Option<&str> {
+    let quote = text.chars().next().filter(|quote| "\"'`".contains(*quote))?;
+    let (content, _) = text[1..].split_once(quote)?;
+    let is_nested = quote == '`' && content.matches('{').count() != content.matches('}').count();
+    (!is_nested && !content.ends_with('\\')).then(|| &text[..content.len() + 2])
 }
 
 /// The length of what `text` starts with: a comment, an import, a constant with a long template literal, or a line.
@@ -119,35 +159,39 @@ fn declared_name(declaration: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::function_body;
+    fn function_body(source: &str) -> String {
+        super::function_body("pages/b.js", source, &["app.js", "lib/a.js"])
+    }
 
     #[test]
     fn imports_become_constants_and_exports_are_returned() {
-        let source = "import {\n  a as b,\n} from \"./a.js\";\nexport async function c() {}\nexport const D = 1;\n";
-        let body = "const {\n  a: b,\n} = $import(\"./a.js\");\nasync function c(){}\nconst D=1;";
-        assert_eq!(function_body(source), format!("{body}return {{ c, D }};\n"));
+        let source =
+            "import {\n  a as b,\n} from \"../lib/a.js\";\nexport async function c() {}\nexport const D = 1;\n";
+        let body = "const{a:b,}=$import(1);async function c(){}\nconst D=1;";
+        assert_eq!(function_body(source), format!("{body}return{{c,D}}"));
     }
 
     #[test]
     fn comments_go_and_the_code_after_them_stays() {
         let source = "// A ` here.\n/**\n * Text.\n */\nlet a = 2\n  * 3;\n\n  /** @type {A} */ (a).b();\nexport {};\n";
-        assert_eq!(function_body(source), "let a=2\n* 3;(a).b();return {  };\n");
+        assert_eq!(function_body(source), "let a=2\n* 3;(a).b();return{}");
     }
 
     #[test]
     fn casts_go_and_a_comment_keeps_its_line_break() {
         let source = "f(\n  /** @type {A} */ (a), g(/** @type {B} */ (b)), // One,\n  2,\n);\n";
-        assert_eq!(function_body(source), "f((a),g((b)),// One,\n2,);return {  };\n");
+        assert_eq!(function_body(source), "f((a),g((b)),// One,\n2);return{}");
     }
 
     #[test]
     fn strings_keep_their_spaces() {
-        assert_eq!(function_body(r#"f("a, b", "c\", d", e);"#), "f(\"a, b\",\"c\\\", d\", e);return {  };\n");
+        assert_eq!(function_body(r#"f("a, b", "c\", d", e);"#), "f(\"a, b\",\"c\\\", d\", e);return{}");
+        assert_eq!(function_body("f(`a, ${b}`, `${c(`d, e`)}`, g);"), "f(`a, ${b}`,`${c(`d, e`)}`, g);return{}");
     }
 
     #[test]
     fn template_literals_of_several_lines_are_unchanged() {
         let source = "const A = `// First.\nexport function b() {\n\n  // Second.\n}\n`;\n";
-        assert_eq!(function_body(source), format!("{source}return {{  }};\n"));
+        assert_eq!(function_body(source), format!("{source}return{{}}"));
     }
 }
