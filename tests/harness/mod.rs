@@ -70,13 +70,16 @@ fn built_binary() -> String {
 
 /// Polls `probe` until it returns a value. Panics after [`TEST_TIMEOUT`].
 pub(crate) async fn eventually<T>(description: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TEST_TIMEOUT;
+    let started = Instant::now();
     loop {
         if let Some(found) = probe().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "timed out waiting for: {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        let waited = started.elapsed();
+        assert!(waited < TEST_TIMEOUT, "timed out waiting for: {description}");
+        // A probe costs a debug build milliseconds, so a long wait would take much CPU time from the other tests.
+        let interval = (waited / 10).clamp(Duration::from_millis(20), Duration::from_millis(100));
+        tokio::time::sleep(interval).await;
     }
 }
 
