@@ -79,6 +79,11 @@ impl Span {
         u32::from(self.address) + u32::from(self.count)
     }
 
+    /// Whether both have an address in common.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.table == other.table && u32::from(self.address.max(other.address)) < self.end().min(other.end())
+    }
+
     pub(crate) fn byte_count(self) -> usize {
         let count = usize::from(self.count);
         if self.table.has_bits() { count.div_ceil(8) } else { 2 * count }

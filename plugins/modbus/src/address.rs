@@ -3,7 +3,7 @@
 //! Many manuals write the first holding register as 40001, but some equipment really has the address 40001. So such a
 //! number is never converted. Errors and warnings say what it probably means.
 
-use modbus_client::{Span, Table};
+use modbus_client::{MAX_WRITTEN_REGISTERS, Span, Table};
 
 use crate::row::{Row, keyword};
 
@@ -19,14 +19,36 @@ pub(crate) fn read_start(row: &Row) -> Result<(Table, u16), String> {
 }
 
 pub(crate) fn read_address(row: &Row, field: &str) -> Result<Option<u16>, String> {
-    row.read(field, |text| {
-        let number = row.parse_integer(text)?;
-        let is_padded = text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
-        if is_padded && number > 9 {
-            return Err(format!("can be decimal or hexadecimal; write {number} or 0x{number}"));
-        }
-        u16::try_from(number).map_err(|_| format!("must be from 0 to 65535{}", hint(number)))
-    })
+    row.read(field, |text| parse_address(row, text))
+}
+
+fn parse_address(row: &Row, text: &str) -> Result<u16, String> {
+    let number = row.parse_integer(text)?;
+    check_padding(text, number)?;
+    u16::try_from(number).map_err(|_| format!("must be from 0 to 65535{}", hint(number)))
+}
+
+/// Refuses a number such as 0034.
+pub(crate) fn check_padding(text: &str, number: i128) -> Result<(), String> {
+    let is_padded = text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
+    if is_padded && number > 9 {
+        return Err(format!("can be decimal or hexadecimal; write {number} or 0x{number}"));
+    }
+    Ok(())
+}
+
+/// Parses the first and the last address of a block that contains `value`.
+pub(crate) fn parse_block(row: &Row, text: &str, value: Span) -> Result<Span, String> {
+    let (first, last) = text.split_once("..").ok_or("must be the first and the last address, such as 100..105")?;
+    let first = parse_address(row, first.trim())?;
+    let last = parse_address(row, last.trim())?;
+    if value.table != Table::Holding || value.address < first || value.end() - 1 > last.into() {
+        return Err(format!("must be holding registers that include the value, which takes {value}"));
+    }
+    if last - first >= MAX_WRITTEN_REGISTERS {
+        return Err(format!("has more than the {MAX_WRITTEN_REGISTERS} registers that one request can write"));
+    }
+    Ok(Span { address: first, count: last - first + 1, ..value })
 }
 
 pub(crate) fn checked_span(table: Table, address: u16, count: u16) -> Result<Span, String> {

@@ -12,7 +12,8 @@ const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 const MAX_HEADER_ROW: usize = 50;
 /// Empty cells beyond this are dropped, since a spreadsheet can pad each row with thousands.
 const MAX_COLUMNS: usize = 256;
-const COMMENT_COLUMNS: [&str; 7] = ["", "description", "comment", "comments", "note", "notes", "label"];
+const COMMENT_COLUMNS: [&str; 9] =
+    ["", "description", "comment", "comments", "note", "notes", "remark", "remarks", "label"];
 
 /// Splits text into rows of cells.
 struct Records<'a> {

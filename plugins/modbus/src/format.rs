@@ -46,6 +46,11 @@ impl Order {
         bits
     }
 
+    /// Joins two registers whose significance is known.
+    pub(crate) fn read_halves(self, high: &[u8], low: &[u8]) -> u64 {
+        self.read_bits(high) << 16 | self.read_bits(low)
+    }
+
     pub(crate) fn write_bits(self, bits: u64, count: usize) -> Vec<u8> {
         let word = |index| (bits >> self.shift(index, count)) as u16;
         (0..count).flat_map(|index| self.arrange(word(index).to_be_bytes())).collect()
@@ -57,7 +62,7 @@ impl Order {
     }
 }
 
-/// A bit or a byte of a register.
+/// Adjacent bits of a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Part {
     mask: u16,
@@ -69,6 +74,15 @@ impl Part {
 
     pub(crate) fn bit(index: u16) -> Self {
         Self { mask: 1 << index }
+    }
+
+    /// Returns `None` unless the mask is one run of bits.
+    pub(crate) fn from_mask(mask: u16) -> Option<Self> {
+        (mask.leading_zeros() + mask.count_ones() + mask.trailing_zeros() == u16::BITS).then_some(Self { mask })
+    }
+
+    pub(crate) fn width(self) -> u16 {
+        self.mask.count_ones() as u16
     }
 
     pub(crate) fn parse_byte(text: &str) -> Result<Self, String> {
@@ -101,12 +115,28 @@ pub(crate) fn read_text(bytes: &[u8], order: Order, part: Option<Part>) -> Strin
     from_payload(text.unwrap_or_default()).replace(char::is_control, " ")
 }
 
+/// Shows registers as they are on the wire, such as `0000 7fff`.
+pub(crate) fn format_raw(bytes: &[u8]) -> String {
+    let words: Vec<_> = bytes.chunks(2).map(|word| format!("{:04x}", Order::Abcd.read_bits(word))).collect();
+    words.join(" ")
+}
+
+/// The reverse of [`format_raw`], for exactly `count` registers.
+pub(crate) fn parse_raw(text: &str, count: u16) -> Result<Vec<u8>, String> {
+    let parse = |word: &str| u16::from_str_radix(word, 16).ok().filter(|_| word.len() == 4 && !word.starts_with('+'));
+    match text.split_whitespace().map(parse).collect::<Option<Vec<_>>>() {
+        Some(words) if words.len() == usize::from(count) => Ok(words.into_iter().flat_map(u16::to_be_bytes).collect()),
+        _ => Err(format!("must be {count} groups of four hexadecimal digits, with spaces between them")),
+    }
+}
+
 /// The setting `type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DataType {
     Number(NumberType),
     Bool,
     Text,
+    Raw,
 }
 
 impl DataType {
@@ -115,6 +145,7 @@ impl DataType {
         let number = match keyword(text).as_str() {
             "bool" | "boolean" | "bit" => return Ok(Self::Bool),
             "string" | "str" | "text" | "ascii" => return Ok(Self::Text),
+            "raw" => return Ok(Self::Raw),
             "u8" | "uint8" => NumberType::Unsigned(8),
             "u16" | "uint16" | "word" => NumberType::Unsigned(16),
             "u32" | "uint32" | "dword" | "udint" => NumberType::Unsigned(32),
@@ -125,7 +156,7 @@ impl DataType {
             "i64" | "s64" | "int64" => NumberType::Signed(64),
             "f32" | "float32" | "float" | "real" => NumberType::Single,
             "f64" | "float64" | "double" | "lreal" => NumberType::Double,
-            _ => return Err("must be u16, i16, u32, i32, u64, i64, f32, f64, u8, i8, bool or string".to_owned()),
+            _ => return Err("must be u16, i16, u32, i32, u64, i64, f32, f64, u8, i8, bool, string or raw".to_owned()),
         };
         Ok(Self::Number(number))
     }

@@ -3,7 +3,10 @@
 //! `modbus-client` handles the connection and the schedule. This crate decides what to read, and what it means. A poll
 //! carries its addresses and bytes, and a value is decoded only from those, so a failed read cannot yield an old value.
 
+mod access;
 mod address;
+mod built_in;
+mod choices;
 mod csv;
 mod format;
 mod map;
@@ -20,12 +23,16 @@ use modbus_client::wit::WaitingCommand;
 use modbus_client::{
     Block, Gaps, Output, Poll, Profile, QueryStep, ReadResult, Setup, Span, Write, WritePlan, absolute,
 };
+use serde_json::Value;
 
+use crate::access::Access;
 use crate::plan::ReadPlan;
 use crate::register::Register;
+pub use crate::settings::{MAX_WRITABLE, parse_json};
 use crate::settings::{Unit, Units};
 use crate::value::Reading;
 
+#[cfg(feature = "component")]
 modbus_client::export_driver!(Modbus);
 
 /// The limit on listed failures of one unit, so that a wrong map does not hide the problems of other units.
@@ -40,6 +47,58 @@ pub struct Modbus {
 }
 
 impl Modbus {
+    /// Like [`Profile::configure`], for a driver that polls some entries of `units` itself, given by index.
+    pub fn with_settings(settings: Value, skipped: &[usize]) -> Result<(Self, Setup), String> {
+        let (units, setup) = settings::parse(settings, skipped)?;
+        let plans = units.list.iter().map(|_| ReadPlan::default()).collect();
+        Ok((Self { units, plans }, setup))
+    }
+
+    /// Returns the names of a device's values.
+    pub fn names(&self, device: &str) -> impl Iterator<Item = &str> {
+        self.units.of(device).flat_map(|(_, unit)| &unit.map.registers).map(|register| register.name.as_str())
+    }
+
+    /// Adds the values that a device can set.
+    pub fn declare(&self, device: &str, output: &mut Output) {
+        let settables = output.settables.get_or_insert_default();
+        for register in self.units.of(device).flat_map(|(_, unit)| &unit.map.writable) {
+            settables.push(register.settable());
+            if register.access == Access::Absolute {
+                output.traits.push(absolute(&register.name));
+            }
+        }
+    }
+
+    /// Adds the values of a poll.
+    pub fn decode_values(&self, poll: &Poll, output: &mut Output) {
+        for (target, unit) in self.units.of(&poll.device).filter(|(_, unit)| unit.id == poll.unit) {
+            // A poll says nothing about what it lacks of the device's other entries.
+            let gaps = (poll.context == self.context(target)).then(|| poll.gaps());
+            decode_unit(unit, &poll.blocks, gaps.as_ref(), output);
+        }
+    }
+
+    /// Prepares registers that were read for being written back, which must not repeat an earlier action.
+    fn clear_triggers(&self, unit_id: u8, block: &mut Block) -> Result<(), String> {
+        let span = block.span;
+        for unit in self.units.list.iter().filter(|unit| unit.id == unit_id) {
+            for register in unit.map.writable.iter().filter(|register| register.span.overlaps(span)) {
+                match register.access {
+                    Access::SelfClearing => register.clear(block, unit.options.order),
+                    Access::WriteOnly => {
+                        return Err(format!(
+                            "nothing was written, because {span} includes the write-only `{}`",
+                            register.name
+                        ));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn find_writable(&self, command: &WaitingCommand) -> Result<(usize, &Register), String> {
         for (target, unit) in self.units.of(&command.external_id) {
             if let Some(register) = unit.map.writable.iter().find(|register| register.name == command.name) {
@@ -52,9 +111,7 @@ impl Modbus {
 
 impl Profile for Modbus {
     fn configure(settings: &str) -> Result<(Self, Setup), String> {
-        let (units, setup) = settings::parse(settings)?;
-        let plans = units.list.iter().map(|_| ReadPlan::default()).collect();
-        Ok((Self { units, plans }, setup))
+        Self::with_settings(parse_json(settings)?, &[])
     }
 
     fn next_read(&mut self, target: usize, done: &[ReadResult]) -> Option<Span> {
@@ -94,10 +151,19 @@ impl Profile for Modbus {
 
     fn encode_write(&self, command: &WaitingCommand, blocks: &[Block]) -> Result<Vec<Write>, String> {
         let (target, register) = self.find_writable(command)?;
-        let options = self.units.list[target].options;
+        let Unit { id, options, .. } = self.units.list[target];
         let bytes = register.encode(command.value.as_ref(), blocks, options.order)?;
-        let block = Block { span: register.span, bytes };
-        Ok(vec![Write { block, use_multiple: options.write_multiple, is_write_only: false }])
+        let block = match register.rewritten_span() {
+            None => Block { span: register.span, bytes },
+            Some(span) => {
+                let current = blocks.iter().find(|block| block.span == span);
+                let mut block = current.ok_or("the rest of the register could not be read")?.clone();
+                self.clear_triggers(id, &mut block)?;
+                register.insert(&bytes, &mut block, options.order);
+                block
+            }
+        };
+        Ok(vec![Write { block, use_multiple: options.write_multiple, is_write_only: !register.access.is_read_back() }])
     }
 
     fn query(&self, request: &str, done: &[ReadResult]) -> Result<QueryStep, String> {
@@ -105,16 +171,8 @@ impl Profile for Modbus {
     }
 
     fn decode(&self, poll: &Poll, _state: &mut Vec<u8>, output: &mut Output) {
-        let mut settables = Vec::new();
-        for (target, unit) in self.units.of(&poll.device).filter(|(_, unit)| unit.id == poll.unit) {
-            // A poll says nothing about what it lacks of the device's other entries.
-            let gaps = (poll.context == self.context(target)).then(|| poll.gaps());
-            decode_unit(unit, &poll.blocks, gaps.as_ref(), output);
-            settables.extend(unit.map.writable.iter().map(|register| register.settable()));
-            let absolutes = unit.map.writable.iter().filter(|register| register.is_absolute);
-            output.traits.extend(absolutes.map(|register| absolute(&register.name)));
-        }
-        output.settables = Some(settables);
+        self.decode_values(poll, output);
+        self.declare(&poll.device, output);
     }
 }
 
@@ -135,7 +193,7 @@ fn decode_unit(unit: &Unit, blocks: &[Block], gaps: Option<&Gaps>, output: &mut 
         }
     }
     let Some(gaps) = gaps else { return };
-    for register in &unit.map.registers {
+    for register in &unit.map.polled {
         if gaps.is_unavailable(register.span) {
             output.unavailable.push(register.name.clone());
         }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use modbus_client::{MAX_REGISTERS, Span};
 
+use crate::access::Access;
 use crate::register::Register;
 
 /// Addresses that are never split between requests.
@@ -13,6 +14,8 @@ pub(crate) struct Field {
     pub(crate) span: Span,
     /// Whether starting a request here would separate a value from its scale register.
     pub(crate) is_tied_to_previous: bool,
+    /// Whether the gap before this field has a write-only register, which no request may span.
+    pub(crate) follows_write_only: bool,
 }
 
 /// Registers that have unique names and do not overlap. Several units can share a map.
@@ -20,6 +23,8 @@ pub(crate) struct Field {
 pub(crate) struct RegisterMap {
     /// Sorted by table and address.
     pub(crate) registers: Vec<Rc<Register>>,
+    /// Those that are not write-only, in the same order.
+    pub(crate) polled: Vec<Rc<Register>>,
     pub(crate) writable: Vec<Rc<Register>>,
     /// What a poll reads, in the same order.
     pub(crate) fields: Vec<Field>,
@@ -28,29 +33,32 @@ pub(crate) struct RegisterMap {
 impl RegisterMap {
     pub(crate) fn new(mut registers: Vec<Rc<Register>>) -> Result<Self, String> {
         check_names(&registers)?;
-        let writable = registers.iter().filter(|register| register.is_writable).cloned().collect();
+        let writable = registers.iter().filter(|register| register.access.is_writable()).cloned().collect();
         registers.sort_by_key(|register| (register.span.table, register.span.address, register.part));
-        check_overlaps(&registers)?;
-        let mut fields = collect_fields(&registers);
-        for register in &registers {
+        let mut polled = registers.clone();
+        polled.retain(|register| register.access != Access::WriteOnly);
+        check_overlaps(&polled)?;
+        let mut fields = collect_fields(&polled)?;
+        for register in &polled {
             tie_to_scale_register(register, &mut fields);
         }
-        Ok(Self { registers, writable, fields })
+        for register in registers.iter().filter(|register| register.access == Access::WriteOnly) {
+            let next = fields.partition_point(|field| field.span <= register.span);
+            if let Some(field) = fields.get_mut(next) {
+                field.follows_write_only = true;
+            }
+        }
+        Ok(Self { registers, polled, writable, fields })
     }
 
-    /// Returns the registers that start in `span`.
+    /// Returns the polled registers that start in `span`.
     pub(crate) fn within(&self, span: Span) -> &[Rc<Register>] {
         let position = |address: u32| {
             let is_before = |other: Span| (other.table, other.address.into()) < (span.table, address);
-            self.registers.partition_point(|register| is_before(register.span))
+            self.polled.partition_point(|register| is_before(register.span))
         };
-        &self.registers[position(span.address.into())..position(span.end())]
+        &self.polled[position(span.address.into())..position(span.end())]
     }
-}
-
-/// Whether `later`, which does not start before `earlier`, starts inside it.
-fn overlaps(earlier: Span, later: Span) -> bool {
-    earlier.table == later.table && u32::from(later.address) < earlier.end()
 }
 
 fn check_names(registers: &[Rc<Register>]) -> Result<(), String> {
@@ -66,17 +74,17 @@ fn check_names(registers: &[Rc<Register>]) -> Result<(), String> {
     Ok(())
 }
 
-/// A bit or a byte may lie inside another value, such as a status word.
+/// Bits may lie inside another value, such as a status word. Values with `highAddress` enclose others.
 fn check_overlaps(sorted: &[Rc<Register>]) -> Result<(), String> {
     let mut last_whole: Option<&Register> = None;
     let mut last_part: Option<&Register> = None;
-    for register in sorted {
+    for register in sorted.iter().filter(|register| register.halves.is_none()) {
         let rival = if register.part.is_some() && register.span.count == 1 {
             last_part.replace(register).filter(|previous| previous.part == register.part)
         } else {
             last_whole.replace(register)
         };
-        if let Some(rival) = rival.filter(|rival| overlaps(rival.span, register.span)) {
+        if let Some(rival) = rival.filter(|rival| rival.span.overlaps(register.span)) {
             return Err(describe_overlap(rival, register));
         }
     }
@@ -85,7 +93,7 @@ fn check_overlaps(sorted: &[Rc<Register>]) -> Result<(), String> {
 
 fn describe_overlap(earlier: &Register, later: &Register) -> String {
     let advice = if later.part.is_some() {
-        "did you mean another bit or byte?".to_owned()
+        "did you mean another bit, byte or mask?".to_owned()
     } else if earlier.span.address == later.span.address {
         format!("did you mean the address {}, or another table?", earlier.span.end())
     } else {
@@ -95,7 +103,7 @@ fn describe_overlap(earlier: &Register, later: &Register) -> String {
     format!("{}: address: `{}` overlaps `{name}` ({origin}), which takes {span}; {advice}", later.origin, later.name)
 }
 
-fn collect_fields(registers: &[Rc<Register>]) -> Vec<Field> {
+fn collect_fields(registers: &[Rc<Register>]) -> Result<Vec<Field>, String> {
     let mut spans: Vec<_> = registers.iter().map(|register| register.span).collect();
     for scale in registers.iter().filter_map(|register| register.scale_register) {
         let position = spans.partition_point(|span| *span < scale);
@@ -104,12 +112,19 @@ fn collect_fields(registers: &[Rc<Register>]) -> Vec<Field> {
     let mut fields: Vec<Field> = Vec::new();
     for span in spans {
         match fields.last_mut() {
-            // Only single registers can overlap something, so one span contains the other.
-            Some(last) if overlaps(last.span, span) => last.span.count = last.span.count.max(span.count),
-            _ => fields.push(Field { span, is_tied_to_previous: false }),
+            Some(last) if last.span.overlaps(span) => {
+                last.span.count = last.span.count.max(span.address - last.span.address + span.count);
+                if last.span.count > MAX_REGISTERS {
+                    return Err(format!(
+                        "highAddress: the values in {} interlock, but do not fit in one request; remove one",
+                        last.span
+                    ));
+                }
+            }
+            _ => fields.push(Field { span, is_tied_to_previous: false, follows_write_only: false }),
         }
     }
-    fields
+    Ok(fields)
 }
 
 fn tie_to_scale_register(register: &Register, fields: &mut [Field]) {

@@ -85,7 +85,8 @@ fn count_mergeable(fields: &[Field], limits: RequestLimits) -> usize {
     let max_count = if first.table.has_bits() { limits.bits } else { limits.registers };
     for index in 1..fields.len() {
         let span = fields[index].span;
-        if span.table != first.table || u32::from(span.address) - fields[index - 1].span.end() > limits.gap.into() {
+        let max_gap = if fields[index].follows_write_only { 0 } else { limits.gap };
+        if span.table != first.table || u32::from(span.address) - fields[index - 1].span.end() > max_gap.into() {
             return index;
         }
         if span.end() - u32::from(first.address) > max_count.into() {

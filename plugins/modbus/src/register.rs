@@ -1,16 +1,20 @@
 //! The definition of one value, and the checks that need no other.
 
+use std::ops::RangeInclusive;
+
 use modbus_client::wit::ValueClass;
 use modbus_client::{MAX_REGISTERS, MAX_WRITTEN_REGISTERS, Series, Span, Table};
 use readings::measurement::{RESERVED_FRAGMENTS, RESERVED_SERIES, push_key};
 
-use crate::address::{checked_span, read_address, read_start};
-use crate::format::{DataType, NumberType, Order, Part};
-use crate::row::{LIST_SEPARATOR, Row, keyword, parse_flag, parse_hexadecimal};
+use crate::access::Access;
+use crate::address::{check_padding, checked_span, parse_block, read_address, read_start};
+use crate::choices::Choices;
+use crate::format::{DataType, NumberType, Order, Part, format_raw, parse_raw};
+use crate::row::{LIST_SEPARATOR, Row, keyword, parse_hexadecimal};
 use crate::scaling::Scaling;
 
 /// The fields of a register, which are also the columns of a CSV file.
-pub(crate) const FIELDS: [&str; 18] = [
+pub(crate) const FIELDS: [&str; 26] = [
     "name",
     "table",
     "address",
@@ -22,11 +26,19 @@ pub(crate) const FIELDS: [&str; 18] = [
     "offset",
     "scaleRegister",
     "missing",
+    "validMin",
+    "validMax",
+    "choices",
     "bit",
     "byte",
+    "mask",
+    "highAddress",
     "length",
     "writable",
     "absolute",
+    "selfClearing",
+    "writeOnly",
+    "block",
     "min",
     "max",
 ];
@@ -34,6 +46,8 @@ pub(crate) const FIELDS: [&str; 18] = [
 const MAX_NAME_BYTES: usize = 128;
 const MAX_UNIT_BYTES: usize = 32;
 const MAX_MARKERS: usize = 8;
+/// A text value has at most 255 bytes.
+const MAX_RAW_REGISTERS: u16 = 50;
 
 /// A named value in one or more addresses.
 #[derive(Debug)]
@@ -44,7 +58,10 @@ pub(crate) struct Register {
     pub(crate) unit: Option<String>,
     pub(crate) class: Option<ValueClass>,
     pub(crate) series: Series,
+    /// Includes what lies between `halves`. One request then reads both, so a carry cannot tear the number.
     pub(crate) span: Span,
+    /// The addresses of the high and the low 16 bits, with `highAddress`.
+    pub(crate) halves: Option<[u16; 2]>,
     pub(crate) has_hexadecimal_address: bool,
     pub(crate) data_type: DataType,
     /// `None` stands for the unit's order.
@@ -54,9 +71,11 @@ pub(crate) struct Register {
     pub(crate) scale_register: Option<Span>,
     /// The bit patterns that mean "not available".
     pub(crate) missing: Vec<u64>,
-    pub(crate) is_writable: bool,
-    /// Whether writing the same value again does no harm.
-    pub(crate) is_absolute: bool,
+    pub(crate) valid: RangeInclusive<f64>,
+    pub(crate) choices: Option<Choices>,
+    pub(crate) access: Access,
+    /// The registers that must be written in one request with this value.
+    pub(crate) block: Option<Span>,
     pub(crate) min: Option<f64>,
     pub(crate) max: Option<f64>,
 }
@@ -67,22 +86,32 @@ impl Register {
         let unit = row.read("unit", parse_unit)?;
         let (table, address) = read_start(row)?;
         let data_type = read_type(row, table)?;
+        let length = read_length(row, data_type)?;
+        let (data_type, part) = apply_mask(row, data_type, read_part(row, table, data_type)?)?;
+        let halves = read_halves(row, address, data_type)?;
+        let span = match halves {
+            Some([high, low]) => Span { table, address: high.min(low), count: high.abs_diff(low) + 1 },
+            None => checked_span(table, address, length)?,
+        };
         let register = Self {
             origin: origin.to_owned(),
             series: Series::new(&name, unit.as_deref()),
             name,
             unit,
             class: row.read("class", parse_class)?,
-            span: checked_span(table, address, read_length(row, data_type)?)?,
+            span,
+            halves,
             has_hexadecimal_address: row.get("address").and_then(parse_hexadecimal).is_some(),
             data_type,
             order: row.read("order", Order::parse)?,
-            part: read_part(row, table, data_type)?,
+            part,
             scaling: read_scaling(row, data_type)?,
             scale_register: read_address(row, "scaleRegister")?.map(|address| Span { table, address, count: 1 }),
             missing: row.read("missing", |text| parse_markers(row, text, data_type))?.unwrap_or_default(),
-            is_writable: row.read("writable", parse_flag)?.unwrap_or(false),
-            is_absolute: row.read("absolute", parse_flag)?.unwrap_or(false),
+            valid: read_valid_range(row, data_type)?,
+            choices: row.read("choices", |text| parse_choices(row, text, data_type, length))?,
+            access: Access::read(row)?,
+            block: row.read("block", |text| parse_block(row, text, span))?,
             min: row.number("min")?,
             max: row.number("max")?,
         };
@@ -98,16 +127,14 @@ impl Register {
         if self.min.zip(self.max).is_some_and(|(min, max)| min > max) {
             return Err("min: is above max; swap them".to_owned());
         }
-        if self.class.is_some_and(|class| class != ValueClass::State) && !matches!(self.data_type, DataType::Number(_))
-        {
+        let is_number = matches!(self.data_type, DataType::Number(_)) && self.choices.is_none();
+        if self.class.is_some_and(|class| class != ValueClass::State) && !is_number {
             return Err("class: only a number can be a gauge or a counter; leave it out".to_owned());
         }
-        if self.is_absolute && !self.is_writable {
-            return Err("absolute: concerns only writes; add `writable`, or leave it out".to_owned());
-        }
-        if !self.is_writable {
-            return Ok(());
-        }
+        if self.access.is_writable() { self.check_writable() } else { Ok(()) }
+    }
+
+    fn check_writable(&self) -> Result<(), String> {
         if matches!(self.span.table, Table::Input | Table::Discrete) {
             let meant = if self.span.table.has_bits() { Table::Coil } else { Table::Holding };
             return Err(format!(
@@ -119,7 +146,22 @@ impl Register {
         if self.data_type == DataType::Text && (self.part.is_some() || self.span.count > MAX_WRITTEN_REGISTERS) {
             return Err(format!("writable: needs a string without `byte`, of up to {MAX_WRITTEN_REGISTERS} registers"));
         }
-        Ok(())
+        if self.halves.is_some() {
+            return Err("writable: a value with `highAddress` can only be read".to_owned());
+        }
+        if self.access == Access::WriteOnly && self.rewritten_span().is_some() {
+            let reason = "writing a part of a register or of a block needs to read the rest";
+            return Err(format!("writeOnly: {reason}; write all of it, with the type u16 or raw"));
+        }
+        if self.choices.is_some() && self.min.or(self.max).is_some() {
+            return Err("choices: all of them can be written; leave out min and max".to_owned());
+        }
+        self.choices.as_ref().map_or(Ok(()), Choices::check_settable)
+    }
+
+    /// Returns the registers that a write must read first, because it changes only a part of them.
+    pub(crate) fn rewritten_span(&self) -> Option<Span> {
+        self.block.or(self.part.map(|_| self.span))
     }
 }
 
@@ -168,6 +210,9 @@ fn read_length(row: &Row, data_type: DataType) -> Result<u16, String> {
     let expected = match data_type {
         DataType::Text => length.ok_or("length: missing; a string needs its number of registers")?,
         DataType::Number(number_type) => number_type.width().div_ceil(16),
+        DataType::Raw => {
+            row.integer("length", 1, MAX_RAW_REGISTERS)?.ok_or("length: missing; give the number of registers")?
+        }
         DataType::Bool => 1,
     };
     if length.is_some_and(|length| length != expected) {
@@ -192,6 +237,62 @@ fn read_part(row: &Row, table: Table, data_type: DataType) -> Result<Option<Part
     Ok(bit.or(byte))
 }
 
+/// Narrows an integer to the bits of the cell `mask`.
+fn apply_mask(row: &Row, data_type: DataType, part: Option<Part>) -> Result<(DataType, Option<Part>), String> {
+    let Some(mask) = row.read("mask", |text| parse_mask(row, text))? else { return Ok((data_type, part)) };
+    let number_type = match data_type {
+        DataType::Number(NumberType::Unsigned(16)) => NumberType::Unsigned(mask.width()),
+        DataType::Number(NumberType::Signed(16)) => NumberType::Signed(mask.width()),
+        _ => return Err("mask: needs the type u16 or i16".to_owned()),
+    };
+    Ok((DataType::Number(number_type), Some(mask)))
+}
+
+fn parse_mask(row: &Row, text: &str) -> Result<Part, String> {
+    let mask = row.parse_integer(text)?;
+    check_padding(text, mask)?;
+    let part = u16::try_from(mask).ok().and_then(Part::from_mask);
+    part.ok_or_else(|| "must be adjacent bits of one register, such as 0x00f0".to_owned())
+}
+
+fn read_halves(row: &Row, low: u16, data_type: DataType) -> Result<Option<[u16; 2]>, String> {
+    let Some(high) = read_address(row, "highAddress")? else { return Ok(None) };
+    if !matches!(data_type, DataType::Number(number_type) if number_type.width() == 32) {
+        return Err("highAddress: needs the type u32, i32 or f32".to_owned());
+    }
+    if !(1..MAX_REGISTERS).contains(&high.abs_diff(low)) {
+        let max = MAX_REGISTERS - 1;
+        return Err(format!("highAddress: must be 1 to {max} away from the address, so that one request reads both"));
+    }
+    Ok(Some([high, low]))
+}
+
+fn read_valid_range(row: &Row, data_type: DataType) -> Result<RangeInclusive<f64>, String> {
+    let min = row.number("validMin")?;
+    let max = row.number("validMax")?;
+    if min.or(max).is_some() && !matches!(data_type, DataType::Number(_)) {
+        return Err("type: only numbers can have a validMin or validMax".to_owned());
+    }
+    // The defaults exclude NaN and infinity.
+    let range = min.unwrap_or(f64::MIN)..=max.unwrap_or(f64::MAX);
+    if range.is_empty() {
+        return Err("validMin: is above validMax; swap them".to_owned());
+    }
+    Ok(range)
+}
+
+fn parse_choices(row: &Row, text: &str, data_type: DataType, length: u16) -> Result<Choices, String> {
+    match data_type {
+        DataType::Raw => Choices::parse(text, &|code| Ok(format_raw(&parse_raw(code, length)?))),
+        DataType::Number(number_type) if !number_type.is_float() => Choices::parse(text, &|code| {
+            let bits = parse_marker(row, code, number_type)?;
+            check_padding(code, bits.into())?;
+            Ok(number_type.decode(bits).to_string())
+        }),
+        _ => Err("needs an integer type or raw".to_owned()),
+    }
+}
+
 fn read_scaling(row: &Row, data_type: DataType) -> Result<Scaling, String> {
     let scale = row.number("scale")?.unwrap_or(1.0);
     let offset = row.number("offset")?.unwrap_or(0.0);
@@ -202,6 +303,9 @@ fn read_scaling(row: &Row, data_type: DataType) -> Result<Scaling, String> {
     if is_scaled && !matches!(data_type, DataType::Number(_)) {
         return Err("type: only numbers can have a scale, offset or scaleRegister".to_owned());
     }
+    if is_scaled && row.get("choices").is_some() {
+        return Err("choices: codes have no scale, offset or scaleRegister; leave those out".to_owned());
+    }
     Ok(Scaling::new(scale, offset))
 }
 
@@ -209,7 +313,7 @@ fn parse_markers(row: &Row, text: &str, data_type: DataType) -> Result<Vec<u64>,
     let number_type = match data_type {
         DataType::Number(number_type) => number_type,
         DataType::Bool => NumberType::Unsigned(16),
-        DataType::Text => return Err("cannot be used with a string".to_owned()),
+        DataType::Text | DataType::Raw => return Err("cannot be used with a string or raw".to_owned()),
     };
     if text.split(LIST_SEPARATOR).count() > MAX_MARKERS {
         return Err(format!("has more than {MAX_MARKERS} markers"));

@@ -113,6 +113,10 @@ fn cell_text(value: &Value) -> String {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         Value::Array(items) => items.iter().map(cell_text).collect::<Vec<_>>().join(LIST_SEPARATOR),
+        Value::Object(fields) => {
+            let pairs: Vec<_> = fields.iter().map(|(key, value)| format!("{key}={}", cell_text(value))).collect();
+            pairs.join(LIST_SEPARATOR)
+        }
         other => other.to_string(),
     }
 }

@@ -8,6 +8,7 @@ use readings::settings::Settings;
 use readings::text::excerpt;
 use serde_json::Value;
 
+use crate::built_in;
 use crate::format::Order;
 use crate::map::RegisterMap;
 use crate::map_reader::MapReader;
@@ -18,8 +19,8 @@ const MAX_UNITS: usize = 1000;
 const MAX_DEVICE_REGISTERS: usize = 2000;
 /// A shared map counts once for each unit.
 const MAX_POLLED_REGISTERS: usize = 100_000;
-/// The gateway's limit for a device.
-const MAX_WRITABLE: usize = 64;
+/// The gateway's limit on the values that a device can set.
+pub const MAX_WRITABLE: usize = 64;
 
 /// The settings that can be given for all units, and for each.
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +77,7 @@ pub(crate) struct Unit {
 
 impl Unit {
     /// Reads all fields but `registers`.
-    fn parse(entry: &Value, defaults: UnitOptions, maps: &[NamedMap]) -> Result<Self, String> {
+    fn parse(entry: &Value, defaults: UnitOptions, maps: &mut Vec<NamedMap>) -> Result<Self, String> {
         let known = [&["id", "device", "map", "registers"][..], &UnitOptions::FIELDS].concat();
         let settings = Settings::parse(&entry.to_string(), &known)?;
         let id =
@@ -128,7 +129,7 @@ impl Units {
         if registers.len() > MAX_DEVICE_REGISTERS {
             return Err(format!("has more than {MAX_DEVICE_REGISTERS} registers; {advice}"));
         }
-        if registers.iter().filter(|register| register.is_writable).count() > MAX_WRITABLE {
+        if registers.iter().filter(|register| register.access.is_writable()).count() > MAX_WRITABLE {
             return Err(format!("has more than {MAX_WRITABLE} writable registers; {advice}"));
         }
         if self.of(device).count() > 1 {
@@ -140,20 +141,24 @@ impl Units {
 
 type NamedMap = (String, Rc<RegisterMap>);
 
-fn find_map(maps: &[NamedMap], name: &str) -> Result<Rc<RegisterMap>, String> {
+/// Adds a built-in map to `maps` when it is first used.
+fn find_map(maps: &mut Vec<NamedMap>, name: &str) -> Result<Rc<RegisterMap>, String> {
     if let Some((_, map)) = maps.iter().find(|(known, _)| known == name) {
         return Ok(map.clone());
     }
+    if let Some(csv) = built_in::find(name) {
+        let registers = MapReader::default().read(&csv.into(), &format!("the built-in map {name}"))?;
+        let map = Rc::new(RegisterMap::new(registers)?);
+        maps.push((name.to_owned(), map.clone()));
+        return Ok(map);
+    }
     let names: Vec<_> = maps.iter().map(|(known, _)| excerpt(known)).collect();
     let known = if names.is_empty() { "is empty".to_owned() } else { format!("has {}", names.join(", ")) };
-    Err(format!("{} is not in the setting `maps`, which {known}", excerpt(name)))
+    Err(format!("{} is not in the setting `maps`, which {known}; {} are built in", excerpt(name), built_in::NAMES))
 }
 
-pub(crate) fn parse(text: &str) -> Result<(Units, Setup), String> {
-    let mut root = match text.trim() {
-        "" => Value::Null,
-        json => serde_json::from_str(json).map_err(|error| format!("the settings are not JSON: {error}"))?,
-    };
+/// Reads the settings, except the entries of `units` whose indexes are in `skipped`.
+pub(crate) fn parse(mut root: Value, skipped: &[usize]) -> Result<(Units, Setup), String> {
     let maps = take(&mut root, "maps");
     let entries = take(&mut root, "units");
     let known = [&["units", "maps"][..], &UnitOptions::FIELDS, &Options::FIELDS].concat();
@@ -163,7 +168,7 @@ pub(crate) fn parse(text: &str) -> Result<(Units, Setup), String> {
 
     let mut reader = MapReader::default();
     let maps = read_maps(maps, &mut reader)?;
-    let units = read_units(entries, defaults, &maps, &mut reader)?;
+    let units = read_units(entries, skipped, defaults, maps, &mut reader)?;
     for device in units.by_device.keys() {
         units.check_device(device).map_err(|error| format!("units: the device {} {error}", excerpt(device)))?;
     }
@@ -171,6 +176,14 @@ pub(crate) fn parse(text: &str) -> Result<(Units, Setup), String> {
     let warnings =
         reader.warnings.into_iter().enumerate().map(|(index, text)| (format!("map:{index}"), text)).collect();
     Ok((units, Setup { options, targets, warnings }))
+}
+
+/// Parses the text of a driver's settings, which may be empty.
+pub fn parse_json(text: &str) -> Result<Value, String> {
+    match text.trim() {
+        "" => Ok(Value::Null),
+        json => serde_json::from_str(json).map_err(|error| format!("the settings are not JSON: {error}")),
+    }
 }
 
 /// Moves a large field out of an object, because [`Settings`] would copy it.
@@ -194,22 +207,31 @@ fn read_maps(value: Value, reader: &mut MapReader) -> Result<Vec<NamedMap>, Stri
     Ok(maps)
 }
 
-fn read_units(value: Value, defaults: UnitOptions, maps: &[NamedMap], reader: &mut MapReader) -> Result<Units, String> {
+fn read_units(
+    value: Value,
+    skipped: &[usize],
+    defaults: UnitOptions,
+    mut maps: Vec<NamedMap>,
+    reader: &mut MapReader,
+) -> Result<Units, String> {
     let entries = match value {
         Value::Null => Vec::new(),
         Value::Array(entries) if entries.len() <= MAX_UNITS => entries,
         _ => return Err(format!("units: must be a list of up to {MAX_UNITS} units")),
     };
     let mut units = Units::default();
-    for (index, mut entry) in entries.into_iter().enumerate() {
+    for (index, mut entry) in entries.into_iter().enumerate().filter(|(index, _)| !skipped.contains(index)) {
         let locate = |message| format!("units[{index}]: {message}");
         let own = reader.read(&take(&mut entry, "registers"), &format!("units[{index}].registers"))?;
-        let mut unit = Unit::parse(&entry, defaults, maps).map_err(locate)?;
+        let mut unit = Unit::parse(&entry, defaults, &mut maps).map_err(locate)?;
         if !own.is_empty() {
             unit.map = Rc::new(RegisterMap::new([&unit.map.registers[..], &own].concat())?);
         }
         if unit.map.registers.is_empty() {
             reader.warnings.push(locate("is not polled; give it `registers` or a `map`".to_owned()));
+        } else if unit.map.polled.is_empty() {
+            let advice = "add one that can be read, which shows whether the unit is online";
+            return Err(locate(format!("has only write-only registers; {advice}")));
         } else {
             units.add(unit).map_err(locate)?;
         }

@@ -2,8 +2,9 @@
 
 use modbus_client::wit::{DeviceValue, NumberRange, Settable, SettableKind};
 use modbus_client::{Block, Span, settable};
+use readings::text::excerpt;
 
-use crate::format::{DataType, Number, NumberType, Order, read_text};
+use crate::format::{DataType, Number, NumberType, Order, format_raw, parse_raw, read_text};
 use crate::register::Register;
 
 /// SunSpec's limit for scale factors, which also excludes its marker for "not available".
@@ -28,16 +29,30 @@ impl Register {
         let available = |bits| (!self.missing.contains(&bits)).then_some(bits);
         match self.data_type {
             DataType::Text => Some(Reading::Text(read_text(bytes, order, self.part))),
+            DataType::Raw => Some(self.name_code(format_raw(bytes))),
             DataType::Bool => {
                 let word = available(order.read_bits(bytes))?;
                 Some(Reading::OnOff(extract(word) != 0))
             }
             DataType::Number(number_type) => {
-                let bits = available(extract(order.read_bits(bytes)))?;
+                let bits = available(match self.halves {
+                    Some([high, low]) => order.read_halves(block.registers(high, 1)?, block.registers(low, 1)?),
+                    None => extract(order.read_bits(bytes)),
+                })?;
                 let number = self.scaling.apply(number_type.decode(bits), self.exponent(blocks, order)?);
-                number.to_f64().is_finite().then_some(Reading::Number(number))
+                if !self.valid.contains(&number.to_f64()) {
+                    return None;
+                }
+                Some(if self.choices.is_some() { self.name_code(number.to_string()) } else { Reading::Number(number) })
             }
         }
+    }
+
+    fn name_code(&self, code: String) -> Reading {
+        Reading::Text(match &self.choices {
+            Some(choices) => choices.name_of(code),
+            None => code,
+        })
     }
 
     fn exponent(&self, blocks: &[Block], order: Order) -> Option<i32> {
@@ -48,9 +63,12 @@ impl Register {
 
     /// Declares no step, because the gateway would then refuse most numbers that a rule computes.
     pub(crate) fn settable(&self) -> Settable {
+        if let Some(choices) = &self.choices {
+            return settable(&self.name, SettableKind::Choice(choices.names()));
+        }
         let kind = match self.data_type {
             DataType::Bool => SettableKind::OnOff,
-            DataType::Text => SettableKind::Text,
+            DataType::Text | DataType::Raw => SettableKind::Text,
             DataType::Number(_) => {
                 SettableKind::Number(NumberRange { min: self.min, max: self.max, step: None, unit: self.unit.clone() })
             }
@@ -58,16 +76,15 @@ impl Register {
         settable(&self.name, kind)
     }
 
-    /// What `encode` needs: the scale register, and the bits that must stay as they are. Sorted by address.
+    /// What a write needs: the scale register, and the contents that must stay as they are. Sorted by address.
     pub(crate) fn reads_before_write(&self) -> Vec<Span> {
-        match (self.scale_register, self.part) {
-            (Some(scale), Some(_)) => vec![scale.min(self.span), scale.max(self.span)],
-            (None, Some(_)) => vec![self.span],
-            (scale, None) => Vec::from_iter(scale),
-        }
+        let mut reads: Vec<_> = self.scale_register.into_iter().chain(self.rewritten_span()).collect();
+        reads.sort_unstable();
+        reads
     }
 
-    /// Returns the new contents. The gateway has checked the value, but possibly against older settings.
+    /// Returns the contents of `span`, with zeros outside `part`. The gateway has checked the value, but possibly
+    /// against older settings.
     pub(crate) fn encode(
         &self,
         value: Option<&DeviceValue>,
@@ -75,10 +92,17 @@ impl Register {
         unit_order: Order,
     ) -> Result<Vec<u8>, String> {
         let order = self.order.unwrap_or(unit_order);
-        let mut bits = match (self.data_type, value) {
+        let bits = match (self.data_type, value) {
             (DataType::Text, Some(DeviceValue::Text(text))) => return self.encode_text(text, order),
+            (DataType::Raw, Some(DeviceValue::Text(text))) => {
+                return parse_raw(self.code_of(text)?, self.span.count).map_err(|reason| format!("the value {reason}"));
+            }
             (DataType::Bool, Some(DeviceValue::OnOff(is_on))) => u64::from(*is_on),
-            (DataType::Number(number_type), Some(DeviceValue::Number(number))) => {
+            (DataType::Number(number_type), Some(DeviceValue::Text(name))) if self.choices.is_some() => {
+                let code: i128 = self.code_of(name)?.parse().expect("invariant: an integer's codes are decimal");
+                code as u64 & number_type.mask()
+            }
+            (DataType::Number(number_type), Some(DeviceValue::Number(number))) if self.choices.is_none() => {
                 let exponent = self.exponent(blocks, order).ok_or("the scale register holds no valid power of ten")?;
                 self.encode_number(*number, number_type, exponent)?
             }
@@ -87,11 +111,32 @@ impl Register {
         if self.span.table.has_bits() {
             return Ok(vec![bits as u8]);
         }
-        if let Some(part) = self.part {
-            let word = find_word(blocks, self.span, order).ok_or("the rest of the register could not be read")?;
-            bits = part.replace(word, bits);
+        Ok(order.write_bits(self.part.map_or(bits, |part| part.replace(0, bits)), self.span.count.into()))
+    }
+
+    fn code_of<'a>(&'a self, text: &'a str) -> Result<&'a str, String> {
+        let Some(choices) = &self.choices else { return Ok(text) };
+        choices.code_of(text).ok_or_else(|| format!("{} is not one of the register's choices", excerpt(text)))
+    }
+
+    /// Sets this value's bits to 0, as far as `block` has them.
+    pub(crate) fn clear(&self, block: &mut Block, unit_order: Order) {
+        let order = self.order.unwrap_or(unit_order);
+        for (word, address) in block.bytes.chunks_mut(2).zip(block.span.address..=u16::MAX) {
+            if self.span.overlaps(Span { address, count: 1, ..block.span }) {
+                let rest = self.part.map_or(0, |part| part.replace(order.read_bits(word), 0));
+                word.copy_from_slice(&order.write_bits(rest, 1));
+            }
         }
-        Ok(order.write_bits(bits, self.span.count.into()))
+    }
+
+    /// Puts the result of [`Self::encode`] into a block that contains `span`.
+    pub(crate) fn insert(&self, encoded: &[u8], block: &mut Block, unit_order: Order) {
+        self.clear(block, unit_order);
+        let start = 2 * usize::from(self.span.address - block.span.address);
+        for (byte, new) in block.bytes[start..].iter_mut().zip(encoded) {
+            *byte |= new;
+        }
     }
 
     fn encode_text(&self, text: &str, order: Order) -> Result<Vec<u8>, String> {

@@ -153,13 +153,13 @@ impl Device {
 
     pub(crate) fn problems(&self, done: &[ReadResult]) -> Vec<String> {
         if matches!(self.stage, Stage::Marker) {
-            let advice = "check the unit id and that SunSpec is enabled, or use the driver `modbus`";
+            let advice = "check the unit id and that SunSpec is enabled, or give the unit a map and `sunspec = false`";
             return vec![format!("no SunSpec marker at any of the addresses {MARKER_ADDRESSES:?}; {advice}")];
         }
         let mut problems: Vec<_> = done.iter().skip(self.scan_reads).filter_map(describe_failure).collect();
         if !self.has_values() {
             let ids: Vec<_> = self.locations.iter().map(|location| location.id).collect();
-            problems.push(format!("no supported inverter, meter or storage model in {ids:?}; use the driver `modbus`"));
+            problems.push(format!("no supported inverter, meter or storage model in {ids:?}; use `sunspec = false`"));
         }
         if self.has_too_many_models {
             problems.push(format!("only the first {} models are used", self.locations.len()));

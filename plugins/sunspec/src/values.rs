@@ -16,13 +16,14 @@ use crate::{power_factor, power_limit};
 /// The gateway shows no more numbers of a device, and their names fit its limit on a state.
 const MAX_REMEMBERED: usize = 1000;
 
-pub(crate) fn decode(models: &[Model], poll: &Poll, state: &mut Vec<u8>, output: &mut Output) {
+/// Skips the points whose names are `taken` by plain registers.
+pub(crate) fn decode(models: &[Model], taken: &BTreeSet<&str>, poll: &Poll, state: &mut Vec<u8>, output: &mut Output) {
     let gaps = poll.gaps();
     let mut reported = BTreeSet::new();
     let mut remembered = BTreeSet::new();
     let mut pending = BTreeSet::new();
     for model in models.iter().filter(|model| !power_limit::is_superseded(model, models, &poll.blocks)) {
-        for point in &model.points {
+        for point in model.points.iter().filter(|point| !taken.contains(point.name.as_str())) {
             let name = point.name.as_str();
             let Some((reading, _)) = model.read(point, &poll.blocks) else {
                 if model.is_pending(point, &poll.blocks, &gaps) {
@@ -43,7 +44,7 @@ pub(crate) fn decode(models: &[Model], poll: &Poll, state: &mut Vec<u8>, output:
 
     let previous = String::from_utf8_lossy(state).into_owned();
     let awaits_scan = models.is_empty() && !gaps.is_conclusive();
-    for name in previous.lines().filter(|name| !reported.contains(name)) {
+    for name in previous.lines().filter(|name| !reported.contains(name) && !taken.contains(name)) {
         if awaits_scan || pending.contains(name) {
             remembered.insert(name);
         } else {

@@ -312,7 +312,44 @@ fn writing_is_opt_in() {
 }
 
 #[test]
+fn plain_registers_and_units_share_the_connection() {
+    let map = "name,table,address,type,writable\nfrequency,holding,7,u16,yes";
+    let units = json!([
+        {"id": 2, "device": "pump", "sunspec": false, "map": "m", "order": "badc"},
+        {"id": 1, "device": "roof", "writable": true, "map": "m"},
+    ]);
+    let mut bench =
+        device(&json!({"maps": {"m": map}, "units": units}).to_string(), &[inverter(), model(123, 24, &[])]);
+    bench.set(1, Table::Holding, 7, &[50]);
+    bench.set(2, Table::Holding, 7, &[0x0300]);
+    bench.run(INTERVAL_MS);
+    let [(_, models), pump, roof] = &bench.polls[..] else { panic!("{:?}", bench.polls) };
+    assert_eq!(models["power"], 230.1);
+    assert_eq!(models.get("frequency"), None, "the map's name wins");
+    assert_eq!(*pump, ("pump".into(), json!({"online": true, "frequency": 3})));
+    assert_eq!(*roof, ("roof".into(), json!({"online": true, "frequency": 50})));
+    assert!(bench.problems.is_empty() && bench.unavailable.is_empty());
+
+    for (device, name) in [("pump", "frequency"), ("roof", "power_limit"), ("roof", "frequency")] {
+        assert_eq!(bench.command(device, name, Number(9.0)), Ok(()));
+        bench.run(1000);
+    }
+    assert_eq!([1, 2].map(|unit| bench.get(unit, Table::Holding, 7)), [9, 0x0900]);
+    let names: Vec<_> = bench.settables.iter().map(|settable| &settable.name).collect();
+    assert_eq!(names, ["power_limit", "power_limit_enabled", "frequency"]);
+    let test_read = bench.query(r#"{"unit": 1, "table": "holding", "address": 7}"#);
+    assert_eq!(test_read.expect("an answer")["registers"], json!([9]));
+}
+
+#[test]
 fn bad_settings_name_their_field() {
+    let plain = |id: u16, device: &str, map: &str| json!({"id": id, "device": device, "sunspec": false, "map": map});
+    let with_coils = |names: &[String]| {
+        let coil = |(address, name)| json!({"name": name, "table": "coil", "address": address, "writable": true});
+        let registers: Vec<_> = names.iter().enumerate().map(coil).collect();
+        json!({"units": [{"id": 1, "device": "a", "writable": true, "registers": registers}]})
+    };
+    let too_many: Vec<_> = (0..63).map(|index| format!("c{index}")).collect();
     let unit = |id: u16, device: &str| json!({"id": id, "device": device});
     for (settings, reason) in [
         (json!({"units": []}), "units: list at least one"),
@@ -320,6 +357,11 @@ fn bad_settings_name_their_field() {
         (json!({"units": [unit(1, &"a".repeat(256))]}), "units[0]: device: must be"),
         (json!({"units": [unit(1, "a"), unit(1, "b")]}), "units[1]: id: 1 is listed twice"),
         (json!({"units": [unit(1, "a"), unit(2, "a")]}), "units[1]: device: `a` is listed twice"),
+        (json!({"units": [unit(1, "a"), plain(2, "b", "nope")]}), "units[1]: map: `nope` is not in"),
+        (json!({"units": [unit(1, "a"), plain(2, "a", "sdm120")]}), "units: the device `a` is both unit 1 and"),
+        (json!({"units": [{"sunspec": "no"}]}), "units[0]: sunspec: must be"),
+        (with_coils(&["power_limit".into()]), "units: the device `a` has a register `power_limit`"),
+        (with_coils(&too_many), "units: the device `a` has more than 62"),
         (json!({"maxRegisters": 15}), "maxRegisters: must be"),
         (json!({"seconds": 0}), "seconds: must be"),
         (json!({"timeoutMs": 1}), "timeoutMs: must be"),

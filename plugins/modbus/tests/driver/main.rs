@@ -1,9 +1,12 @@
 //! Runs the driver against simulated units, with a simulated clock.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod codes;
 mod maps;
 mod quality;
 mod requests;
+mod split_counters;
+mod triggers;
 mod values;
 mod writes;
 

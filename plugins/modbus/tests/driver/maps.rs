@@ -2,6 +2,7 @@
 
 use modbus::Modbus;
 use modbus_client::testing::{Bench, Random};
+use modbus_client::wit::ValueClass;
 use modbus_client::{Profile, Table};
 use serde_json::{Value, json};
 
@@ -71,6 +72,7 @@ fn bad_row_is_refused_with_its_number_and_probable_meaning() {
 
 #[test]
 fn contradictory_fields_are_refused() {
+    let codes = |count| (0..count).map(|code| format!("{code}=c{code}")).collect::<Vec<_>>();
     for (fields, reason) in [
         (json!({"typ": "u16"}), "`typ` is unknown; the fields are name,"),
         (json!({"name": "n".repeat(129)}), "more than 128 bytes"),
@@ -88,6 +90,32 @@ fn contradictory_fields_are_refused() {
         (json!({"type": "u8"}), "byte: missing"),
         (json!({"type": "string"}), "length: missing"),
         (json!({"type": "string", "length": 124, "writable": true}), "up to 123 registers"),
+        (json!({"type": "u16", "mask": "0x0f0f"}), "must be adjacent bits"),
+        (json!({"type": "u16", "mask": 0}), "must be adjacent bits"),
+        (json!({"type": "u16", "mask": "0030"}), "write 30 or 0x30"),
+        (json!({"type": "u32", "mask": 3}), "needs the type u16 or i16"),
+        (json!({"type": "u16", "mask": 3, "choices": "4=a"}), "does not fit in 2 bits"),
+        (json!({"type": "u16", "choices": "0=a, 1=b"}), "such as 0=off|1=eco"),
+        (json!({"type": "u16", "choices": "1=a|0x1=b"}), "has the code 1 twice"),
+        (json!({"type": "u16", "choices": {"1": "n".repeat(129)}}), "1 to 128 bytes"),
+        (json!({"type": "u16", "choices": codes(257)}), "more than 256 codes"),
+        (json!({"type": "u16", "choices": codes(65), "writable": true}), "at most 64"),
+        (json!({"type": "u16", "choices": "0=a|1=a", "writable": true}), "`a` has two codes"),
+        (json!({"type": "u16", "choices": "0=a", "writable": true, "max": 1}), "leave out min and max"),
+        (json!({"type": "u16", "choices": "0=a", "scale": 2}), "codes have no scale"),
+        (json!({"type": "f32", "choices": "0=a"}), "needs an integer type"),
+        (json!({"type": "raw", "length": 51}), "from 1 to 50"),
+        (json!({"type": "raw", "length": 2, "choices": "0 100=a"}), "2 groups of four"),
+        (json!({"type": "u16", "validMin": 2, "validMax": 1}), "is above validMax"),
+        (json!({"type": "u16", "highAddress": 2}), "needs the type u32"),
+        (json!({"type": "u32", "highAddress": 125}), "1 to 124 away"),
+        (json!({"type": "u32", "highAddress": 2, "writable": true}), "can only be read"),
+        (json!({"type": "u32", "block": "0..0"}), "include the value"),
+        (json!({"type": "u16", "block": "0..123"}), "more than the 123"),
+        (json!({"type": "u16", "writeOnly": true}), "add `writable`"),
+        (json!({"type": "u16", "writable": true, "writeOnly": true, "absolute": true}), "only one of"),
+        (json!({"type": "u16", "writable": true, "selfClearing": true, "absolute": true}), "only one of"),
+        (json!({"bit": 1, "writable": true, "writeOnly": true}), "needs to read the rest"),
         (json!({"bit": 16}), "from 0 to 15"),
         (json!({"bit": 1, "scale": 2}), "only numbers"),
     ] {
@@ -107,7 +135,7 @@ fn unknown_columns_are_refused_together() {
 fn doubtful_maps_get_warnings() {
     assert_contains(&warnings(&words_at([1, 40001])), "row 3: address: 40001 is sent as it is");
     assert_eq!(warnings(&(words_at([30001]) + "a,holding,0x9c41,u16\nb,holding,40002,u16")), "");
-    assert_eq!(warnings("name,table,address,#Gain,#scale\na,coil,1,10,x"), "");
+    assert_eq!(warnings("name,table,address,#Gain,#scale,#mask,# Block,Remarks\na,coil,1,10,x,y,z"), "");
     assert_contains(&warnings(&(words_at([1]) + "Battery,,,")), "row 3: ignored");
 }
 
@@ -133,6 +161,31 @@ fn bad_units_and_exceeded_limits_are_refused() {
     }
     assert_eq!(configure(100, many(1000)).unwrap().1.targets.len(), 1000);
     assert_contains(&refusal(words_at(0..65).replace("u16", "u16,,yes")), "more than 64 writable");
+}
+
+#[test]
+fn built_in_maps_read_the_meters_whatever_the_default_order() {
+    for (map, power, count) in [("sdm120", 12, 11), ("SDM230", 12, 11), ("sdm630", 52, 40)] {
+        let settings = json!({"order": "cdab", "units": [{"id": 1, "device": "meter", "map": map}]});
+        let mut bench = Bench::new(&settings.to_string());
+        for address in (0..400).step_by(2) {
+            let bits = f32::from(address).to_bits();
+            bench.set(1, Table::Input, address, &[(bits >> 16) as u16, bits as u16]);
+        }
+        let values = poll(&mut bench);
+        assert_eq!([&values["power"], &values["energy_export"]], [power, 74]);
+        assert_eq!(values.as_object().unwrap().len(), count);
+        assert_eq!(bench.classes["energy_export"], ValueClass::Counter);
+        // The meters refuse an odd number of registers, and more than 80.
+        assert!(bench.requests.iter().all(|(_, _, pdu)| pdu[4] % 2 == 0 && pdu[4] <= 80));
+    }
+}
+
+#[test]
+fn own_map_wins_over_a_built_in_one() {
+    let mut bench = Bench::new(&settings(words_at([0]), json!({})).replace(r#""m""#, r#""sdm630""#));
+    bench.set(1, Table::Holding, 0, &[7]);
+    assert_eq!(poll(&mut bench), json!({"r0": 7}));
 }
 
 #[test]
