@@ -1,8 +1,10 @@
-//! `tidegate import`: sends another broker's setup, a CSV file or InfluxDB's history to a running gateway.
+//! `tidegate import`: sends another broker's setup, a CSV file or InfluxDB's history to a running gateway, or converts
+//! register maps.
 
 mod csv;
 mod influx;
 mod login;
+mod modbus;
 mod mosquitto;
 mod report;
 mod upload;
@@ -13,6 +15,7 @@ use clap::{Args, Subcommand};
 
 use self::csv::CsvImportOptions;
 use self::influx::options::InfluxImportOptions;
+use self::modbus::ModbusImportOptions;
 use self::mosquitto::ReadOptions;
 use self::report::ImportReport;
 use self::upload::Uploader;
@@ -49,6 +52,8 @@ enum ImportCommand {
     },
     /// Copy InfluxDB's history; skips values that are already stored
     Influx(InfluxImportOptions),
+    /// Convert another program's Modbus registers into read-only CSV maps; needs no gateway
+    Modbus(ModbusImportOptions),
 }
 
 /// Runs `tidegate import`.
@@ -62,6 +67,7 @@ pub(crate) async fn run(ImportArgs { command, gateway }: ImportArgs) -> anyhow::
         }
         ImportCommand::Csv { file, options } => csv::run(&login::client(gateway)?, &file, &options).await,
         ImportCommand::Influx(options) => influx::run(gateway, &options).await,
+        ImportCommand::Modbus(options) => modbus::run(&options),
     }
 }
 
