@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::json;
 use crate::json::{InvalidInput, JsonField, JsonFieldReader};
 
+/// The type of a measurement that only enters the history. It gives no current value, and rules do not see it.
+pub const HISTORICAL_TYPE: &str = "tidegate_Historical";
 /// The fields that the `window` processor adds to a series.
 const AGGREGATES: [&str; 3] = ["min", "max", "count"];
 /// The reference to the device, which is not a fragment.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::{Action, Tenant};
+use tidegate_base::reading::HISTORICAL_TYPE;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
@@ -165,9 +166,9 @@ pub fn store_reaction<'a>(
     Box::pin(async move { commit(app, caller, request, Vec::new(), &[], reaction, app.clock.now_ms()).await.map(drop) })
 }
 
-fn measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {
+fn live_measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {
     objects.iter().filter_map(|(device, object)| match object {
-        ParsedObject::Measurement(new) => Some((*device, new)),
+        ParsedObject::Measurement(new) if *new.kind != *HISTORICAL_TYPE => Some((*device, new)),
         _ => None,
     })
 }
@@ -176,7 +177,7 @@ fn reported<'a>(
     objects: &'a [(u64, ParsedObject)],
     reports: &'a [(u64, DiscreteReport)],
 ) -> impl Iterator<Item = (u64, ReportedValues<'a>)> {
-    let numbers = measurements(objects).map(|(device, new)| (device, ReportedValues::Measurement(new)));
+    let numbers = live_measurements(objects).map(|(device, new)| (device, ReportedValues::Measurement(new)));
     numbers.chain(reports.iter().map(|(device, report)| (*device, ReportedValues::Discrete(report))))
 }
 
@@ -193,7 +194,7 @@ async fn commit<'a>(
     let reaction_start = objects.len();
     objects.extend(reaction.objects);
     let all_reports: Vec<_> = with_history(reports).chain(&reaction.reports).collect();
-    app.current_values.discrete.note_measurements(measurements(&objects));
+    app.current_values.discrete.note_measurements(live_measurements(&objects));
     let mut discrete = app.current_values.discrete.begin(all_reports.iter().copied(), now_ms);
     let mut changed: BTreeSet<u64> =
         objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::reading::HISTORICAL_TYPE;
 use tidegate_store::chunk::{ChunkRow, Position};
 use tidegate_store::{LongReads, Snapshot, StoreError};
 
@@ -160,7 +161,12 @@ impl ValueReader {
         }
         // The summary has only a float, but a current value keeps an integer exact.
         self.rows_read += ROWS_PER_CHUNK;
-        for row in lookup::rebuild_by_id(snapshot, entry, &ids)? {
+        let mut rows = lookup::rebuild_by_id(snapshot, entry, &ids)?;
+        // The summary does not name the live reading before a historical one.
+        if rows.iter().any(|row| *row.kind == *HISTORICAL_TYPE) {
+            rows = entry.open(snapshot)?.and_then(|chunk| entry.intact(chunk.rows())).unwrap_or_default();
+        }
+        for row in rows {
             self.apply(search, entry.source, &row)?;
         }
         Ok(())
@@ -168,6 +174,9 @@ impl ValueReader {
 
     fn apply(&mut self, search: &mut ValueSearch, source: u64, row: &ChunkRow) -> Result<(), StoreError> {
         self.rows_read += 1 + row.body.len() / BYTES_PER_ROW;
+        if *row.kind == *HISTORICAL_TYPE {
+            return Ok(());
+        }
         let json = MeasurementRef::from_chunk_row(source, row).json();
         search.apply(row.position, &json).map_err(|error| StoreError::Database(error.into()))
     }

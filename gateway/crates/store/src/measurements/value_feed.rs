@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tidegate_base::message::Tenant;
-use tidegate_base::reading::{NamedDiscreteValues, StoredReadings};
+use tidegate_base::reading::{HISTORICAL_TYPE, NamedDiscreteValues, StoredReadings};
 
 use crate::ObjectRow;
 
@@ -87,10 +87,16 @@ impl ValueFeed {
     }
 
     pub(crate) fn offer_measurements(&self, rows: &[ObjectRow]) {
-        self.offer(&rows.iter().filter(|row| row.series != 0).map(|row| {
+        self.offer(&rows.iter().filter(|row| row.has_live_values()).map(|row| {
             let values = FeedValues::Measurement(row.body.clone());
             (&row.tenant, FeedEntry { source: row.source, time_ms: row.time_ms, values })
         }));
+    }
+}
+
+impl ObjectRow {
+    pub(crate) fn has_live_values(&self) -> bool {
+        self.series != 0 && *self.kind != *HISTORICAL_TYPE
     }
 }
 

@@ -60,7 +60,7 @@ impl MeasurementWatch {
         if state.by_source.is_empty() {
             return;
         }
-        for row in measurements.iter().filter(|row| row.series != 0) {
+        for row in measurements.iter().filter(|row| row.has_live_values()) {
             state.record(row);
         }
     }
