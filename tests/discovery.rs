@@ -3,6 +3,7 @@
 mod hubs;
 mod kinds;
 mod ownership;
+mod sparkplug;
 
 use std::fs;
 

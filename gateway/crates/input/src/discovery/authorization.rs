@@ -8,6 +8,9 @@
 //! A state topic with wildcards needs the right to publish to all topics that it matches. Few logins have that, although
 //! Bluetooth gateways usually announce wildcard topics, so an approval can replace the right to publish to them.
 //! Without an approval, the right is checked again whenever permissions change.
+//!
+//! Another broker checks its own clients. Rights at one broker say nothing about another, so a device needs an approval
+//! to move between them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,7 +19,9 @@ use tidegate_broker::{TopicAccess, check_ordinary_topic};
 
 use super::catalog::Catalog;
 use super::claims::DeviceClaims;
-use super::entry::{CatalogEntry, EntryState, has_wildcard};
+use super::entry::{Announcer, CatalogEntry, EntryState, has_wildcard};
+
+const TAKES_DEVICE: &str = "it would take a device that another client has announced";
 
 /// What the publisher of an announcement may do at the broker.
 pub(super) trait TopicRights {
@@ -55,6 +60,10 @@ pub(super) fn authorize(
     entry.command_topics().try_for_each(check_ordinary_topic).map_err(Objection::Refusal)?;
     let Some(rights) = rights else { return check_approval(catalog, entry) };
     let user = entry.user();
+    if entry.publisher.as_ref().is_some_and(Announcer::is_remote_broker) {
+        let is_own = claims.is_none_or(|claims| claims.has_user(Some(user)));
+        return if is_own { Ok(()) } else { Err(Objection::NeedsApproval(TAKES_DEVICE.to_owned())) };
+    }
     if let Some(action) = missing_right(entry, user, rights) {
         return Err(refusal_for_right(user, &action));
     }
@@ -75,7 +84,7 @@ pub(super) fn authorize(
     let is_active = |identity| !catalog.of_device(EntryState::Active, identity).is_empty();
     let takes_claims = owns_claims == Some(false) && !entry.identity().is_some_and(is_active);
     if takes_claims || !devices.iter().all(is_own) {
-        return Err(Objection::NeedsApproval("it would take a device that another client has announced".to_owned()));
+        return Err(Objection::NeedsApproval(TAKES_DEVICE.to_owned()));
     }
     check_wildcards(catalog, entry, rights)
 }
@@ -114,8 +123,10 @@ pub(super) fn refusal_for_right(user: &str, action: &str) -> Objection {
 pub(super) fn can_act_as(device: &DeviceClaims, user: &str, rights: &impl TopicRights) -> bool {
     let state_topics = || device.claims.iter().flat_map(|claim| &claim.state_topics).map(String::as_str);
     let command_topics = || device.claims.iter().flat_map(|claim| &claim.command_topics).map(String::as_str);
+    let is_remote = device.claims.iter().flat_map(|claim| &claim.publisher).any(Announcer::is_remote_broker);
     device.has_user(Some(user))
-        || (state_topics().all(|topic| rights.may_publish(topic))
+        || (!is_remote
+            && state_topics().all(|topic| rights.may_publish(topic))
             && command_topics().all(|topic| rights.may_receive(topic))
             && proves_ownership(state_topics(), command_topics(), rights))
 }

@@ -70,7 +70,7 @@ impl AvailabilityTracker<'_> {
             let entries = catalog.of_device(EntryState::Active, identity);
             let device = Device::of(&entries);
             let report_of = |read: &TopicBinding| {
-                by_data.get(read.data.as_str()).copied().filter(|_| filters_overlap(&read.topic, &message.topic))
+                by_data.get(&*read.data).copied().filter(|_| filters_overlap(&read.topic, &message.topic))
             };
             let key = (STATE_STEP, serial.into());
             // The next messages replace a damaged state.

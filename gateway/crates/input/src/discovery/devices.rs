@@ -150,7 +150,7 @@ impl<'a> DeviceChanges<'a> {
         let mut device = described.map_err(|error| format!("its device is invalid: {error}"))?;
         device.external_ids.push(identity);
         let mut sender = RawMessage::default();
-        if let Some(publisher) = entry.publisher.clone() {
+        if let Some(publisher) = entry.publisher.clone().filter(|publisher| !publisher.is_remote_broker()) {
             sender.user = Some(publisher.user);
             sender.client_id = publisher.client_id;
         }

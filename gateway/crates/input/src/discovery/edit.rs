@@ -6,19 +6,18 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use tidegate_base::raw_message::RawMessage;
 use tidegate_core::App;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::error::ApiError;
-use tidegate_plugin::{AnnouncedEntity, Announcement};
+use tidegate_plugin::AnnouncedEntity;
 use tidegate_store::{Statement, StoreError};
 
 use super::authorization::{Objection, approved_wildcards, authorize, check_wildcards};
 use super::budget::CatalogBytes;
 use super::command_topics::{Candidate, CommandTopics, active_claims};
 use super::devices::{DeviceChanges, unique_name};
-use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState, Rank};
+use super::entry::{CatalogEntry, CommandGrant, EntryState, Rank};
 use super::shared::Discovery;
 use crate::queue::InputQueue;
 use crate::worker::commit::BatchCommitter;
@@ -70,10 +69,12 @@ impl<'a> CatalogEdit<'a> {
         self.topics.prepare(candidates).await
     }
 
-    pub(super) fn announce(&mut self, plan: &mut DevicePlan<'_>, announcement: &Announcement, message: &RawMessage) {
+    pub(super) fn announce(&mut self, plan: &mut DevicePlan<'_>, candidate: &Candidate<'_>) {
+        let Candidate { announcement, publisher, .. } = candidate;
+        let user = publisher.as_ref().map(|publisher| publisher.user.as_str());
         self.remove(EntryState::Refused, &announcement.key);
-        if !self.discovery.catalog.read().is_repetition(announcement, message.user.as_deref()) {
-            self.decide(plan, CatalogEntry::new(announcement.clone(), Announcer::of(message)));
+        if !self.discovery.catalog.read().is_repetition(announcement, user) {
+            self.decide(plan, CatalogEntry::new((*announcement).clone(), publisher.clone()));
         }
     }
 

@@ -63,6 +63,16 @@ impl Announcer {
     pub(super) fn of(message: &RawMessage) -> Option<Self> {
         Some(Self { user: message.user.clone()?, client_id: message.client_id.clone() })
     }
+
+    /// Another broker does not name its clients, so it counts as one publisher.
+    pub(super) fn remote_broker(url: String) -> Self {
+        Self { user: url, client_id: String::new() }
+    }
+
+    /// The name of a user has no colon.
+    pub(super) fn is_remote_broker(&self) -> bool {
+        self.user.contains("://")
+    }
 }
 
 /// An announcement, and what the host has decided about it. Its serialized form is stored, so the names must never

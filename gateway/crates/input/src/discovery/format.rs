@@ -22,11 +22,13 @@ pub enum DiscoveryFormat {
     Tasmota,
     /// The status messages of Shelly devices.
     Shelly,
+    /// The births of Sparkplug B edge nodes and their devices.
+    Sparkplug,
 }
 
 impl DiscoveryFormat {
     /// Every variant, for trying each in turn.
-    pub const ALL: [Self; 3] = [Self::HomeAssistant, Self::Tasmota, Self::Shelly];
+    pub const ALL: [Self; 4] = [Self::HomeAssistant, Self::Tasmota, Self::Shelly, Self::Sparkplug];
 
     /// How the field `discovery` spells it.
     pub fn name(self) -> &'static str {
@@ -34,14 +36,28 @@ impl DiscoveryFormat {
             Self::HomeAssistant => "homeassistant",
             Self::Tasmota => "tasmota",
             Self::Shelly => "shelly",
+            Self::Sparkplug => "sparkplug",
         }
     }
 
     /// The decoder of an input that names none.
     pub(crate) fn decoder(self) -> PluginRef {
+        if self == Self::Sparkplug {
+            return PluginRef { plugin: self.name().to_owned(), ..PluginRef::default() };
+        }
         let settings = PluginSettings::new(&json!({"format": self}).to_string());
         let settings = settings.expect("invariant: the settings are short and valid");
         PluginRef { plugin: "discovery".to_owned(), version: None, settings }
+    }
+
+    /// The filter of an input that names none.
+    pub(crate) fn default_topic(self) -> &'static str {
+        if self == Self::Sparkplug { "spBv1.0/#" } else { "#" }
+    }
+
+    /// See `sessions.rs`. Such a format has fixed topics and no retained messages, so it also works at another broker.
+    pub(crate) fn has_sessions(self) -> bool {
+        self == Self::Sparkplug
     }
 
     /// Whether a message's topic names its device, as with an ordinary input. Its values then need no announcement.
@@ -69,6 +85,7 @@ impl DiscoveryFormat {
             Self::HomeAssistant => (&["homeassistant/+/+/config", "homeassistant/+/+/+/config"], ""),
             Self::Tasmota => (&["tasmota/discovery/+/config"], ""),
             Self::Shelly => (&["shellies/#", "+/online", "+/status/+", "+/events/rpc"], "shell"),
+            Self::Sparkplug => (&["spBv1.0/+/NBIRTH/+", "spBv1.0/+/NDATA/+", "spBv1.0/+/DDATA/+/+"], ""),
         };
         let is_announcement = |last: &&LastMessage| {
             let is_own = app.push_manager.gateway_ids().is_own_topic(tenant, &last.message.topic);

@@ -3,6 +3,7 @@
 //! The decoder understands the formats, and returns announcements. The host decides whether to accept them
 //! (`authorization.rs`, `command_topics.rs`), keeps them (`catalog.rs`), remembers their publishers (`claims.rs`), and
 //! gives the decoder their bindings with each state message. It also combines availability topics (`availability.rs`).
+//! `sessions.rs` has what Sparkplug needs besides.
 //!
 //! # Invariants
 //!
@@ -25,8 +26,10 @@ mod devices;
 mod edit;
 pub(crate) mod entry;
 pub(crate) mod format;
+mod request_schedule;
 pub(crate) mod requests;
 mod retained;
+pub(crate) mod sessions;
 pub(super) mod shared;
 #[cfg(test)]
 mod tests;

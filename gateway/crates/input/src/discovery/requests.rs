@@ -2,14 +2,19 @@
 
 use std::collections::HashSet;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tidegate_base::message::Tenant;
-use tidegate_broker::{Outbound, SessionId, Transmission};
+use tidegate_broker::{Outbound, SessionId, Transmission, check_ordinary_topic};
 use tidegate_core::App;
+use tidegate_plugin::EncodeRequest;
 use tokio::time::{Instant, timeout_at};
 
+use super::entry::Announcer;
+use crate::command::remote_outbox::RemoteOutbox;
 use crate::queue::InputQueue;
 use crate::spec::{ActiveInput, InputSpec};
 
@@ -31,6 +36,43 @@ pub(super) fn request_states(app: &App, tenant: &Tenant, spec: &InputSpec, reque
         }
     }
     keep_until_settled(transmissions);
+}
+
+/// Asks a device with a session to announce itself again. Returns why that is not possible.
+pub(crate) async fn request_announcement(
+    app: &App,
+    tenant: &Tenant,
+    active: &ActiveInput,
+    outbox: &Arc<RemoteOutbox>,
+    (topic, publisher): (String, Option<Announcer>),
+) -> Result<(), String> {
+    check_ordinary_topic(&topic)?;
+    active.spec.check_announced_topic(app, tenant, &topic)?;
+    if let Some(Announcer { user, client_id }) = publisher.filter(|publisher| !publisher.is_remote_broker())
+        && !app.broker.access(tenant, &user, &client_id).may_receive(&topic)
+    {
+        return Err(format!("the user '{user}' may not subscribe to '{topic}'; see `tidegate mqtt allow`"));
+    }
+    let request = EncodeRequest {
+        id: 0,
+        external_id: String::new(),
+        external_id_type: String::new(),
+        name: String::new(),
+        value: None,
+        deadline_ms: app.clock.now_ms() + REQUEST_TIMEOUT.as_millis() as i64,
+        context: Some(topic.clone()),
+        timer: None,
+    };
+    let encoded = app.plugins.encode(&active.decoder, vec![request]).await.pop();
+    let encoded = encoded.expect("invariant: each request has a result").map_err(|fault| fault.to_string())?;
+    let message = to_outbound(topic, encoded.payload);
+    // A device that is not connected announces itself when it connects, and an input that connects asks again.
+    let transmission = match active.spec.source.remote_broker() {
+        Some(_) => outbox.push(message, vec![outbox.echoes.clone()], &app.clock),
+        None => app.broker.publish(tenant, &message).ok(),
+    };
+    keep_until_settled(Vec::from_iter(transmission));
+    Ok(())
 }
 
 /// The clients that have had an input's birth message. Each gets it once, because a hub answers with all that it has.
@@ -68,7 +110,7 @@ pub(super) fn new_receivers<Id: Eq + Hash>(served: &HashSet<Id>, subscribers: Ve
     subscribers.into_iter().filter(|id| !served.contains(id)).take(capacity).collect()
 }
 
-fn to_outbound(topic: String, payload: String) -> Outbound {
+fn to_outbound(topic: String, payload: impl Into<Bytes>) -> Outbound {
     Outbound { topic, payload: payload.into(), deadline: Instant::now() + REQUEST_TIMEOUT, at_most_once: true }
 }
 

@@ -18,11 +18,12 @@ use tidegate_core::reported::Arrival;
 use tidegate_engine::plugin_state::{StateChanges, StateTable};
 use tidegate_engine::stateful_calls::call_stateful;
 use tidegate_engine::writer::{Change, WriteError};
-use tidegate_plugin::{Binding, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
+use tidegate_plugin::{Binding, PluginFault, PluginInstance, StatefulEvent, StatefulInput};
 use tidegate_server::mqtt::topics::TopicFilter;
 
 use super::availability::AvailabilityTracker;
 use super::entry::{EntryState, has_wildcard};
+use super::sessions::DecodedMessage;
 use super::shared::Discovery;
 use crate::worker::commit::BatchCommitter;
 use crate::worker::devices::parse_objects;
@@ -32,7 +33,6 @@ pub(super) const PAGE_SIZE: usize = 1_000;
 /// Of the retained states that a topic with wildcards matches, only the newest are read.
 const MAX_STATES_PER_FILTER: usize = 16;
 
-pub(crate) type DecodedMessage = (Arc<RawMessage>, Arc<StatefulOutcome>);
 type BoundMessage = (Arc<RawMessage>, Arc<[Binding]>);
 
 /// What remains to be read.
@@ -108,6 +108,10 @@ fn read_states(input: &BatchCommitter, filter: &str) -> Vec<Arc<RawMessage>> {
 
 /// Returns a page of retained messages, and the `after` of the next one.
 fn read(input: &BatchCommitter, filter: &str, after: Option<&str>) -> (Vec<Arc<RawMessage>>, Option<String>) {
+    // A retained message belongs to no session.
+    if input.queue.sessions().is_some() {
+        return (Vec::new(), None);
+    }
     let Ok(filter) = TopicFilter::parse(filter) else { return (Vec::new(), None) };
     let (mut page, next) = input.context.app.broker.retained(&input.queue.tenant, &filter, after, PAGE_SIZE);
     // Inputs do not receive what the gateway itself publishes.

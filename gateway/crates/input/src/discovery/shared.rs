@@ -23,6 +23,7 @@ use super::catalog::{Catalog, DiscoveryCounts};
 use super::declared_topics::TopicDeclarers;
 use super::entry::{CatalogEntry, CommandGrant, EntryState};
 use super::format::DiscoveryFormat;
+use super::sessions::Sessions;
 
 /// Ends the wait for an announcement that never reaches the decoder, because it was refused or evicted.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +50,8 @@ pub struct Discovery {
     pub(super) catalog: RwLock<Catalog>,
     pub(super) budget: Arc<CatalogBudget>,
     pub(super) declarers: Arc<TopicDeclarers>,
+    /// `None` unless the format has sessions.
+    pub(crate) sessions: Option<Sessions>,
     input: u64,
     /// The filters of announcements. Until the decoder is loaded, any message may be one.
     filters: RwLock<Vec<String>>,
@@ -73,6 +76,7 @@ impl Discovery {
             catalog: RwLock::new(catalog),
             budget,
             declarers,
+            sessions: format.has_sessions().then(Sessions::default),
             input,
             filters: RwLock::new(vec!["#".to_owned()]),
             pending: Mutex::default(),
@@ -86,6 +90,21 @@ impl Discovery {
         if !filters.is_empty() {
             *self.filters.write() = filters.to_vec();
             self.request_scan();
+        }
+    }
+
+    /// Call this before the input receives messages after a time in which it may have missed some.
+    pub(crate) fn mark_interruption(&self) {
+        if let Some(sessions) = &self.sessions {
+            sessions.change_connection_id();
+            sessions.request_announcements(&self.entries(EntryState::Active));
+        }
+    }
+
+    /// With sessions, an announcement carries the values, which were left out while it waited.
+    pub(super) fn request_announcements(&self, activated: &[Arc<CatalogEntry>]) {
+        if let Some(sessions) = &self.sessions {
+            sessions.request_announcements(activated);
         }
     }
 
@@ -120,7 +139,7 @@ impl Discovery {
 
     /// Whether the input takes a message that the broker is routing.
     pub(crate) fn select(&self, topic: &str, user: Option<&str>, arrival_ms: i64) -> bool {
-        if self.format.names_devices_by_topic() {
+        if self.format.names_devices_by_topic() || self.format.has_sessions() {
             return self.reads(topic);
         }
         let user = user.unwrap_or_default();

@@ -58,7 +58,7 @@ fn sensor(user: &str, key: &str, device: &str, topic: &str) -> CatalogEntry {
     });
     announcement.entities.push(AnnouncedEntity {
         value: AnnouncedValue { name: "level".into(), ..AnnouncedValue::default() },
-        reads: vec![TopicBinding { topic: topic.to_owned(), data: String::new() }],
+        reads: vec![TopicBinding { topic: topic.to_owned(), data: Arc::default() }],
         command: None,
         rank: None,
     });
@@ -163,7 +163,7 @@ fn assert_availability(mode: AvailabilityMode, entities: &[&[&str]], steps: &[&s
     let mut entries = Vec::new();
     for (index, topics) in entities.iter().enumerate() {
         let mut entry = CatalogEntry { names: vec![index.to_string()], ..sensor("ann", "key", "tank", "state") };
-        let reads = topics.iter().map(|topic| TopicBinding { topic: (*topic).to_owned(), data: String::new() });
+        let reads = topics.iter().map(|topic| TopicBinding { topic: (*topic).to_owned(), data: Arc::default() });
         entry.announcement.availability.push(EntityAvailability { values: vec![0], mode, reads: reads.collect() });
         entries.push(Arc::new(entry));
     }

@@ -12,7 +12,8 @@ use super::devices::has_device;
 use super::edit::CatalogEdit;
 use super::entry::{Announcer, CatalogEntry, CommandGrant, EntryState};
 use super::requests::request_states;
-use super::retained::{self, DecodedMessage, PAGE_SIZE, RetainedScan};
+use super::retained::{self, PAGE_SIZE, RetainedScan};
+use super::sessions::DecodedMessage;
 use super::shared::Discovery;
 use crate::spec::ActiveInput;
 use crate::worker::commit::BatchCommitter;
@@ -80,19 +81,18 @@ impl CatalogUpdater {
         if !self.has_changes(decoded) {
             return Ok(());
         }
+        let remote_broker = active.spec.source.remote_broker().map(|url| Announcer::remote_broker(url.to_string()));
         let mut candidates = Vec::new();
         for (message, outcome) in decoded {
             for announcement in &outcome.announcements {
-                let publisher = Announcer::of(message);
+                let publisher = Announcer::of(message).or_else(|| remote_broker.clone());
                 candidates.push(Candidate { announcement, publisher, grant: CommandGrant::Withheld });
             }
         }
         let announce_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
-            for (message, outcome) in decoded {
-                outcome.announcements.iter().for_each(|announcement| edit.announce(plan, announcement, message));
-            }
+            candidates.iter().for_each(|candidate| edit.announce(plan, candidate));
         };
-        self.edit(active, created, &candidates, announce_all).await
+        self.edit(active, created, &candidates, announce_all).await.map(drop)
     }
 
     /// Checks the rights of the next page of entries again.
@@ -108,7 +108,9 @@ impl CatalogUpdater {
         let review_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
             keys.iter().for_each(|key| edit.review(plan, key));
         };
-        self.edit(active, created, &candidates, review_all).await
+        let activated = self.edit(active, created, &candidates, review_all).await?;
+        self.discovery.request_announcements(&activated);
+        Ok(())
     }
 
     /// Approves all waiting entries, and returns the number of their entities.
@@ -127,18 +129,20 @@ impl CatalogUpdater {
             let accept_all = |edit: &mut CatalogEdit<'_>, plan: &mut DevicePlan<'_>| {
                 page.iter().for_each(|entry| edit.approve(plan, entry));
             };
-            self.edit(active, created, &candidates, accept_all).await?;
+            let activated = self.edit(active, created, &candidates, accept_all).await?;
+            self.discovery.request_announcements(&activated);
         }
         Ok(count)
     }
 
+    /// Returns the active entries that are new or have changed.
     async fn edit(
         &mut self,
         active: &ActiveInput,
         created: &mut CreatedDevices,
         candidates: &[Candidate<'_>],
         change: impl FnOnce(&mut CatalogEdit<'_>, &mut DevicePlan<'_>),
-    ) -> Result<(), ApiError> {
+    ) -> Result<Vec<Arc<CatalogEntry>>, ApiError> {
         let BatchCommitter { context, queue, caller, .. } = &*self.input;
         let mut edit = CatalogEdit::new(&self.input, &self.discovery);
         edit.prepare(candidates).await?;
@@ -157,13 +161,18 @@ impl CatalogUpdater {
         if outcome.has_rivals {
             context.app.broker.notify_inputs(&queue.tenant);
         }
-        request_states(&context.app, &queue.tenant, &active.spec, outcome.requests);
-        Ok(())
+        if self.discovery.sessions.is_none() {
+            request_states(&context.app, &queue.tenant, &active.spec, outcome.requests);
+        }
+        Ok(outcome.activated)
     }
 
     /// Call this once the announcements and devices of a batch are committed.
     pub(crate) async fn finish_batch(&mut self, decoded: &[DecodedMessage]) -> Result<(), ApiError> {
         decoded.iter().for_each(|(message, _)| self.discovery.mark_decoded(message));
+        if let Some(sessions) = &self.discovery.sessions {
+            sessions.record(decoded);
+        }
         Ok(self.described.update(&self.input, decoded).await?)
     }
 

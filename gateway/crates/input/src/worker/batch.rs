@@ -95,6 +95,12 @@ impl Batch {
         self.is_cut_short |= count < self.messages.len();
         self.messages.truncate(count);
     }
+
+    /// Leaves this message and those after it to a later batch.
+    pub(super) fn end_before(&mut self, message: &Arc<RawMessage>) {
+        let is_other = |claimed: &&BatchMessage| claimed.message.as_ref().is_none_or(|own| !Arc::ptr_eq(own, message));
+        self.truncate(self.messages.iter().take_while(is_other).count());
+    }
 }
 
 /// What a batch changes in the queue.

@@ -136,6 +136,14 @@ impl<'a> BatchDecoder<'a, '_> {
                     added.map_or_else(|reason| self.on_fault(claimed, reason, decoded), |()| Disposition::Decoded)
                 }
             };
+            let is_skipped = !matches!(disposition, Disposition::Decoded) && !decoded.is_blocked(claimed);
+            if is_skipped && !claimed.is_overtaken() && self.queue.sessions().is_some() {
+                // The message may have announced how to read the following ones.
+                let key = (0, claimed.source.clone());
+                let deleted = self.states.stage(&mut decoded.states, key, SourceState::default(), None);
+                deleted.expect("invariant: no limits apply");
+                outdated.insert(&claimed.source);
+            }
             decoded.dispositions.push(disposition);
         }
         true

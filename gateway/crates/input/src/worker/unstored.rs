@@ -107,6 +107,9 @@ impl UnstoredDecoder {
             }
             outcomes.push((message, outcome));
         }
+        if let Some(sessions) = queue.sessions() {
+            sessions.record(&outcomes);
+        }
         DeclarationRecorder { app, served, queue, active }.record_decoded(&outcomes);
         show_unstored(app, &queue.tenant, objects, reports).await;
     }

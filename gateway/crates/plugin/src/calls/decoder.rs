@@ -86,6 +86,7 @@ impl DecoderExports {
             acknowledgements,
             availability: discovery.reported_availability(),
             announcements: discovery.announcements,
+            announcement_need: discovery.announcement_need,
             descriptions: discovery.descriptions,
             messages: Vec::new(),
             state,

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -26,6 +27,10 @@ use crate::scripts::exact_numbers;
 use crate::{CommandAcknowledgement, PluginFault, ReportedValues, SettableDeclaration, StatefulOutcome};
 
 const MAX_API_BYTES: usize = 32;
+/// A device cannot split its announcement, which may have thousands of values. So with discovery, a call gets more time
+/// for each byte of its largest message, up to half a second.
+const EXTRA_TIME_PER_BYTE: Duration = Duration::from_micros(10);
+const MAX_BYTES_WITH_EXTRA_TIME: usize = 50_000;
 
 /// What a decoder or processor is called for.
 #[derive(Clone)]
@@ -106,6 +111,7 @@ impl PluginCall for StatefulCall {
         live: &mut LiveInstance,
         batch: &CallBatch<ChainedInput>,
     ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault> {
+        live.store.data_mut().budget.extend(extra_time(batch.messages()));
         let mut replaced = Vec::new();
         call_each(batch, |ChainedInput { input, state }| {
             let before = state.lock().clone();
@@ -125,6 +131,12 @@ impl PluginCall for StatefulCall {
             Ok(result.map(Arc::new))
         })
     }
+}
+
+fn extra_time(inputs: &[Arc<ChainedInput>]) -> Duration {
+    let bound = inputs.iter().take_while(|chained| matches!(chained.input.event, StatefulEvent::Bound(..)));
+    let largest = bound.map(|chained| chained.bytes()).max().unwrap_or_default();
+    EXTRA_TIME_PER_BYTE * largest.min(MAX_BYTES_WITH_EXTRA_TIME) as u32
 }
 
 fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> CallResult<StatefulOutcome> {
@@ -223,4 +235,22 @@ fn check_limits(outcome: StatefulOutcome, limits: OutputLimits) -> Result<Statef
     ];
     guest::check_amounts(&amounts)?;
     Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_discovery_gets_extra_time_and_only_once_for_a_batch() {
+        let message = |bytes| Arc::new(RawMessage { payload: vec![0; bytes], ..RawMessage::default() });
+        for (event, expected_ms) in [
+            (StatefulEvent::Raw(message(1_000), "#".into()), 0),
+            (StatefulEvent::Bound(message(1_000), Arc::default()), 10),
+            (StatefulEvent::Bound(message(1 << 20), Arc::default()), 500),
+        ] {
+            let input = StatefulInput { source: "a".into(), state: Bytes::new(), event, now_ms: 0 };
+            assert_eq!(extra_time(&ChainedInput::chain(vec![input; 3])).as_millis(), expected_ms);
+        }
+    }
 }

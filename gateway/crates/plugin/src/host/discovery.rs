@@ -56,6 +56,13 @@ impl guest::Host for HostState {
         Ok(())
     }
 
+    fn set_announcement_needed(&mut self, topic: String, is_needed: bool) -> Result<()> {
+        if self.raw_message.is_some() && topic.len() <= MAX_TOPIC_BYTES {
+            self.discovery.announcement_need = Some((topic, is_needed));
+        }
+        Ok(())
+    }
+
     fn announce(&mut self, announcement: guest::Announcement) -> Result<()> {
         if self.raw_message.is_none() || self.is_driver {
             return Ok(());
@@ -106,7 +113,7 @@ impl guest::Host for HostState {
 
     fn bindings(&mut self) -> Result<Vec<guest::Binding>> {
         let bindings = self.discovery.bindings.as_deref().unwrap_or_default();
-        let to_guest = |Binding { device, name, data }| guest::Binding { device, name, data };
+        let to_guest = |Binding { device, name, data }| guest::Binding { device, name, data: data.to_string() };
         Ok(bindings.iter().cloned().map(to_guest).collect())
     }
 }
@@ -191,5 +198,5 @@ fn to_availability(guest::EntityAvailability { values, mode, reads }: guest::Ent
 }
 
 fn to_reads(reads: Vec<guest::TopicBinding>) -> Vec<TopicBinding> {
-    reads.into_iter().map(|guest::TopicBinding { topic, data }| TopicBinding { topic, data }).collect()
+    reads.into_iter().map(|guest::TopicBinding { topic, data }| TopicBinding { topic, data: data.into() }).collect()
 }

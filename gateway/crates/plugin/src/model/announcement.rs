@@ -6,7 +6,7 @@ use std::num::NonZeroU8;
 use std::sync::Arc;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidegate_base::reading::ValueClass;
 
 use super::settable::{MAX_TEXT_BYTES, Settable, text_bytes};
@@ -19,6 +19,8 @@ const MAX_CHOICES: usize = 256;
 const MAX_TOPICS: usize = 16;
 pub(crate) const MAX_TOPIC_BYTES: usize = 1024;
 const MAX_DATA_BYTES: usize = 8 << 10;
+/// For a topic of the whole device, whose data may define thousands of values.
+const MAX_DEVICE_DATA_BYTES: usize = 512 << 10;
 
 /// The entities that one message announces for one device.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -121,8 +123,17 @@ pub(crate) struct ValueFacts {
 pub struct TopicBinding {
     /// It can have wildcards.
     pub topic: String,
-    /// What the decoder needs in order to read the topic.
-    pub data: String,
+    /// What the decoder needs in order to read the topic. All messages of a batch share it.
+    #[serde(serialize_with = "serialize_shared", deserialize_with = "deserialize_shared")]
+    pub data: Arc<str>,
+}
+
+fn serialize_shared<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(text)
+}
+
+fn deserialize_shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<str>, D::Error> {
+    String::deserialize(deserializer).map(Arc::from)
 }
 
 /// The topics that say whether one entity works.
@@ -190,7 +201,7 @@ pub struct Binding {
     /// The name of the value. Empty if the topic concerns the whole device.
     pub name: String,
     /// See [`TopicBinding::data`].
-    pub data: String,
+    pub data: Arc<str>,
 }
 
 /// What a decoder gets and reports through `discovery` during one call.
@@ -205,6 +216,7 @@ pub(crate) struct DiscoveryCall {
     pub(crate) availability: Vec<EntityAvailability>,
     /// By the index of the binding.
     pub(crate) availability_reports: BTreeMap<usize, bool>,
+    pub(crate) announcement_need: Option<(String, bool)>,
 }
 
 impl DiscoveryCall {
@@ -253,7 +265,9 @@ impl Announcement {
 
     /// `kept` has the index that each entity had before the invalid ones were removed.
     fn validate_availability(&mut self, kept: &[usize]) {
-        if let Some(reason) = self.availability.iter().find_map(|entity| check_reads(&entity.reads).err()) {
+        if let Some(reason) =
+            self.availability.iter().find_map(|entity| check_reads(&entity.reads, MAX_DATA_BYTES).err())
+        {
             self.availability.clear();
             self.unusable.push(UnusableEntity::new("availability", &reason));
         }
@@ -272,7 +286,7 @@ impl Announcement {
             None if self.entities.is_empty() && self.reads.is_empty() && self.requests.is_empty() => {}
             None => return Err("it names no device".to_owned()),
         }
-        check_reads(&self.reads)?;
+        check_reads(&self.reads, MAX_DEVICE_DATA_BYTES)?;
         check_topics(self.requests.iter().map(|request| [&request.topic, &request.payload]))
     }
 
@@ -280,13 +294,13 @@ impl Announcement {
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
         let device = self.device.iter().flat_map(AnnouncedDevice::texts).chain(&self.unusable_of);
-        let reads = self.reads.iter().flat_map(TopicBinding::texts);
         let requests = self.requests.iter().flat_map(|request| [&request.topic, &request.payload]);
         let unusable = self.unusable.iter().flat_map(|entity| [&entity.name, &entity.reason]);
         let entity_bytes: usize = self.entities.iter().map(AnnouncedEntity::bytes).sum();
-        let availability = self.availability.iter().flat_map(|entity| &entity.reads).flat_map(TopicBinding::texts);
-        let texts = device.chain(reads).chain(availability).chain(requests).chain(unusable);
-        self.key.len() + entity_bytes + text_bytes(texts)
+        let availability = self.availability.iter().flat_map(|entity| &entity.reads);
+        let read_bytes: usize = self.reads.iter().chain(availability).map(TopicBinding::bytes).sum();
+        let texts = device.chain(requests).chain(unusable);
+        self.key.len() + entity_bytes + read_bytes + text_bytes(texts)
     }
 }
 
@@ -300,7 +314,7 @@ impl AnnouncedDevice {
 impl AnnouncedEntity {
     fn check(&self) -> Result<(), String> {
         check_texts(self.value.texts())?;
-        check_reads(&self.reads)?;
+        check_reads(&self.reads, MAX_DATA_BYTES)?;
         let Some(command) = &self.command else { return Ok(()) };
         check_topic([&command.topic, &command.data])?;
         check_topics(command.timer_topics.iter().map(|topic| [topic, &command.data]))?;
@@ -310,7 +324,7 @@ impl AnnouncedEntity {
     fn bytes(&self) -> usize {
         let command_bytes =
             |command: &AnnouncedCommand| command.settable.bytes() + text_bytes(command.topics()) + command.data.len();
-        let read_bytes = text_bytes(self.reads.iter().flat_map(TopicBinding::texts));
+        let read_bytes: usize = self.reads.iter().map(TopicBinding::bytes).sum();
         self.value.bytes() + read_bytes + self.command.as_ref().map_or(0, command_bytes)
     }
 }
@@ -344,8 +358,8 @@ impl StateRequest {
 }
 
 impl TopicBinding {
-    fn texts(&self) -> [&String; 2] {
-        [&self.topic, &self.data]
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.topic.len() + self.data.len()
     }
 }
 
@@ -363,9 +377,9 @@ pub(crate) fn check_texts<'a>(mut texts: impl Iterator<Item = &'a String>) -> Re
     Ok(())
 }
 
-fn check_reads(reads: &[TopicBinding]) -> Result<(), String> {
+fn check_reads(reads: &[TopicBinding], max_data_bytes: usize) -> Result<(), String> {
     check_count(reads.len())?;
-    reads.iter().map(TopicBinding::texts).try_for_each(check_filter)
+    reads.iter().try_for_each(|read| check_filter(&read.topic, &read.data, max_data_bytes))
 }
 
 fn check_topics<'a>(mut topics: impl ExactSizeIterator<Item = [&'a String; 2]>) -> Result<(), String> {
@@ -385,10 +399,10 @@ fn check_topic([topic, data]: [&String; 2]) -> Result<(), String> {
     if topic.contains(['+', '#']) {
         return Err(format!("a command topic has a wildcard: {topic:?}"));
     }
-    check_filter([topic, data])
+    check_filter(topic, data, MAX_DATA_BYTES)
 }
 
-fn check_filter([topic, data]: [&String; 2]) -> Result<(), String> {
+fn check_filter(topic: &str, data: &str, max_data_bytes: usize) -> Result<(), String> {
     if topic.is_empty() || topic.len() > MAX_TOPIC_BYTES {
         return Err(format!("a topic is empty or has more than {MAX_TOPIC_BYTES} bytes"));
     }
@@ -397,8 +411,8 @@ fn check_filter([topic, data]: [&String; 2]) -> Result<(), String> {
     if !(topic == "#" || levels.all(is_valid)) || topic.contains(char::is_control) {
         return Err(format!("a topic has a misplaced wildcard or a control character: {topic:?}"));
     }
-    if data.len() > MAX_DATA_BYTES {
-        return Err(format!("the templates and payloads of a topic have more than {MAX_DATA_BYTES} bytes"));
+    if data.len() > max_data_bytes {
+        return Err(format!("the templates and payloads of a topic have more than {max_data_bytes} bytes"));
     }
     Ok(())
 }
@@ -407,6 +421,18 @@ fn check_filter([topic, data]: [&String; 2]) -> Result<(), String> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn data_of_a_device_is_limited() {
+        let reads = |bytes| [TopicBinding { topic: "a".to_owned(), data: "x".repeat(bytes).into() }];
+        let device: AnnouncedDevice = serde_json::from_str(r#"{"id":"a","externalId":"a"}"#).unwrap();
+        let check = |bytes| {
+            Announcement { device: Some(device.clone()), reads: reads(bytes).into(), ..Default::default() }
+                .check_device()
+        };
+        assert_eq!(check(MAX_DEVICE_DATA_BYTES), Ok(()));
+        assert!(check(MAX_DEVICE_DATA_BYTES + 1).unwrap_err().contains("more than 524288 bytes"));
+    }
 
     #[test]
     fn step_that_was_stored_without_traits_is_advisory() {

@@ -27,6 +27,8 @@ enum KeyPart {
     User,
     /// The index of a wildcard.
     Wildcard(usize),
+    /// The index of a level of the topic.
+    Level(usize),
     /// An index into [`SourceKey::pointers`].
     Pointer(usize),
 }
@@ -51,10 +53,12 @@ impl SourceKey {
         while let Some((text, tail)) = rest.split_once('{') {
             let (name, tail) = tail.split_once('}').ok_or("has a '{' without a '}'")?;
             parts.push(KeyPart::Text(text.into()));
-            parts.push(match (name, name.parse::<usize>()) {
+            let level = name.strip_prefix("level");
+            parts.push(match (name, level.unwrap_or(name).parse::<usize>()) {
                 ("topic", _) => KeyPart::Topic,
                 ("clientId", _) => KeyPart::ClientId,
                 ("user", _) => KeyPart::User,
+                (_, Ok(number @ 1..)) if level.is_some() => KeyPart::Level(number - 1),
                 (_, Ok(number @ 1..)) => KeyPart::Wildcard(number - 1),
                 _ if name.starts_with('/') => {
                     json_pointer::check(name)
@@ -91,6 +95,7 @@ impl SourceKey {
                 KeyPart::ClientId => key.push_str(&message.client_id),
                 KeyPart::User => key.extend(message.user.as_deref()),
                 KeyPart::Wildcard(index) => key.extend(message.wildcards(filter).get(*index).copied()),
+                KeyPart::Level(index) => key.extend(message.topic.split('/').nth(*index)),
                 KeyPart::Pointer(index) => match &values[*index] {
                     PointerValue::Text(text) => key.push_str(text),
                     PointerValue::Number(number) => drop(write!(key, "{number}")),
@@ -114,6 +119,7 @@ mod tests {
         let message = RawMessage { topic: "t/u".into(), client_id: "c".into(), payload, ..RawMessage::default() };
         let key = |template| SourceKey::parse(template).unwrap().source_of(&message, "t/+");
         assert_eq!(key("{topic} {clientId} {1}{2} {/a/id}{/n}{/missing}{/a}.").as_str(), "t/u c u x7.");
+        assert_eq!(key("{level2}{level1}{level3}").as_str(), "ut");
         assert_eq!(key("-{/long}").as_str().len(), 511);
         for invalid in ["", "{", "{0}", "{device}", "{/a~}", &"x".repeat(513)] {
             assert!(SourceKey::parse(invalid).is_err(), "{invalid}");

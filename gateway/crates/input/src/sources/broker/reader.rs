@@ -26,6 +26,7 @@ use super::connection::RemoteConnection;
 use super::session::RemoteSession;
 use crate::command::remote_outbox::RemoteOutbox;
 use crate::context::InputContext;
+use crate::discovery::sessions::Sessions;
 use crate::queue::{AppendError, InputQueue};
 use crate::status::statistics::InputFault;
 
@@ -97,6 +98,9 @@ impl BrokerReader {
                     let opened_at = Instant::now();
                     self.set_error(None);
                     self.outbox.set_connected(true);
+                    if let Some(discovery) = &self.queue.discovery {
+                        discovery.mark_interruption();
+                    }
                     let failure = self.serve(&mut connection, &mut session).await.err();
                     self.outbox.set_connected(false);
                     reconnection.record_connection(opened_at);
@@ -217,7 +221,8 @@ impl BrokerReader {
         if let Some(reason) = fault {
             batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) });
         } else if !self.outbox.echoes.take(&message.topic, &payload) && !self.queue.is_own_topic(&message.topic) {
-            let properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
+            let mut properties = properties.map(|properties| raw_properties(*properties)).unwrap_or_default();
+            properties.extend(self.queue.sessions().map(Sessions::connection_property));
             let reception = Reception { packet_id, is_duplicate, max_delay_ms };
             batch.messages.push((RawMessage { payload: payload.to_vec(), properties, ..message }, reception));
         }

@@ -1,0 +1,243 @@
+//! Follows the births, data and deaths of a node and its devices.
+//!
+//! An alias is read only if the gateway's table has the fingerprint of the last birth, and no message has been missed
+//! since. Otherwise it could stand for another metric.
+
+use readings::text::excerpt;
+
+use crate::outcome::Outcome;
+use crate::protocol::payload::{MAX_METRICS, Metric, Payload};
+use crate::protocol::topic::{Address, MessageKind};
+use crate::session::{MAX_DEVICES, Session};
+use crate::table::{Definition, Lookup, NewTable, hash, look_up};
+use crate::values::MessageValues;
+use crate::wit::{AnnouncedDevice, AnnouncedValue, Announcement, Binding, StateRequest, TopicBinding};
+
+/// The gateway adds a prefix or a suffix, and allows 255 bytes.
+const MAX_ID_BYTES: usize = 240;
+/// The gateway's limit for a device.
+const MAX_DESCRIPTIONS: usize = 1_000;
+
+/// A message as it arrived.
+pub struct Message<'a> {
+    /// The topic.
+    pub topic: &'a str,
+    /// The payload.
+    pub payload: &'a [u8],
+    /// By the gateway's clock, in Unix milliseconds.
+    pub arrival: i64,
+    /// Changes whenever the gateway may have missed messages.
+    pub connection_id: u64,
+    /// What accepted births have announced for the topic.
+    pub bindings: &'a [Binding],
+}
+
+impl<'a> Message<'a> {
+    /// The external id and the table of the birth with this fingerprint, if the gateway has accepted it.
+    fn accepted(&self, fingerprint: u64) -> Option<(&'a str, &'a str)> {
+        let prefix = binding_data(fingerprint, "");
+        self.bindings.iter().find_map(|binding| Some((&*binding.device, binding.data.strip_prefix(&prefix)?)))
+    }
+}
+
+fn binding_data(fingerprint: u64, table: &str) -> String {
+    format!("{fingerprint:016x}{table}")
+}
+
+/// Decodes a message, and updates the state of its node.
+pub fn decode(message: &Message<'_>, state: &mut Vec<u8>) -> Outcome {
+    let Some((address, kind)) = Address::parse(message.topic) else { return Outcome::default() };
+    let session = Session::parse(state).unwrap_or_default();
+    let mut node = NodeDecoder { message, address, id: address.id(), session, outcome: Outcome::default() };
+    match Payload::parse(message.payload) {
+        payload if kind == MessageKind::Death && address.device.is_none() => {
+            node.read_node_death(payload.and_then(|payload| payload.bd_seq()));
+        }
+        Some(payload) if payload.is_compressed => node.skip("it is compressed; turn off the node's compression"),
+        Some(payload) => node.read(kind, &payload),
+        None => node.skip("its payload is not Sparkplug B"),
+    }
+    *state = node.session.to_state();
+    node.outcome
+}
+
+struct NodeDecoder<'a> {
+    message: &'a Message<'a>,
+    address: Address<'a>,
+    id: String,
+    session: Session,
+    outcome: Outcome,
+}
+
+impl NodeDecoder<'_> {
+    /// A rebirth would be just as unreadable, so only the next readable message asks for one.
+    fn skip(&mut self, reason: &str) {
+        self.session.invalidate();
+        self.outcome.notice("payload", &self.id, &format!("a message is left out, because {reason}"));
+    }
+
+    fn request_rebirth(&mut self, reason: &str) {
+        self.outcome.rebirth = Some((self.address.command_topic(), true));
+        let text = format!("values are left out until the node repeats its birth, because {reason}");
+        self.outcome.notice("rebirth", &self.address.node().id(), &text);
+    }
+
+    fn read(&mut self, kind: MessageKind, payload: &Payload<'_>) {
+        if !self.session.advance(self.message.connection_id, payload.seq, self.message.arrival) {
+            self.session.invalidate();
+        }
+        if self.id.len() > MAX_ID_BYTES {
+            let text = format!("it is left out, because its ids have more than {MAX_ID_BYTES} bytes; shorten them");
+            return self.outcome.notice("limit", &excerpt(&self.id), &text);
+        }
+        if kind == MessageKind::Birth && self.address.device.is_none() {
+            self.restart_session(payload);
+        } else if !self.session.is_complete {
+            self.request_rebirth("messages were missed");
+        }
+        if self.session.is_full() && self.session.birth(hash(&self.id)).is_none() {
+            let text = format!("devices are left out, because a node can have at most {MAX_DEVICES}");
+            return self.outcome.notice("limit", &self.address.node().id(), &text);
+        }
+        match kind {
+            MessageKind::Birth => self.read_birth(payload),
+            MessageKind::Data => self.read_data(payload),
+            MessageKind::Death => {
+                self.session.remove_birth(hash(&self.id));
+                self.set_bound_devices_offline();
+            }
+        }
+    }
+
+    fn set_bound_devices_offline(&mut self) {
+        for binding in self.message.bindings {
+            self.outcome.set_online(&binding.device, false);
+        }
+    }
+
+    /// A broker can publish the last will of a connection after the birth of the next one.
+    fn read_node_death(&mut self, bd_seq: Option<u64>) {
+        if let Some((of_death, of_birth)) = bd_seq.zip(self.session.current_bd_seq(self.message.connection_id))
+            && of_death != of_birth
+        {
+            let text = format!("a death with bdSeq {of_death} is ignored, because the last birth had {of_birth}");
+            return self.outcome.notice("death", &self.id, &text);
+        }
+        self.session = Session::default();
+        self.set_bound_devices_offline();
+    }
+
+    fn restart_session(&mut self, birth: &Payload<'_>) {
+        let of_devices = self.message.bindings.iter().filter(|binding| binding.data.is_empty());
+        for device in self.session.restart(birth.bd_seq(), of_devices.map(|binding| binding.device.clone()).collect()) {
+            self.outcome.set_online(&device, false);
+        }
+        self.outcome.rebirth = Some((self.address.command_topic(), false));
+    }
+
+    fn read_birth(&mut self, birth: &Payload<'_>) {
+        let table = NewTable::of(birth);
+        let fingerprint = hash(&table.text);
+        self.session.add_birth(hash(&self.id), fingerprint, self.message.arrival);
+        // The gateway decodes a new birth again once it has accepted it.
+        if let Some((device, _)) = self.message.accepted(fingerprint) {
+            self.session.awaited.retain(|awaited| awaited != device);
+            self.outcome.set_online(device, true);
+            let mut descriptions = Vec::new();
+            let mut values = MessageValues::new(&mut self.outcome, device, birth.timestamp, self.message.arrival, true);
+            for metric in &birth.metrics {
+                let Lookup::Known(definition) = look_up(&table.text, metric) else { continue };
+                values.add(metric, &definition);
+                if descriptions.len() < MAX_DESCRIPTIONS {
+                    descriptions.push(describe(&definition));
+                }
+            }
+            values.finish();
+            self.outcome.descriptions = Some((device.to_owned(), descriptions));
+        }
+        self.outcome.announcement = Some(announce(self.address, table, fingerprint));
+    }
+
+    fn read_data(&mut self, data: &Payload<'_>) {
+        // A node sends all its births before any data.
+        if self.session.is_complete {
+            for device in std::mem::take(&mut self.session.awaited) {
+                self.outcome.set_online(&device, false);
+            }
+        }
+        let Some(birth) = self.session.birth(hash(&self.id)) else {
+            return self.request_rebirth(&format!("`{}` has had none", self.id));
+        };
+        let Some((device, table)) = self.message.accepted(birth.fingerprint) else {
+            return self
+                .request_rebirth(&format!("that of `{}` is not active; see `tidegate input entities`", self.id));
+        };
+        let metrics: Vec<_> = data.metrics.iter().map(|metric| (metric, look_up(table, metric))).collect();
+        let mut has_valid_aliases = birth.has_valid_aliases;
+        for (unknown, _) in metrics.iter().filter(|(_, lookup)| matches!(lookup, Lookup::Unknown)) {
+            if self.outcome.rebirth.is_none() {
+                self.request_rebirth(&format!("that of `{}` does not match {}", self.id, identify(unknown)));
+            }
+            // The node uses other aliases than the table, so the known ones may be wrong too.
+            if unknown.name.is_empty() && has_valid_aliases {
+                has_valid_aliases = false;
+                self.session.invalidate();
+            }
+        }
+        let mut values = MessageValues::new(&mut self.outcome, device, data.timestamp, self.message.arrival, false);
+        for (metric, lookup) in &metrics {
+            let describes_itself = !metric.name.is_empty() && metric.datatype.is_some();
+            if let Lookup::Known(definition) = lookup
+                && (has_valid_aliases || describes_itself)
+            {
+                values.add(metric, definition);
+            }
+        }
+        values.finish();
+        if data.is_truncated {
+            let text = format!("only the first {MAX_METRICS} metrics of a message are read; send smaller messages");
+            self.outcome.notice("limit", &self.id, &text);
+        }
+    }
+}
+
+fn identify(metric: &Metric<'_>) -> String {
+    match metric.alias {
+        Some(alias) if metric.name.is_empty() => format!("the alias {alias}"),
+        _ => format!("the metric `{}`", metric.name),
+    }
+}
+
+fn describe(definition: &Definition<'_>) -> AnnouncedValue {
+    AnnouncedValue {
+        name: definition.value_name(),
+        label: Some(definition.name.to_owned()),
+        unit: definition.unit.map(str::to_owned),
+        is_diagnostic: ["Properties/", "Node Info/"].iter().any(|folder| definition.name.starts_with(folder)),
+        decimals: None,
+    }
+}
+
+/// A device also reads the birth and the death of its node, so its publisher needs the rights for those too.
+fn announce(address: Address<'_>, table: NewTable, fingerprint: u64) -> Announcement {
+    let read = |address: Address<'_>, kind, data| TopicBinding { topic: address.topic(kind), data };
+    let mut reads = vec![
+        read(address, MessageKind::Data, binding_data(fingerprint, &table.text)),
+        read(address, MessageKind::Birth, binding_data(fingerprint, "")),
+        read(address, MessageKind::Death, String::new()),
+    ];
+    if address.device.is_some() {
+        reads.extend([MessageKind::Birth, MessageKind::Death].map(|kind| read(address.node(), kind, String::new())));
+    }
+    let id = address.id();
+    let device =
+        AnnouncedDevice { external_id: id.clone(), id, name: None, manufacturer: None, model: None, firmware: None };
+    Announcement {
+        key: address.topic(MessageKind::Birth),
+        device: Some(device),
+        entities: Vec::new(),
+        reads,
+        requests: vec![StateRequest { topic: address.command_topic(), payload: String::new() }],
+        unusable: table.unusable,
+    }
+}

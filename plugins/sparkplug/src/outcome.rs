@@ -1,0 +1,53 @@
+//! The results of one message.
+
+use readings::Object;
+
+use crate::wit::{AnnouncedValue, Announcement, DiscreteValue, NamedValue};
+
+/// The value that holds a device's availability.
+pub(crate) const ONLINE: &str = "online";
+
+/// The results of one message.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// What a birth announces.
+    pub announcement: Option<Announcement>,
+    /// The external id of an accepted birth's device, and how to show its values.
+    pub descriptions: Option<(String, Vec<AnnouncedValue>)>,
+    /// The node's command topic, and whether a rebirth is needed.
+    pub rebirth: Option<(String, bool)>,
+    /// Measurements and events.
+    pub objects: Vec<Object>,
+    /// On/off, text and unavailable values.
+    pub reports: Vec<Report>,
+    /// The subject and the text of each notice.
+    pub notices: Vec<(String, String)>,
+}
+
+/// The values of one device and time that are not numbers.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The external id.
+    pub device: String,
+    /// `None` for the time of arrival.
+    pub time: Option<i64>,
+    /// On/off values and texts.
+    pub values: Vec<NamedValue>,
+    /// The names for which the device has no value.
+    pub unavailable: Vec<String>,
+}
+
+impl Outcome {
+    /// It gets the gateway's time, because a last will is as old as its connection.
+    pub(crate) fn set_online(&mut self, device: &str, is_online: bool) {
+        let online = NamedValue { name: ONLINE.to_owned(), value: DiscreteValue::OnOff(is_online) };
+        self.reports.push(Report { device: device.to_owned(), values: vec![online], ..Report::default() });
+    }
+
+    /// Keeps the message's first notice of each kind. `id` names the node or device.
+    pub(crate) fn notice(&mut self, kind: &str, id: &str, text: &str) {
+        if !self.notices.iter().any(|(subject, _)| subject.starts_with(kind)) {
+            self.notices.push((format!("{kind}:{id}"), format!("`{id}`: {text}")));
+        }
+    }
+}

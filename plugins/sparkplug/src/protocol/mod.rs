@@ -1,0 +1,6 @@
+//! Sparkplug's topics, payloads and data types.
+
+pub(crate) mod datatype;
+pub mod payload;
+pub mod topic;
+pub mod wire;

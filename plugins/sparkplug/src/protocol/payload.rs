@@ -1,0 +1,147 @@
+//! The parts of a Sparkplug B payload that the decoder uses.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+use super::datatype::BOOLEAN;
+use super::wire::Field::{self, Bytes, Varint};
+use super::wire::{encode, take_field};
+
+/// In one message. It bounds the time and memory of a call.
+pub(crate) const MAX_METRICS: usize = 5_000;
+/// Numbers a node's MQTT connections, in its birth and in its last will.
+pub(crate) const BD_SEQ: &str = "bdSeq";
+/// Sparkplug's "good" is 192. Nodes that pass on OPC's codes add details in the lower six bits.
+const GOOD_QUALITY: RangeInclusive<u64> = 192..=255;
+
+// The field numbers of a payload.
+const TIMESTAMP: u64 = 1;
+const METRICS: u64 = 2;
+const SEQ: u64 = 3;
+const UUID: u64 = 4;
+// Of a metric.
+const NAME: u64 = 1;
+const ALIAS: u64 = 2;
+const METRIC_TIMESTAMP: u64 = 3;
+const DATATYPE: u64 = 4;
+const IS_HISTORICAL: u64 = 5;
+const IS_NULL: u64 = 7;
+const PROPERTIES: u64 = 9;
+const INT_VALUE: u64 = 10;
+const BOOLEAN_VALUE: u64 = 14;
+const STRING_VALUE: u64 = 15;
+// Of a property set, and of its values.
+const KEYS: u64 = 1;
+const VALUES: u64 = 2;
+const INT_PROPERTY: u64 = 3;
+const LONG_PROPERTY: u64 = 4;
+const STRING_PROPERTY: u64 = 8;
+
+#[derive(Default)]
+pub(crate) struct Payload<'a> {
+    pub(crate) timestamp: Option<u64>,
+    /// Some encoders omit a zero.
+    pub(crate) seq: u8,
+    pub(crate) metrics: Vec<Metric<'a>>,
+    /// Whether it has more than [`MAX_METRICS`].
+    pub(crate) is_truncated: bool,
+    pub(crate) is_compressed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Metric<'a> {
+    /// Empty if it has only an alias.
+    pub(crate) name: Cow<'a, str>,
+    pub(crate) alias: Option<u64>,
+    pub(crate) timestamp: Option<u64>,
+    pub(crate) datatype: Option<u64>,
+    pub(crate) is_historical: bool,
+    /// Whether it is null, or its quality is not good.
+    pub(crate) is_unavailable: bool,
+    pub(crate) unit: &'a str,
+    /// `None` unless it is a scalar.
+    pub(crate) value: Option<Field<'a>>,
+}
+
+impl<'a> Payload<'a> {
+    /// Returns `None` if it is malformed.
+    pub(crate) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
+        let mut payload = Self::default();
+        while !bytes.is_empty() {
+            match take_field(&mut bytes)? {
+                (TIMESTAMP, Varint(timestamp)) => payload.timestamp = Some(timestamp),
+                (METRICS, Bytes(_)) if payload.metrics.len() == MAX_METRICS => payload.is_truncated = true,
+                (METRICS, Bytes(metric)) => payload.metrics.push(Metric::parse(metric)?),
+                (SEQ, Varint(seq)) => payload.seq = seq as u8,
+                (UUID, Bytes(uuid)) => payload.is_compressed = uuid == b"SPBV1.0_COMPRESSED",
+                (0..=UUID, _) => return None,
+                _ => {}
+            }
+        }
+        Some(payload)
+    }
+
+    pub(crate) fn bd_seq(&self) -> Option<u64> {
+        match self.metrics.iter().find(|metric| metric.name == BD_SEQ)?.value? {
+            Varint(number) => Some(number),
+            _ => None,
+        }
+    }
+}
+
+impl<'a> Metric<'a> {
+    fn parse(mut bytes: &'a [u8]) -> Option<Self> {
+        let mut metric = Self::default();
+        while !bytes.is_empty() {
+            match take_field(&mut bytes)? {
+                (NAME, Bytes(name)) => metric.name = String::from_utf8_lossy(name),
+                (ALIAS, Varint(alias)) => metric.alias = Some(alias),
+                (METRIC_TIMESTAMP, Varint(timestamp)) => metric.timestamp = Some(timestamp),
+                (DATATYPE, Varint(datatype @ 1..)) => metric.datatype = Some(datatype),
+                (IS_HISTORICAL, Varint(flag)) => metric.is_historical = flag != 0,
+                (IS_NULL, Varint(flag)) => metric.is_unavailable |= flag != 0,
+                (PROPERTIES, Bytes(properties)) => metric.read_properties(properties),
+                (INT_VALUE..=STRING_VALUE, value) => metric.value = Some(value),
+                _ => {}
+            }
+        }
+        Some(metric)
+    }
+
+    fn read_properties(&mut self, properties: &'a [u8]) {
+        for (key, mut value) in repeated(properties, KEYS).zip(repeated(properties, VALUES)) {
+            while let Some(field) = take_field(&mut value) {
+                match (key, field) {
+                    (b"engUnit", (STRING_PROPERTY, Bytes(unit))) => {
+                        self.unit = str::from_utf8(unit).unwrap_or_default();
+                    }
+                    (b"Quality", (INT_PROPERTY | LONG_PROPERTY, Varint(code))) => {
+                        self.is_unavailable |= !GOOD_QUALITY.contains(&code);
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+/// The entries of a repeated field.
+fn repeated(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_field(&mut bytes)).filter_map(move |field| match field {
+        (number, Bytes(entry)) if number == wanted => Some(entry),
+        _ => None,
+    })
+}
+
+/// The payload of the NCMD that has a node repeat all its births.
+#[must_use]
+pub fn rebirth_request(now: i64) -> Vec<u8> {
+    let now = Varint(now.cast_unsigned());
+    let metric = encode(&[
+        (NAME, Bytes(b"Node Control/Rebirth")),
+        (METRIC_TIMESTAMP, now),
+        (DATATYPE, Varint(BOOLEAN)),
+        (BOOLEAN_VALUE, Varint(1)),
+    ]);
+    encode(&[(TIMESTAMP, now), (METRICS, Bytes(&metric))])
+}
