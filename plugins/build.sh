@@ -22,8 +22,8 @@ readonly guests=(
   type-filter fragments-to-copy
   threshold deadband rate-limit sampling geofence unit-conversion
   ngsi-metadata
-  json senml window discovery
-  modbus sunspec p1
+  json senml window discovery sparkplug
+  modbus sunspec p1 opcua
 )
 # Built by script-runner/build.sh. That build is not reproducible, so the committed file is copied unchanged.
 readonly prebuilt=script-runner.wasm

@@ -1,0 +1,144 @@
+//! Receives the values: as notifications of the subscription (Part 4, 5.13.5), or by polling.
+
+use std::rc::Rc;
+
+use super::context::{Context, Stage, Subscription};
+use crate::binary::{DataValue, Error, NodeId, Reader, Result, Value, Writer};
+use crate::connection::client::until;
+use crate::connection::operations::Attribute;
+use crate::connection::service::Service;
+
+const DATA_CHANGE: NodeId = NodeId::standard(811);
+const STATUS_CHANGE: NodeId = NodeId::standard(820);
+/// Far more than the driver asks for, because some servers ignore that.
+const MAX_CHANGES: usize = 30_000;
+const MIN_POLL_MS: u64 = 10;
+
+pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
+    until(&|| context.stage.get() >= Stage::Active).await;
+    match context.subscription.get() {
+        Some(subscription) => publish(&context, subscription).await,
+        None if context.settings.polls => poll(&context).await,
+        None => Ok(()),
+    }
+}
+
+async fn wait_for_capacity(context: &Context) {
+    until(&|| !context.nodes.borrow().is_congested()).await;
+}
+
+async fn poll(context: &Context) -> Result<()> {
+    until(&|| context.stage.get() == Stage::Ready).await;
+    let interval_ms = context.settings.interval_ms.max(MIN_POLL_MS);
+    let started = context.client.now();
+    loop {
+        wait_for_capacity(context).await;
+        let mut indexes = Vec::new();
+        let mut ids = Vec::new();
+        for (index, state) in context.nodes.borrow().states.iter().enumerate() {
+            if let Some(id) = &state.id {
+                indexes.push(index);
+                ids.push(id.clone());
+            }
+        }
+        let values = context.read(&ids, Attribute::Value).await?;
+        let arrival = context.arrival();
+        for (index, data) in indexes.into_iter().zip(values) {
+            context.nodes.borrow_mut().record(index, DataValue { time: None, ..data }, arrival);
+        }
+        // Overdue polls are skipped.
+        context.client.sleep(interval_ms - (context.client.now() - started) % interval_ms).await;
+    }
+}
+
+/// One request at a time is enough, because the server queues changes until the next.
+async fn publish(context: &Context, subscription: Subscription) -> Result<()> {
+    let mut last: Option<Notification> = None;
+    loop {
+        wait_for_capacity(context).await;
+        let mut acknowledgements = Writer::default();
+        match &last {
+            Some(last) if !last.is_keep_alive => acknowledgements.length(1).u32(subscription.id).u32(last.sequence),
+            _ => acknowledgements.length(0),
+        };
+        let call = context.client.send(Service::Publish, &acknowledgements, subscription.keep_alive_ms)?;
+        let response = context.client.response(call).await?;
+        let mut notification = Notification::read(&mut response.body(), subscription.id)?;
+        // A keep-alive has the number of the next notification.
+        if last.is_some_and(|last| notification.sequence > last.sequence.saturating_add((!last.is_keep_alive).into())) {
+            // A new subscription brings the current values.
+            return Err("the server has skipped notifications; raise `seconds` if it is overloaded".into());
+        }
+        record(context, &mut notification)?;
+        last = Some(notification);
+    }
+}
+
+fn record(context: &Context, notification: &mut Notification) -> Result<()> {
+    let mut nodes = context.nodes.borrow_mut();
+    if notification.changes.iter().any(|(handle, _)| !(1..=nodes.states.len()).contains(handle)) {
+        return Err(Error::Invalid("has a value that was not requested"));
+    }
+    let uses_source_time = context.settings.uses_source_time && context.do_clocks_agree();
+    let arrival = context.arrival();
+    for (handle, mut data) in std::mem::take(&mut notification.changes) {
+        data.time = data.time.filter(|_| uses_source_time);
+        nodes.record(handle - 1, data, arrival);
+    }
+    if !notification.has_more {
+        nodes.refresh(arrival);
+    }
+    Ok(())
+}
+
+/// A response is read completely before it is recorded, so that an invalid one gives no value.
+struct Notification {
+    sequence: u32,
+    is_keep_alive: bool,
+    has_more: bool,
+    /// With their handles.
+    changes: Vec<(usize, DataValue)>,
+    /// Counts each element of an array.
+    reading_count: usize,
+}
+
+impl Notification {
+    fn read(body: &mut Reader<'_>, subscription_id: u32) -> Result<Self> {
+        if body.u32()? != subscription_id {
+            return Err(Error::Invalid("belongs to another subscription"));
+        }
+        body.skip_numbers()?; // availableSequenceNumbers
+        let has_more = body.u8()? != 0;
+        let sequence = body.u32()?;
+        let _publish_time = body.time()?;
+        let count = body.length()?;
+        let mut notification =
+            Self { sequence, is_keep_alive: count == 0, has_more, changes: Vec::new(), reading_count: 0 };
+        for _ in 0..count {
+            let (kind, content) = body.extension_object()?;
+            let mut content = Reader::new(content);
+            if kind == STATUS_CHANGE {
+                return Err(
+                    format!("the server has ended the subscription with {}", content.status()?.explain()).into()
+                );
+            }
+            if kind == DATA_CHANGE {
+                notification.read_changes(&mut content)?;
+            }
+        }
+        Ok(notification)
+    }
+
+    fn read_changes(&mut self, content: &mut Reader<'_>) -> Result<()> {
+        for _ in 0..content.length()? {
+            let handle = content.u32()? as usize;
+            let data = content.data_value()?;
+            self.reading_count += if let Value::Array(elements) = &data.value { elements.len().max(1) } else { 1 };
+            if self.reading_count > MAX_CHANGES {
+                return Err(format!("the server sent more than {MAX_CHANGES} changes at once; lower `queue`").into());
+            }
+            self.changes.push((handle, data));
+        }
+        Ok(())
+    }
+}

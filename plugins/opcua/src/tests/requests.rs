@@ -1,0 +1,117 @@
+//! Commands and queries.
+
+use serde_json::json;
+
+use super::helpers::{assert_contains, byte_array, connected, double, new_site};
+use crate::binary::{DataType, Status, Value, status};
+use crate::connection::service::Service;
+use crate::simulation::server::encode;
+use crate::wit::DeviceValue::{Number, OnOff};
+
+#[test]
+fn a_write_has_the_exact_type_and_nothing_else() {
+    let integer = |data_type| encode(&Value::Signed(0), data_type);
+    let float = || encode(&Value::Float(0.0), DataType::Float);
+    for (current, value, expected) in [
+        (integer(DataType::Int16), Number(-2.0), Ok(vec![1, 4, 0xFE, 0xFF])),
+        (integer(DataType::Byte), Number(255.0), Ok(vec![1, 3, 0xFF])),
+        (float(), Number(0.1), Ok(vec![1, 10, 0xCD, 0xCC, 0xCC, 0x3D])),
+        (integer(DataType::Byte), Number(256.0), Err("whole numbers from 0 to 255")),
+        (integer(DataType::Int32), Number(0.5), Err("whole numbers")),
+        (integer(DataType::UInt64), Number(1e16), Err("to 9007199254740991")),
+        (float(), Number(1e39), Err("too large")),
+        (float(), OnOff(true), Err("does not fit the node's type, Float")),
+        (byte_array(&[1]), Number(1.0), Err("only a single")),
+    ] {
+        let mut site = new_site(json!({}));
+        site.set("level", current);
+        site.connect();
+        let failure = site.write(value);
+        assert_eq!(site.count_calls(Service::Write), usize::from(expected.is_ok()));
+        match expected {
+            Ok(bytes) => assert_eq!((failure, &site.server.variables["ns=1;s=level"]), (None, &bytes)),
+            Err(reason) => assert_contains(&failure.unwrap(), reason),
+        }
+    }
+}
+
+#[test]
+fn the_settings_and_the_server_can_refuse_a_write() {
+    let mut site = connected(json!({"nodes": [{"name": "level", "node": "ns=1;s=level"}]}));
+    assert_contains(&site.write(Number(2.0)).unwrap(), "no such node that is `writable`");
+    let mut site = connected(json!({"nodes": [{"name": "level", "node": "ns=1;s=level", "writable": true, "max": 5}]}));
+    assert_contains(&site.write(Number(6.0)).unwrap(), "outside the node's `min` and `max`");
+    site.server.write_status = Status(0x803B_0000);
+    assert_contains(&site.write(Number(2.0)).unwrap(), "BadNotWritable; allow the access");
+    assert_eq!(site.failure, None);
+}
+
+#[test]
+fn reading_back_decides_after_an_inconclusive_answer() {
+    let mut site = connected(json!({}));
+    site.server.write_status = status::TIMEOUT;
+    assert_eq!(site.write(Number(2.0)), None);
+    site.server.refusal = Some((Service::Write, status::TIMEOUT));
+    assert_contains(&site.write(Number(3.0)).unwrap(), "may have been written, but reads back as 2 after BadTimeout");
+}
+
+#[test]
+fn a_write_without_effect_is_neither_confirmed_nor_repeated() {
+    for absolute in [true, false] {
+        let mut site = connected(
+            json!({"nodes": [{"name": "level", "node": "ns=1;s=level", "writable": true, "absolute": absolute}]}),
+        );
+        assert_eq!(site.messages[0].traits[0].absolute, absolute);
+        site.server.ignores_writes = true;
+        assert_eq!(site.write(Number(2.0)).is_some_and(|failure| failure.ends_with("reads back as 1.5")), absolute);
+        assert_eq!(site.host.unconfirmed.get().is_none(), absolute);
+        site.wait(10);
+        assert_eq!(site.count_calls(Service::Write), 1);
+        assert_eq!(site.numbers("level"), [Some(1.5); 2], "a rule needs a reading after the write");
+    }
+}
+
+#[test]
+fn browsing_survives_cycles_and_suggests_usable_settings() {
+    let mut site = connected(json!({"nodes": []}));
+    for name in ["a b", "a/b", "time", &"ü".repeat(100)] {
+        site.set(name, double(1.0));
+    }
+    let answer = site.query(&json!({"browse": null, "recursive": true})).unwrap();
+    assert_eq!(answer["truncated"], false);
+    let entries = answer["nodes"].as_array().unwrap();
+    let names: Vec<_> = entries.iter().map(|entry| entry["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["Folder", "a_b", "a_b-3", "level", "time_", &"ü".repeat(60)]);
+    let nodes = entries.iter().map(|entry| json!({"name": entry["name"], "node": entry["node"]}));
+    assert_eq!(connected(json!({"nodes": Vec::from_iter(nodes)})).numbers("level"), [Some(1.5)]);
+}
+
+#[test]
+fn browsing_is_limited_in_depth_count_and_size() {
+    for (count, width, expected) in [(0, 0, 13..14), (2600, 0, 2500..2501), (400, 900, 250..350)] {
+        let mut site = connected(json!({"security": "none", "nodes": []}));
+        site.server.has_endless_folders = true;
+        (0..count).for_each(|number| site.set(&format!("{number:0width$}"), double(1.0)));
+        let answer = site.query(&json!({"recursive": true})).unwrap();
+        assert_eq!(answer["truncated"], true);
+        assert!(expected.contains(&answer["nodes"].as_array().unwrap().len()));
+    }
+}
+
+#[test]
+fn reads_answer_each_node_and_bad_queries_are_explained() {
+    let mut site = connected(json!({"nodes": []}));
+    let expected = json!([
+        {"node": "ns=9;i=1", "value": null, "status": "BadNodeIdUnknown"},
+        {"node": "nsu=urn:plc;s=level", "value": 1.5, "status": "Good"},
+    ]);
+    assert_eq!(site.query(&json!({"read": ["ns=9;i=1", "nsu=urn:plc;s=level"]})).unwrap()["nodes"], expected);
+    for (query, error) in [
+        (json!({"write": 1}), "a query is"),
+        (json!({"browse": "level"}), "browse: must be a node id"),
+        (json!({"read": vec!["i=1"; 201]}), "more than 200"),
+    ] {
+        assert_contains(&site.query(&query).unwrap_err(), error);
+    }
+    assert_eq!(site.failure, None);
+}

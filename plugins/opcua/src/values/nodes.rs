@@ -1,0 +1,253 @@
+//! The latest value of each configured node, and the readings that wait to become messages.
+
+use std::rc::Rc;
+
+use readings::measurement::MAX_SERIES;
+
+use super::message::{MessageWriter, element_name, to_message};
+use super::problems::{Problems, Subject};
+use super::timeline::{Arrival, Timeline};
+use crate::binary::{DataType, DataValue, MAX_ELEMENTS, NodeId, Value, status};
+use crate::settings::DriverSettings;
+use crate::wit::DriverMessage;
+
+/// With the longest names and texts, this many fit the gateway's limit on the output of a step.
+const MAX_READINGS_PER_STEP: usize = 2 * MAX_SERIES;
+const MAX_UNAVAILABLE_PER_STEP: usize = 5000;
+const MAX_TEXT_BYTES: usize = 255;
+/// Of all arrays together.
+const MAX_TOTAL_ELEMENTS: usize = 10_000;
+
+#[derive(Default)]
+pub(crate) struct NodeState {
+    /// Set while this session monitors or polls the node.
+    pub(crate) id: Option<NodeId>,
+    /// Whether the server has deleted it since.
+    pub(crate) has_vanished: bool,
+    pub(crate) data_type: DataType,
+    pub(crate) is_array: bool,
+    unit: String,
+    /// Null if it is unavailable, and `None` until this session has reported it.
+    value: Option<Value>,
+    /// The length of the longest array so far.
+    element_count: usize,
+    timeline: Timeline,
+    /// When to report the value even if it has not changed.
+    pub(crate) refresh_at: Option<u64>,
+}
+
+struct WaitingReading {
+    node: usize,
+    element: Option<usize>,
+    time: i64,
+    value: Value,
+}
+
+pub(crate) struct Nodes {
+    settings: Rc<DriverSettings>,
+    /// In the order of the settings.
+    pub(crate) states: Vec<NodeState>,
+    pub(crate) problems: Problems,
+    /// Whether the next messages declare what can be set.
+    pub(crate) must_declare: bool,
+    waiting: Vec<WaitingReading>,
+    total_elements: usize,
+    overflows: u64,
+}
+
+/// Says why a variable can give no values.
+pub(crate) fn check_type(data: &DataValue) -> Result<(), String> {
+    if data.data_type.is_composite() {
+        return Err(format!("the type {:?} is not supported; browse the node for its fields", data.data_type));
+    }
+    if matches!(data.value, Value::LongArray) {
+        return Err(format!("arrays of more than {MAX_ELEMENTS} elements are not supported; browse the node for them"));
+    }
+    Ok(())
+}
+
+impl Nodes {
+    pub(crate) fn new(settings: Rc<DriverSettings>) -> Self {
+        Self {
+            states: settings.nodes.iter().map(|_| NodeState::default()).collect(),
+            problems: Problems::new(settings.nodes.len()),
+            settings,
+            must_declare: false,
+            waiting: Vec::new(),
+            total_elements: 0,
+            overflows: 0,
+        }
+    }
+
+    pub(crate) fn forget_session(&mut self) {
+        for state in &mut self.states {
+            state.id = None;
+            state.has_vanished = false;
+            state.value = None;
+        }
+        self.must_declare = false;
+    }
+
+    /// Expects values of a node that has been found.
+    pub(crate) fn activate(&mut self, index: usize, id: NodeId, sample: &DataValue, unit: Option<String>, now: i64) {
+        let state = &mut self.states[index];
+        state.id = Some(id);
+        state.data_type = sample.data_type;
+        state.is_array = sample.value.is_array();
+        state.unit = self.settings.nodes[index].unit.clone().or(unit).unwrap_or_default();
+        state.timeline.restart(now);
+    }
+
+    pub(crate) fn reject(&mut self, index: usize, problem: String, arrival: Arrival) {
+        self.states[index].id = None;
+        self.problems.set_for_node(index, Some(problem));
+        self.report(index, Value::Null, None, arrival);
+    }
+
+    pub(crate) fn report_outage(&mut self, arrival: Arrival) {
+        for index in 0..self.states.len() {
+            self.report(index, Value::Null, None, arrival);
+        }
+    }
+
+    pub(crate) fn record(&mut self, index: usize, data: DataValue, arrival: Arrival) {
+        let node = &self.settings.nodes[index];
+        if data.status.has_overflowed() {
+            self.overflows += 1;
+            let text = format!(
+                "the server has dropped changes {} times, last of `{}`; raise `queue`",
+                self.overflows, node.name
+            );
+            self.problems.report_incident(Subject::Overflow, text, arrival.elapsed_ms);
+        }
+        let status = data.status.without_flags();
+        let is_write_only = node.is_writable && status == status::NOT_READABLE;
+        self.states[index].has_vanished = status == status::NODE_ID_UNKNOWN;
+        if let Err(problem) = self.check(index, &data) {
+            self.problems.set_for_node(index, Some(problem).filter(|_| !is_write_only));
+            return self.report(index, Value::Null, None, arrival);
+        }
+        self.problems.set_for_node(index, None);
+        if data.data_type != DataType::Unknown {
+            self.states[index].data_type = data.data_type;
+            self.states[index].is_array = data.value.is_array();
+        }
+        self.report(index, data.value, data.time, arrival);
+    }
+
+    fn check(&self, index: usize, data: &DataValue) -> Result<(), String> {
+        if data.status.is_bad() {
+            return Err(data.status.explain());
+        }
+        if data.status.is_uncertain() && !self.settings.accepts_uncertain {
+            return Err(format!("{}; to use such values, set `acceptUncertain = true`", data.status));
+        }
+        check_type(data)?;
+        let Value::Array(elements) = &data.value else { return Ok(()) };
+        if self.settings.nodes[index].are_element_names_taken {
+            return Err("another node has the name of one of its elements; rename either".to_owned());
+        }
+        if self.total_elements - self.states[index].element_count + elements.len() > MAX_TOTAL_ELEMENTS {
+            return Err(format!("the input's arrays have more than {MAX_TOTAL_ELEMENTS} elements; use a second input"));
+        }
+        Ok(())
+    }
+
+    /// Repeats the values that are due. Call this only when the server has just said that they are unchanged.
+    pub(crate) fn refresh(&mut self, arrival: Arrival) {
+        for index in 0..self.states.len() {
+            let state = &mut self.states[index];
+            if state.refresh_at.is_some_and(|due| due <= arrival.elapsed_ms)
+                && let Some(value) = state.value.take()
+            {
+                self.report(index, value, None, arrival);
+            }
+        }
+    }
+
+    fn report(&mut self, node: usize, value: Value, source_time: Option<i64>, arrival: Arrival) {
+        let state = &mut self.states[node];
+        let time = state.timeline.next(source_time, arrival.unix_ms);
+        let elements = if let Value::Array(elements) = &value { &elements[..] } else { &[] };
+        let growth = elements.len().saturating_sub(state.element_count);
+        // For an array, this lets the decoder find the elements that only an earlier driver has seen.
+        if !state.is_array || state.element_count == 0 || growth > 0 {
+            self.waiting.push(WaitingReading { node, element: None, time, value: shortened(&value) });
+        }
+        state.element_count += growth;
+        self.total_elements += growth;
+        // The elements that the previous value had, and this one lacks, become unavailable.
+        let previous_count = match &state.value {
+            Some(Value::Array(previous)) => previous.len(),
+            Some(_) => 0,
+            None => state.element_count,
+        };
+        for element in 0..elements.len().max(previous_count) {
+            let value = elements.get(element).map_or(Value::Null, shortened);
+            self.waiting.push(WaitingReading { node, element: Some(element), time, value });
+        }
+        state.value = Some(value);
+        state.refresh_at = self.settings.refresh_ms.map(|interval| arrival.elapsed_ms + interval);
+    }
+
+    pub(crate) fn has_messages(&self) -> bool {
+        self.must_declare || !self.waiting.is_empty()
+    }
+
+    /// Whether readings will still wait after this step. No further ones are requested until they are gone.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.waiting.len() > MAX_READINGS_PER_STEP
+    }
+
+    /// Returns as much as fits into one step.
+    pub(crate) fn take_messages(&mut self, is_online: bool) -> Vec<DriverMessage> {
+        if std::mem::take(&mut self.must_declare) {
+            return self.declarations();
+        }
+        // An outage has only one step for each attempt to connect.
+        let are_all_unavailable = !is_online && self.waiting.iter().all(|reading| matches!(reading.value, Value::Null));
+        let limit = if are_all_unavailable { MAX_UNAVAILABLE_PER_STEP } else { MAX_READINGS_PER_STEP };
+        let count = self.waiting.len().min(limit);
+        let readings = &mut self.waiting[..count];
+        let DriverSettings { nodes, devices, .. } = &*self.settings;
+        readings
+            .sort_unstable_by_key(|reading| (nodes[reading.node].device, reading.time, reading.node, reading.element));
+        let by_device = readings.chunk_by(|left, right| nodes[left.node].device == nodes[right.node].device);
+        let mut messages = Vec::new();
+        for batch in by_device.flat_map(|readings| readings.chunks(MAX_SERIES)) {
+            let mut message = MessageWriter::new(&devices[nodes[batch[0].node].device], is_online);
+            for WaitingReading { node, element, time, value } in batch {
+                let name = &nodes[*node].name;
+                let element_name = element.map(|element| element_name(name, element));
+                message.add_reading(*time, element_name.as_ref().unwrap_or(name), &self.states[*node].unit, value);
+            }
+            messages.push(message.finish());
+        }
+        self.waiting.drain(..count);
+        messages
+    }
+
+    fn declarations(&self) -> Vec<DriverMessage> {
+        if self.states.is_empty() {
+            // Only a message ends an outage.
+            return vec![to_message(Vec::new())];
+        }
+        let mut messages: Vec<_> =
+            self.settings.devices.iter().map(|device| MessageWriter::new(device, true)).collect();
+        messages.iter_mut().for_each(MessageWriter::start_declaration);
+        for (node, state) in self.settings.nodes.iter().zip(&self.states) {
+            // Even if the type cannot be written, so that a command gets the reason.
+            if node.is_writable && state.data_type != DataType::Unknown {
+                messages[node.device].add_settable(node, &state.unit, state.data_type);
+            }
+        }
+        messages.into_iter().map(MessageWriter::finish).collect()
+    }
+}
+
+fn shortened(value: &Value) -> Value {
+    match value {
+        Value::Text(text) => Value::Text(text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()),
+        other => other.clone(),
+    }
+}
