@@ -15,7 +15,7 @@ use crate::connection::security::Security;
 use crate::connection::session;
 use crate::host::Host;
 use crate::settings::DriverSettings;
-use crate::tasks::context::{Context, Stage};
+use crate::tasks::context::{Stage, TaskContext};
 use crate::tasks::{queries, receiving, setup, writes};
 use crate::values::nodes::Nodes;
 use crate::values::problems::Subject;
@@ -25,7 +25,7 @@ use crate::wit::{Event, Step, WaitingCommand};
 type Task = Pin<Box<dyn Future<Output = Result<()>>>>;
 
 struct Connection {
-    context: Rc<Context>,
+    context: Rc<TaskContext>,
     /// `setup` comes first, because the others wait for it.
     tasks: Vec<Task>,
 }
@@ -104,14 +104,14 @@ impl Driver {
 
     fn open(&mut self, now: u64) {
         let client = Client::new(self.host.clone(), self.discovered.take(), self.settings.timeout_ms, now);
-        let context = Rc::new(Context::new(client, self.settings.clone(), self.nodes.clone()));
+        let context = Rc::new(TaskContext::new(client, self.settings.clone(), self.nodes.clone()));
         let tasks: Vec<Task> = vec![
             Box::pin(setup::run(context.clone())),
             Box::pin(receiving::run(context.clone())),
             Box::pin(queries::run(context.clone())),
         ];
         self.link = LinkState::Open(Connection { context, tasks });
-        // The gateway forgets them with each connection.
+        // The gateway clears the problem list for each connection.
         self.nodes.borrow_mut().problems.has_changed = true;
     }
 
@@ -120,7 +120,8 @@ impl Driver {
         nodes.forget_session();
         match std::mem::replace(&mut self.link, LinkState::Closed) {
             LinkState::Open(connection) if connection.context.client.awaits_trust() => {
-                step.reopen = Some(format!("the server hung up on the gateway's certificate; {TRUST_ADVICE}"));
+                step.reopen =
+                    Some(format!("the server hung up, probably because it does not trust the gateway; {TRUST_ADVICE}"));
             }
             LinkState::Open(_) | LinkState::Closing => {}
             LinkState::Closed => {
@@ -135,14 +136,14 @@ impl Driver {
     }
 
     /// The gateway reconnects without showing an error if the connection has given messages.
-    fn report_failure(&self, context: &Context, error: &Error) {
+    fn report_failure(&self, context: &TaskContext, error: &Error) {
         if context.stage.get() >= Stage::Active {
             let text = format!("the driver had to reconnect, because {error}");
             self.nodes.borrow_mut().problems.report_incident(Subject::LastConnection, text, context.client.now());
         }
     }
 
-    fn collect(&mut self, context: &Context, step: &mut Step) {
+    fn collect(&mut self, context: &TaskContext, step: &mut Step) {
         let (send, wake_at) = context.client.finish_step();
         step.send = send;
         step.wake_at = Some(wake_at);

@@ -11,9 +11,9 @@
 //! The time, secrets and all cryptography come through the trait `Host`, so everything else is deterministic. Section
 //! numbers refer to OPC 10000, version 1.04.
 //!
-//! The encoding is our own, because `async-opcua-types` 0.19 does not fit. Its licence, MPL-2.0, needs an exception from
-//! the project's policy. It has about 90,000 lines, and needs chrono, regex, tracing and uuid, while a small box compiles
-//! this component as its user waits. And it has no secure channel, which is the harder part.
+//! The encoding is our own, because `async-opcua-types` 0.19 does not fit. Its licence, MPL-2.0, needs an exception
+//! from the project's policy. It has about 90,000 lines and needs chrono, regex, tracing and uuid, and a larger
+//! component compiles more slowly on small gateways. It also has no secure channel, which is the harder part.
 
 mod binary;
 #[cfg(target_arch = "wasm32")]

@@ -36,7 +36,7 @@ const MAX_DEVICES: usize = 100;
 const MAX_FINGERPRINTS: usize = 8;
 const MAX_SECONDS: u64 = 86_400;
 const MAX_QUEUE: u32 = 1000;
-const MAX_TEXT_BYTES: usize = 255;
+const MAX_SETTING_BYTES: usize = 255;
 pub(crate) const MAX_NAME_BYTES: usize = 128;
 pub(crate) const MAX_UNIT_BYTES: usize = 32;
 /// The gateway's limits for one device.
@@ -95,7 +95,7 @@ impl DriverSettings {
             timeout_ms: read_duration(&fields, "timeoutSeconds", 1)?.unwrap_or(15_000),
             accepts_uncertain: fields.flag("acceptUncertain")?.unwrap_or(false),
         };
-        let device = read_text(&fields, "device", MAX_TEXT_BYTES)?.unwrap_or_else(|| "plc".to_owned());
+        let device = read_text(&fields, "device", MAX_SETTING_BYTES)?;
         if !is_set(&fields, "nodes") {
             return Ok(settings);
         }
@@ -105,7 +105,7 @@ impl DriverSettings {
             return Err(format!("nodes: has more than {MAX_NODES} entries; use a second input"));
         }
         for (index, node) in nodes.iter().enumerate() {
-            settings.add_node(node.get(), &device).map_err(|error| format!("nodes[{index}]: {error}"))?;
+            settings.add_node(node.get(), device.as_deref()).map_err(|error| format!("nodes[{index}]: {error}"))?;
         }
         settings.check_names()?;
         if let Some(device) = settings.device_with_more_than(MAX_WRITABLE, |node| node.is_writable) {
@@ -139,13 +139,15 @@ impl DriverSettings {
         Some(&self.devices[totals.iter().position(|total| *total > limit)?])
     }
 
-    fn add_node(&mut self, text: &str, default_device: &str) -> Result<(), String> {
+    fn add_node(&mut self, text: &str, default_device: Option<&str>) -> Result<(), String> {
         let fields = Settings::parse(text, &NODE_FIELDS)?;
-        let device = read_text(&fields, "device", MAX_TEXT_BYTES)?;
+        let device = read_text(&fields, "device", MAX_SETTING_BYTES)?;
+        // With a default name, two machines would share a device, and a command could reach the wrong one.
+        let device = device.as_deref().or(default_device).ok_or("device: missing; set it here, or for all nodes")?;
         let node = NodeSettings {
             name: to_value_name(&read_text(&fields, "name", MAX_NAME_BYTES)?.ok_or("name: missing")?),
             address: fields.text("node", NodeAddress::parse)?.ok_or("node: missing")?,
-            device: self.find_or_add_device(device.as_deref().unwrap_or(default_device))?,
+            device: self.find_or_add_device(device)?,
             unit: read_text(&fields, "unit", MAX_UNIT_BYTES)?,
             interval_ms: read_duration(&fields, "seconds", 0)?.unwrap_or(self.interval_ms),
             deadband: fields.read("deadband", Ok)?,
@@ -166,6 +168,9 @@ impl DriverSettings {
         }
         if node.deadband.is_some_and(|deadband| deadband < 0.0) {
             return Err("deadband: must not be negative");
+        }
+        if node.is_writable && node.deadband.is_some() {
+            return Err("deadband: would hide small writes; remove it, or `writable`");
         }
         if node.min.zip(node.max).is_some_and(|(min, max)| min > max) {
             return Err("min: is above max; swap them");
@@ -225,7 +230,7 @@ pub(crate) fn is_reserved(name: &str) -> bool {
 }
 
 fn read_session(fields: &Settings) -> Result<SessionOptions, String> {
-    let user = read_text(fields, "user", MAX_TEXT_BYTES)?;
+    let user = read_text(fields, "user", MAX_SETTING_BYTES)?;
     if user.is_none() && is_set(fields, "password") {
         return Err("user: missing; a password needs a user".to_owned());
     }

@@ -120,6 +120,12 @@ function addNodes(space) {
   addHydraulics(namespace);
 }
 
+function closeWithChannel(engine, session) {
+  session.channel.once("abort", () => {
+    if (session.status === "active") engine.closeSession(session.authenticationToken, true, "Forcing");
+  });
+}
+
 async function serve(directory) {
   // Telegraf does not split its requests.
   const operationLimits = options.changing ? {} : { maxNodesPerRead: 90, maxMonitoredItemsPerCall: 70 };
@@ -139,6 +145,8 @@ async function serve(directory) {
     maxConnectionsPerEndpoint: 50,
     serverCapabilities: { maxSessions: 50, minSupportedSampleRate: 0, operationLimits },
   });
+  // An abandoned subscription would burden the next round of the benchmark.
+  if (options.changing) server.on("session_activated", (session) => closeWithChannel(server.engine, session));
   await server.initialize();
   addNodes(server.engine.addressSpace);
   await server.start();

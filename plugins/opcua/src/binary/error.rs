@@ -10,7 +10,7 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub(crate) enum Error {
     /// The server has refused a request, which the text names, such as "the login".
     Refused(&'static str, Status),
-    /// The server has broken the protocol. The text completes "a message ...".
+    /// The server has broken the protocol. The text completes "a received message ...".
     Invalid(&'static str),
     /// With a complete explanation.
     Failed(String),
@@ -32,7 +32,7 @@ impl fmt::Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(request, status) => write!(out, "the server refused {request} with {}", status.explain()),
-            Self::Invalid(fault) => write!(out, "a message {fault}; check the server, and the network in between"),
+            Self::Invalid(fault) => write!(out, "a received message {fault}; check the server and the network"),
             Self::Failed(text) => out.write_str(text),
         }
     }

@@ -19,7 +19,7 @@ const HAS_SERVER: u8 = 0x40;
 const HAS_URI: u8 = 0x80;
 const NO_BODY: u8 = 0;
 const BINARY_BODY: u8 = 1;
-const MAX_TEXT_BYTES: usize = 4096;
+const MAX_ID_BYTES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Identifier {
@@ -59,7 +59,7 @@ pub(crate) struct NodeAddress {
 
 impl NodeAddress {
     pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
-        let address = parse_address(text).filter(|_| text.len() <= MAX_TEXT_BYTES);
+        let address = parse_address(text).filter(|_| text.len() <= MAX_ID_BYTES);
         address.ok_or_else(|| "must be a node id such as nsu=urn:plc;s=Pressure or ns=3;i=1001".to_owned())
     }
 }
@@ -147,7 +147,7 @@ impl<'a> Reader<'a> {
 
     fn identifier_bytes(&mut self) -> Result<Vec<u8>> {
         let bytes = self.bytes()?;
-        if bytes.len() > MAX_TEXT_BYTES {
+        if bytes.len() > MAX_ID_BYTES {
             return Err(Error::Invalid("has a node id that is too long"));
         }
         Ok(bytes.to_vec())

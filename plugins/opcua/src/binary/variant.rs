@@ -36,7 +36,11 @@ impl Reader<'_> {
 
     /// Reads the start of a DataValue. If that holds an array of strings, returns its length.
     pub(crate) fn string_array_length(&mut self) -> Result<Option<usize>> {
-        if self.u8()? & HAS_VALUE == 0 || self.u8()? & !HAS_DIMENSIONS != IS_ARRAY | DataType::String as u8 {
+        if self.u8()? & HAS_VALUE == 0 {
+            return Ok(None);
+        }
+        let variant_mask = self.u8()? & !HAS_DIMENSIONS;
+        if variant_mask != IS_ARRAY | DataType::String as u8 {
             return Ok(None);
         }
         self.length().map(Some)

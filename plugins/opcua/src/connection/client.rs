@@ -142,9 +142,7 @@ impl Client {
     pub(crate) fn handle_timer(&self) -> Result<()> {
         if let Some(call) = self.pending.borrow().iter().find(|call| call.deadline <= self.now()) {
             let request = call.service.purpose();
-            return Err(
-                format!("the server has gone quiet during {request}; check it, or raise `timeoutSeconds`").into()
-            );
+            return Err(format!("the server timed out during {request}; check it, or raise `timeoutSeconds`").into());
         }
         self.channel.borrow_mut().handle_timer(self.now())
     }

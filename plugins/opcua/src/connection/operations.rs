@@ -7,9 +7,9 @@ use super::service::Service;
 use crate::binary::{DataValue, Error, NodeId, Reader, Result, Status, Value, Writer, status};
 
 const MAX_OPERATIONS: usize = 250;
-const MAX_NODES_PER_READ: u32 = 11_705;
-const MAX_NODES_PER_TRANSLATION: u32 = 11_712;
-const MAX_MONITORED_ITEMS_PER_CALL: u32 = 11_714;
+const READ_LIMIT_ID: NodeId = NodeId::standard(11_705);
+const TRANSLATE_LIMIT_ID: NodeId = NodeId::standard(11_712);
+const MONITOR_LIMIT_ID: NodeId = NodeId::standard(11_714);
 const NO_TIMESTAMPS: u32 = 3;
 
 /// A request with fewer operations may succeed, or isolate the one that causes this.
@@ -96,7 +96,7 @@ impl Operations {
     }
 
     pub(crate) async fn read_limits(&self, client: &Client) -> Result<()> {
-        let nodes = [MAX_NODES_PER_READ, MAX_NODES_PER_TRANSLATION, MAX_MONITORED_ITEMS_PER_CALL].map(NodeId::standard);
+        let nodes = [READ_LIMIT_ID, TRANSLATE_LIMIT_ID, MONITOR_LIMIT_ID];
         let limits = self.read(client, &nodes, Attribute::Value).await?;
         for (batch, limit) in [&self.read, &self.translate, &self.monitor].into_iter().zip(limits) {
             if let Value::Unsigned(limit @ 1..) = limit.value {

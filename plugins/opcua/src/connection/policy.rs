@@ -1,4 +1,4 @@
-//! The supported security policies (Part 7). All of them sign symmetrically with HMAC-SHA-256, and encrypt with AES-CBC.
+//! The supported security policies (Part 7). All sign symmetrically with HMAC-SHA-256, and encrypt with AES-CBC.
 
 use crate::wit::{HashAlgorithm, SignatureScheme};
 

@@ -57,8 +57,8 @@ impl Damage {
 
 fn run_dialogue(is_secure: bool, prepare: impl FnOnce(&mut Site)) -> Site {
     let nodes = json!([{"name": "level", "node": "ns=1;s=level", "writable": true}]);
-    let mut site =
-        Site::new(&json!({"security": if is_secure { "best" } else { "none" }, "user": "gateway", "nodes": nodes}));
+    let security = if is_secure { "best" } else { "none" };
+    let mut site = Site::new(&json!({"device": "plc", "security": security, "user": "gateway", "nodes": nodes}));
     site.server.lifetime_ms = 6000;
     prepare(&mut site);
     let value = Some(DeviceValue::Number(2.5));

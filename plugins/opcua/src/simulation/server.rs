@@ -100,7 +100,7 @@ impl Server {
                 .find(|service| NodeId::standard(*service as u32) == kind)
                 .ok_or("unknown service")?;
             request.node_id()?;
-            request.take(27)?;
+            request.take(27)?; // the rest of the request header
             let mut body = Writer::default();
             match self.refusal {
                 Some((refused, status)) if refused == service => self.respond(service, id, status, &body),
@@ -173,7 +173,7 @@ impl Server {
         request.bytes()?;
         request.bytes()?;
         request.localized_text()?;
-        request.take(20)?;
+        request.take(20)?; // applicationType to serverUri
         request.bytes()?;
         request.bytes()?;
         let nonce = request.bytes()?;
@@ -190,7 +190,7 @@ impl Server {
         let node = request.expanded_node_id()?.0.to_string();
         match service {
             Read => {
-                request.take(14)?;
+                request.take(14)?; // attributeId to dataEncoding
                 body.raw(&self.read(&node));
             }
             Write => {
@@ -206,7 +206,7 @@ impl Server {
                 body.u32(0).length(1).standard_id(1).null();
             }
             _ => {
-                request.take(18)?;
+                request.take(18)?; // attributeId to monitoringMode
                 self.subscription.items.push((request.u32()?, node, Vec::new()));
                 request.f64()?;
                 request.extension_object()?;

@@ -5,7 +5,7 @@ use std::collections::{HashSet, VecDeque};
 
 use readings::text::push_string;
 
-use super::context::Context;
+use super::context::TaskContext;
 use super::variables::{BATCH_SIZE, Variable, inspect};
 use crate::binary::{DataValue, Error, NodeId, Reader, Result, Value, Writer};
 use crate::connection::operations::Attribute;
@@ -20,8 +20,8 @@ pub(super) const MAX_ANSWER_BYTES: usize = 900 << 10;
 /// Leaves space for the number that makes a name unique.
 const MAX_STEM_BYTES: usize = MAX_NAME_BYTES - 8;
 
-/// Has hundreds of diagnostic variables.
-const SERVER: NodeId = NodeId::standard(2253);
+/// Server and Aliases, whose hundreds of variables say nothing about the equipment.
+const SKIPPED_FOLDERS: [NodeId; 2] = [NodeId::standard(2253), NodeId::standard(23_470)];
 const HIERARCHICAL_REFERENCES: u32 = 33;
 const OBJECT_CLASS: u32 = 1;
 const VARIABLE_CLASS: u32 = 2;
@@ -39,7 +39,7 @@ struct Folder {
 }
 
 struct Listing<'a> {
-    context: &'a Context,
+    context: &'a TaskContext,
     is_recursive: bool,
     deadline: u64,
     folders: VecDeque<Folder>,
@@ -51,7 +51,7 @@ struct Listing<'a> {
     is_truncated: bool,
 }
 
-pub(super) async fn browse(context: &Context, start: NodeId, is_recursive: bool, deadline: u64) -> Result<String> {
+pub(super) async fn browse(context: &TaskContext, start: NodeId, is_recursive: bool, deadline: u64) -> Result<String> {
     let mut listing = Listing {
         context,
         is_recursive,
@@ -150,7 +150,7 @@ impl Listing<'_> {
             if self.is_full {
                 break;
             }
-            if details.is_some() || !self.is_recursive || child.id == SERVER {
+            if details.is_some() || !self.is_recursive || SKIPPED_FOLDERS.contains(&child.id) {
                 continue;
             }
             if path.len() < MAX_DEPTH {

@@ -30,7 +30,7 @@ pub(super) struct Subscription {
     pub(super) keep_alive_ms: u64,
 }
 
-pub(crate) struct Context {
+pub(crate) struct TaskContext {
     pub(crate) client: Client,
     pub(super) operations: Operations,
     pub(super) settings: Rc<DriverSettings>,
@@ -47,7 +47,7 @@ pub(crate) struct Context {
     pub(super) is_writing: Cell<bool>,
 }
 
-impl Context {
+impl TaskContext {
     pub(crate) fn new(client: Client, settings: Rc<DriverSettings>, nodes: Rc<RefCell<Nodes>>) -> Self {
         Self {
             client,

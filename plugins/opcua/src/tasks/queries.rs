@@ -6,7 +6,7 @@ use readings::settings::Settings;
 use readings::text::{excerpt, push_string};
 
 use super::browsing::{MAX_ANSWER_BYTES, browse, push_reading};
-use super::context::{Context, Stage};
+use super::context::{Stage, TaskContext};
 use super::variables::BATCH_SIZE;
 use crate::binary::{DataValue, Error, NodeAddress, NodeId, Result, status};
 use crate::connection::client::until;
@@ -14,12 +14,12 @@ use crate::connection::operations::Attribute;
 use crate::wit::{Answer, Query};
 
 const OBJECTS: NodeId = NodeId::standard(85);
-/// The gateway's limit. It has given up any older ones.
+/// The gateway keeps at most this many queries pending.
 const MAX_WAITING: usize = 8;
 /// The gateway waits 20 seconds for an answer.
 const MAX_BROWSING_MS: u64 = 12_000;
 
-pub(crate) fn enqueue(context: &Context, query: Query) {
+pub(crate) fn enqueue(context: &TaskContext, query: Query) {
     let mut queries = context.queries.borrow_mut();
     if queries.len() == MAX_WAITING {
         queries.remove(0);
@@ -27,7 +27,7 @@ pub(crate) fn enqueue(context: &Context, query: Query) {
     queries.push((query, context.client.now()));
 }
 
-pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
+pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     loop {
         until(&|| context.stage.get() >= Stage::Active && !context.queries.borrow().is_empty()).await;
         let (query, arrived_at) = context.queries.borrow_mut().remove(0);
@@ -39,7 +39,7 @@ pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
     }
 }
 
-async fn answer(context: &Context, request: &str, deadline: u64) -> Result<String> {
+async fn answer(context: &TaskContext, request: &str, deadline: u64) -> Result<String> {
     let fields = Settings::parse(request, &["browse", "recursive", "read"])
         .map_err(|_| r#"a query is {"browse": NODE or null, "recursive": false} or {"read": [NODE]}"#)?;
     if let Some(nodes) = fields.read::<Vec<String>, _>("read", Ok)? {
@@ -52,7 +52,7 @@ async fn answer(context: &Context, request: &str, deadline: u64) -> Result<Strin
     browse(context, start, fields.flag("recursive")?.unwrap_or(false), deadline).await
 }
 
-async fn read(context: &Context, nodes: &[String]) -> Result<String> {
+async fn read(context: &TaskContext, nodes: &[String]) -> Result<String> {
     if nodes.len() > BATCH_SIZE {
         return Err(format!("read: has more than {BATCH_SIZE} nodes").into());
     }

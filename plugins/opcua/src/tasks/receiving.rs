@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::context::{Context, Stage, Subscription};
+use super::context::{Stage, Subscription, TaskContext};
 use crate::binary::{DataValue, Error, NodeId, Reader, Result, Value, Writer};
 use crate::connection::client::until;
 use crate::connection::operations::Attribute;
@@ -14,7 +14,7 @@ const STATUS_CHANGE: NodeId = NodeId::standard(820);
 const MAX_CHANGES: usize = 30_000;
 const MIN_POLL_MS: u64 = 10;
 
-pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
+pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
     until(&|| context.stage.get() >= Stage::Active).await;
     match context.subscription.get() {
         Some(subscription) => publish(&context, subscription).await,
@@ -23,11 +23,11 @@ pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
     }
 }
 
-async fn wait_for_capacity(context: &Context) {
+async fn wait_for_capacity(context: &TaskContext) {
     until(&|| !context.nodes.borrow().is_congested()).await;
 }
 
-async fn poll(context: &Context) -> Result<()> {
+async fn poll(context: &TaskContext) -> Result<()> {
     until(&|| context.stage.get() == Stage::Ready).await;
     let interval_ms = context.settings.interval_ms.max(MIN_POLL_MS);
     let started = context.client.now();
@@ -52,7 +52,7 @@ async fn poll(context: &Context) -> Result<()> {
 }
 
 /// One request at a time is enough, because the server queues changes until the next.
-async fn publish(context: &Context, subscription: Subscription) -> Result<()> {
+async fn publish(context: &TaskContext, subscription: Subscription) -> Result<()> {
     let mut last: Option<Notification> = None;
     loop {
         wait_for_capacity(context).await;
@@ -65,7 +65,8 @@ async fn publish(context: &Context, subscription: Subscription) -> Result<()> {
         let response = context.client.response(call).await?;
         let mut notification = Notification::read(&mut response.body(), subscription.id)?;
         // A keep-alive has the number of the next notification.
-        if last.is_some_and(|last| notification.sequence > last.sequence.saturating_add((!last.is_keep_alive).into())) {
+        let expected_sequence = last.map(|last| last.sequence.saturating_add((!last.is_keep_alive).into()));
+        if expected_sequence.is_some_and(|expected| notification.sequence > expected) {
             // A new subscription brings the current values.
             return Err("the server has skipped notifications; raise `seconds` if it is overloaded".into());
         }
@@ -74,7 +75,7 @@ async fn publish(context: &Context, subscription: Subscription) -> Result<()> {
     }
 }
 
-fn record(context: &Context, notification: &mut Notification) -> Result<()> {
+fn record(context: &TaskContext, notification: &mut Notification) -> Result<()> {
     let mut nodes = context.nodes.borrow_mut();
     if notification.changes.iter().any(|(handle, _)| !(1..=nodes.states.len()).contains(handle)) {
         return Err(Error::Invalid("has a value that was not requested"));

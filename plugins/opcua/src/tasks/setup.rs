@@ -1,10 +1,10 @@
-//! Opens the session, subscribes to the nodes (Part 4, 5.12.2 and 5.13.2), and keeps looking for those that are missing.
+//! Opens the session, subscribes to the nodes (Part 4, 5.12.2 and 5.13.2), and keeps looking for missing ones.
 //!
 //! Each connection starts anew instead of transferring the old subscription, which many PLCs cannot do.
 
 use std::rc::Rc;
 
-use super::context::{Context, Stage, Subscription};
+use super::context::{Stage, Subscription, TaskContext};
 use super::variables::{BATCH_SIZE, Variable, inspect};
 use crate::binary::{NodeId, Reader, Result, Status, Writer};
 use crate::connection::client::until;
@@ -28,8 +28,8 @@ const RETRY_MS: u64 = 30_000;
 const MIN_PUBLISHING_MS: u64 = 100;
 const MAX_NOTIFICATIONS: u32 = 2000;
 
-pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
-    let Context { client, settings, .. } = &*context;
+pub(crate) async fn run(context: Rc<TaskContext>) -> Result<()> {
+    let TaskContext { client, settings, .. } = &*context;
     until(&|| client.is_open()).await;
     let options = &settings.session;
     if client.security.is_none() && options.security != SecurityChoice::None {
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: Rc<Context>) -> Result<()> {
     }
 }
 
-async fn subscribe(context: &Context, interval_ms: u64) -> Result<Subscription> {
+async fn subscribe(context: &TaskContext, interval_ms: u64) -> Result<Subscription> {
     let keep_alive_count = KEEP_ALIVE_MS.div_ceil(interval_ms) as u32;
     let mut request = Writer::default();
     request.f64(interval_ms as f64).u32(LIFETIME_KEEP_ALIVES * keep_alive_count).u32(keep_alive_count);
@@ -78,7 +78,7 @@ async fn subscribe(context: &Context, interval_ms: u64) -> Result<Subscription> 
 }
 
 /// Returns whether there are new ones.
-async fn update_namespaces(context: &Context) -> Result<bool> {
+async fn update_namespaces(context: &TaskContext) -> Result<bool> {
     let mut request = read_parameters();
     request.length(1).raw(&read_operation(&NAMESPACE_ARRAY, Attribute::Value).0);
     let response = context.client.call(Service::Read, &request).await?;
@@ -105,7 +105,7 @@ async fn update_namespaces(context: &Context) -> Result<bool> {
     Ok(true)
 }
 
-fn check_clock(context: &Context) {
+fn check_clock(context: &TaskContext) {
     let needs_clock = context.settings.uses_source_time && context.subscription.get().is_some();
     let problem = (needs_clock && !context.do_clocks_agree()).then(|| {
         let seconds = context.client.clock_offset.get() / 1000;
@@ -117,7 +117,7 @@ fn check_clock(context: &Context) {
     context.nodes.borrow_mut().problems.set(Subject::Clock, problem);
 }
 
-async fn add_missing_nodes(context: &Context) -> Result<()> {
+async fn add_missing_nodes(context: &TaskContext) -> Result<()> {
     let mut indexes = Vec::new();
     let mut ids = Vec::new();
     let arrival = context.arrival();
@@ -146,7 +146,7 @@ async fn add_missing_nodes(context: &Context) -> Result<()> {
 
 /// Returns the nodes that can be monitored.
 fn activate<'a>(
-    context: &Context,
+    context: &TaskContext,
     indexes: &[usize],
     ids: &'a [NodeId],
     variables: Vec<Variable>,
@@ -172,7 +172,7 @@ fn activate<'a>(
     Ok(found)
 }
 
-async fn monitor(context: &Context, subscription: Subscription, nodes: &[(usize, &NodeId)]) -> Result<()> {
+async fn monitor(context: &TaskContext, subscription: Subscription, nodes: &[(usize, &NodeId)]) -> Result<()> {
     const BOTH_TIMESTAMPS: u32 = 2;
     let mut parameters = Writer::default();
     parameters.u32(subscription.id).u32(BOTH_TIMESTAMPS);

@@ -1,6 +1,6 @@
 //! Finds out the types and units of variables.
 
-use super::context::Context;
+use super::context::TaskContext;
 use crate::binary::{DataType, DataValue, NodeAddress, NodeId, Reader, Result, Value, Writer};
 use crate::connection::operations::{Attribute, OperationResult};
 use crate::settings::MAX_UNIT_BYTES;
@@ -17,7 +17,7 @@ pub(super) struct Variable {
 }
 
 /// Returns one result for each node.
-pub(super) async fn inspect(context: &Context, nodes: &[NodeId]) -> Result<Vec<Variable>> {
+pub(super) async fn inspect(context: &TaskContext, nodes: &[NodeId]) -> Result<Vec<Variable>> {
     let samples = context.read(nodes, Attribute::Value).await?;
     let declared_types = context.read(nodes, Attribute::DataType).await?;
     let mut variables = Vec::new();
@@ -39,7 +39,7 @@ fn built_in_type(declared: &Value) -> Option<DataType> {
     (data_type != DataType::Variant).then_some(data_type)
 }
 
-async fn add_units(context: &Context, nodes: &[NodeId], variables: &mut [Variable]) -> Result<()> {
+async fn add_units(context: &TaskContext, nodes: &[NodeId], variables: &mut [Variable]) -> Result<()> {
     let paths: Vec<_> = nodes.iter().map(path_to_unit).collect();
     let mut owners = Vec::new();
     let mut properties = Vec::new();

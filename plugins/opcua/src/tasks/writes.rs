@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::context::{Context, Stage};
+use super::context::{Stage, TaskContext};
 use crate::binary::{DataType, Error, NodeId, Result, Status, Value, Writer, status};
 use crate::connection::operations::Attribute;
 use crate::connection::service::Service;
@@ -12,6 +12,8 @@ use crate::wit::{CommandResult, DeviceValue, WaitingCommand};
 /// A PLC applies a write in its next cycle.
 const MAX_READ_BACKS: u8 = 4;
 const READ_BACK_DELAY_MS: u64 = 250;
+/// A server can sample more slowly than requested.
+const SAMPLING_MARGIN_MS: u64 = 5000;
 /// A command's number is a 64-bit float, which may have rounded a larger integer.
 const MAX_EXACT_INTEGER: i64 = (1 << 53) - 1;
 /// A server that passes writes on to a device can answer with these although the device has got the value.
@@ -26,7 +28,7 @@ pub(crate) struct StartedWrite {
 }
 
 /// Sends the oldest command that is possible, and fails those before it.
-pub(crate) fn start(context: &Context, commands: &[WaitingCommand]) -> Option<StartedWrite> {
+pub(crate) fn start(context: &TaskContext, commands: &[WaitingCommand]) -> Option<StartedWrite> {
     if context.stage.get() != Stage::Ready || context.is_writing.get() || !context.client.can_send_now() {
         return None;
     }
@@ -44,7 +46,7 @@ pub(crate) fn start(context: &Context, commands: &[WaitingCommand]) -> Option<St
     None
 }
 
-fn send(context: &Context, command: &WaitingCommand) -> Result<StartedWrite> {
+fn send(context: &TaskContext, command: &WaitingCommand) -> Result<StartedWrite> {
     let settings = &context.settings;
     let is_target = |node: &NodeSettings| {
         node.is_writable && node.name == command.name && settings.devices[node.device] == command.external_id
@@ -98,22 +100,22 @@ fn convert(number: f64, data_type: DataType, node: &NodeSettings) -> Result<Valu
     Ok(if min < 0 { Value::Signed(number as i64) } else { Value::Unsigned(number as u64) })
 }
 
-pub(crate) async fn finish(context: Rc<Context>, write: StartedWrite) -> Result<()> {
+pub(crate) async fn finish(context: Rc<TaskContext>, write: StartedWrite) -> Result<()> {
     // A repetition of the old value would look like a manual change.
     context.nodes.borrow_mut().states[write.index].refresh_at = None;
-    let failure = find_failure(&context, &write).await?;
-    // A write without effect causes no notification, but a rule waits for a reading before it tries again. The value
-    // that was read back is not reported, because the subscription might never correct it.
+    let failure = verify_write(&context, &write).await?;
+    // A write without lasting effect causes no notification. Repeating the subscription's value then corrects the one
+    // that was read back, and gives a rule the reading that it waits for before it tries again.
     let publishing_ms = context.subscription.get().map_or(0, |subscription| subscription.interval_ms);
-    let delay_ms = 2 * (context.settings.nodes[write.index].interval_ms + publishing_ms);
+    let delay_ms = 2 * (context.settings.nodes[write.index].interval_ms + publishing_ms) + SAMPLING_MARGIN_MS;
     context.nodes.borrow_mut().states[write.index].refresh_at.get_or_insert(context.client.now() + delay_ms);
     context.results.borrow_mut().push(CommandResult { id: write.command_id, failure });
     context.is_writing.set(false);
     Ok(())
 }
 
-async fn find_failure(context: &Context, write: &StartedWrite) -> Result<Option<String>> {
-    let doubt = match context.client.response(write.call).await {
+async fn verify_write(context: &TaskContext, write: &StartedWrite) -> Result<Option<String>> {
+    let inconclusive_status = match context.client.response(write.call).await {
         Ok(response) => {
             let mut body = response.body();
             body.expect_results(1)?;
@@ -127,8 +129,8 @@ async fn find_failure(context: &Context, write: &StartedWrite) -> Result<Option<
         Err(Error::Refused(_, status)) => Some(status),
         Err(error) => return Err(error),
     };
-    let Some(found) = read_back(context, write).await? else { return Ok(None) };
-    if let Some(status) = doubt {
+    let Some(found) = read_mismatch(context, write).await? else { return Ok(None) };
+    if let Some(status) = inconclusive_status {
         return Ok(Some(format!("it may have been written, but reads back as {found} after {}", status.explain())));
     }
     if context.settings.nodes[write.index].is_absolute {
@@ -139,8 +141,8 @@ async fn find_failure(context: &Context, write: &StartedWrite) -> Result<Option<
     Ok(None)
 }
 
-/// Returns what the node has, unless that is the written value.
-async fn read_back(context: &Context, write: &StartedWrite) -> Result<Option<String>> {
+/// Returns what the node has, or reports the written value if it has that.
+async fn read_mismatch(context: &TaskContext, write: &StartedWrite) -> Result<Option<String>> {
     let mut found = String::new();
     for attempt in 0..MAX_READ_BACKS {
         if attempt > 0 {
@@ -151,6 +153,7 @@ async fn read_back(context: &Context, write: &StartedWrite) -> Result<Option<Str
             return Ok(Some(data.status.to_string()));
         }
         if data.value == write.value {
+            context.nodes.borrow_mut().report_written(write.index, &write.value, context.client.host.now());
             return Ok(None);
         }
         found.clear();

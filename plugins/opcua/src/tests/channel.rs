@@ -29,7 +29,7 @@ fn every_byte_of_a_chunk_is_protected() {
             0..3 => "not OPC UA",
             6..8 => "too large",
             // The driver waits for the rest of a longer chunk.
-            5 => "gone quiet",
+            5 => "timed out",
             8..12 => "another channel",
             12..16 => "keys that are unknown",
             _ => "bad signature",
@@ -73,7 +73,7 @@ fn a_replayed_chunk_is_refused_and_the_reason_stays_visible() {
 
     site.edit_wire = Box::new(|_| {});
     site.reconnect();
-    site.assert_problem("had to reconnect, because a message was replayed");
+    site.assert_problem("had to reconnect, because a received message was replayed");
     site.wait(305);
     assert!(site.problems.is_empty());
 }
@@ -114,7 +114,7 @@ fn deep_nesting_is_refused() {
 
 #[test]
 fn a_quiet_subscription_is_noticed_although_reads_are_answered() {
-    assert_ends("gone quiet during the subscription", |site| site.server.subscription.request = None);
+    assert_ends("timed out during the subscription", |site| site.server.subscription.request = None);
 }
 
 #[test]

@@ -14,6 +14,7 @@ pub(super) fn new_site(mut settings: Json) -> Site {
     if settings["nodes"].is_null() {
         settings["nodes"] = json!([{"name": "level", "node": "ns=1;s=level", "writable": true}]);
     }
+    settings["device"] = json!("plc");
     Site::new(&settings)
 }
 
@@ -48,7 +49,8 @@ impl Site {
 
     /// Replaces the driver, as a restart of the gateway or a change of the input does.
     pub(super) fn restart(&mut self, nodes: &[Json]) {
-        self.driver = Driver::configure(&json!({"nodes": nodes}).to_string(), self.host.clone()).unwrap();
+        self.driver =
+            Driver::configure(&json!({"device": "plc", "nodes": nodes}).to_string(), self.host.clone()).unwrap();
         self.connect();
     }
 

@@ -56,6 +56,16 @@ fn reading_back_decides_after_an_inconclusive_answer() {
 }
 
 #[test]
+fn a_confirmed_write_shows_at_once_and_is_corrected_if_the_subscription_never_sees_it() {
+    let mut site = connected(json!({}));
+    site.server.subscription.items.clear();
+    assert_eq!(site.write(Number(2.0)), None);
+    assert_eq!(site.numbers("level"), [Some(1.5), Some(2.0)]);
+    site.wait(10);
+    assert_eq!(site.numbers("level"), [Some(1.5), Some(2.0), Some(1.5)]);
+}
+
+#[test]
 fn a_write_without_effect_is_neither_confirmed_nor_repeated() {
     for absolute in [true, false] {
         let mut site = connected(

@@ -4,7 +4,6 @@ use serde_json::{Value as Json, json};
 
 use super::helpers::{connected, new_site};
 use crate::binary::Status;
-use crate::connection::policy::POLICIES;
 use crate::connection::service::Service;
 use crate::simulation::host::PASSWORD;
 use crate::simulation::server::Server;
@@ -36,11 +35,11 @@ fn assert_no_login(settings: Json, reason: &str, prepare: impl FnOnce(&mut Serve
 
 #[test]
 fn the_best_or_the_named_policy_is_used() {
-    for (index, policy) in POLICIES.iter().enumerate() {
+    for (index, policy) in ["Aes256_Sha256_RsaPss", "Basic256Sha256", "Aes128_Sha256_RsaOaep"].into_iter().enumerate() {
         let best = attempt(json!({}), |server| server.policies.truncate(4 - index));
-        for site in [best, connected(json!({"security": policy.name}))] {
+        for site in [best, connected(json!({"security": policy}))] {
             assert_eq!(site.numbers("level"), [Some(1.5)]);
-            assert_eq!(site.server.transport.security.unwrap().policy.name, policy.name);
+            assert_eq!(site.server.transport.security.unwrap().policy.name, policy);
         }
     }
 }
@@ -119,7 +118,7 @@ fn a_login_without_a_response_is_delayed_too() {
 fn hanging_up_on_the_session_suggests_trusting_the_gateway() {
     let mut site = attempt(json!({}), |server| ignore(server, Service::CreateSession));
     site.handle(Event::Closed);
-    site.assert_failure("hung up on the gateway's certificate; add");
+    site.assert_failure("hung up, probably because it does not trust the gateway; add");
 }
 
 #[test]
@@ -143,5 +142,5 @@ fn failed_handshakes_are_explained() {
     });
     site.connect();
     site.handle(Event::Closed);
-    site.assert_failure("hung up on the gateway's certificate; add");
+    site.assert_failure("hung up, probably because it does not trust the gateway; add");
 }

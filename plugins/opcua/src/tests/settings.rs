@@ -11,7 +11,7 @@ fn with_nodes(count: usize, field: &str, value: impl Fn(usize) -> Json) -> Json 
         node[field] = value(number);
         node
     };
-    json!({"nodes": Vec::from_iter((0..count).map(create))})
+    json!({"device": "plc", "nodes": Vec::from_iter((0..count).map(create))})
 }
 
 #[test]
@@ -22,9 +22,13 @@ fn errors_name_the_field() {
         (json!({"trust": "ab".repeat(20)}), "trust: must be a SHA-256 fingerprint"),
         (json!({"queue": 0}), "queue: must be from 1 to 1000"),
         (json!({"nodes": {}}), "nodes: must be a list"),
-        (json!({"nodes": [node("a b"), node("a.b")]}), "nodes[1]: name: `a_b` is also the name of nodes[0]"),
-        (json!({"nodes": [node("online")]}), "name: is reserved"),
-        (json!({"nodes": [node(&"x".repeat(129))]}), "name: must have 1 to 128 bytes"),
+        (
+            with_nodes(2, "name", |number| json!(["a b", "a.b"][number])),
+            "nodes[1]: name: `a_b` is also the name of nodes[0]",
+        ),
+        (with_nodes(1, "name", |_| json!("online")), "name: is reserved"),
+        (json!({"nodes": [node("a")]}), "device: missing"),
+        (with_nodes(1, "name", |_| json!("x".repeat(129))), "name: must have 1 to 128 bytes"),
         (with_nodes(1, "node", |_| json!("ns=3;Pressure")), "nodes[0]: node: must be a node id"),
         (with_nodes(1, "max", |_| json!(1)), "concern only writes"),
         (with_nodes(65, "writable", |_| json!(true)), "more than 64 writable"),

@@ -1,7 +1,7 @@
 //! The message that carries one device's changes from the instance that drives to the instance that decodes.
 //!
-//! It describes itself, because it can wait in the input's queue while the settings change. Texts follow a length of one
-//! byte, and other types are in OPC UA's encoding. An empty message only says that the connection works.
+//! It describes itself, because it can wait in the input's queue while the settings change. Texts follow a length of
+//! one byte, and other types have OPC UA's encoding. An empty message only says that the connection works.
 //!
 //! ```text
 //! message = FORMAT device is-online record*
@@ -187,6 +187,7 @@ impl DecodedMessage {
         }
     }
 
+    /// `readings::measurement` would check and sort the names again for every change.
     fn add_number(&mut self, time: i64, name: &str, unit: &str, number: &Value) {
         if self.measured_at != Some(time) {
             self.measured_at = Some(time);

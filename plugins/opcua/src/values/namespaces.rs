@@ -1,6 +1,6 @@
 //! Translates between namespace URIs and the indexes of one session.
 //!
-//! An index in the settings is *pinned* to the URI that it had when the input first saw it. The gateway stores the pins,
+//! An index in the settings is *pinned* to the URI that it had at its first use. The gateway stores the pins,
 //! so they also hold if the server and the gateway restart together. Each is a line with the index, a digest of the
 //! nodes that use it, and the URI. If those nodes change after the URI has moved, the user may mean either namespace.
 
@@ -12,7 +12,7 @@ use crate::settings::NodeSettings;
 /// The gateway's limit on what a driver remembers.
 const MAX_STORED_BYTES: usize = 8 << 10;
 
-struct Pin {
+struct NamespacePin {
     index: u16,
     uri: String,
     is_ambiguous: bool,
@@ -22,7 +22,7 @@ struct Pin {
 pub(crate) struct Namespaces {
     /// By index. They have no control characters.
     pub(crate) uris: Vec<String>,
-    pins: Vec<Pin>,
+    pins: Vec<NamespacePin>,
 }
 
 /// Returns each index that the nodes use, with a digest of them that does not depend on their order.
@@ -57,7 +57,7 @@ impl Namespaces {
                 (_, None) => continue,
             };
             text.extend([&prefix, pinned_digest, " ", uri, "\n"]);
-            namespaces.pins.push(Pin { index, uri: uri.to_owned(), is_ambiguous: pinned_digest != digest });
+            namespaces.pins.push(NamespacePin { index, uri: uri.to_owned(), is_ambiguous: pinned_digest != digest });
         }
         if text.len() > MAX_STORED_BYTES {
             return Err("the nodes use too many namespace indexes; write them with `nsu=`".to_owned());
@@ -72,7 +72,7 @@ impl Namespaces {
         self.uris.get(usize::from(index)).map(String::as_str)
     }
 
-    fn moved_pins(&self) -> impl Iterator<Item = &Pin> {
+    fn moved_pins(&self) -> impl Iterator<Item = &NamespacePin> {
         self.pins.iter().filter(|pin| self.uri_at(pin.index) != Some(&pin.uri))
     }
 
@@ -90,7 +90,7 @@ impl Namespaces {
     /// Finds a node of the settings.
     pub(crate) fn resolve(&self, address: &NodeAddress) -> Result<NodeId, String> {
         match self.moved_pins().find(|pin| address.namespace == Namespace::Index(pin.index)) {
-            Some(Pin { index, uri, is_ambiguous: true }) => {
+            Some(NamespacePin { index, uri, is_ambiguous: true }) => {
                 let current = self.uri_at(*index).unwrap_or("unused");
                 Err(format!("`ns={index}` was {uri}, and now is {current}; say which you mean with `nsu=`"))
             }
@@ -121,9 +121,9 @@ impl Namespaces {
     }
 
     pub(crate) fn problem(&self) -> Option<String> {
-        let Pin { index, uri, .. } = self.moved_pins().find(|pin| !pin.is_ambiguous)?;
+        let NamespacePin { index, uri, .. } = self.moved_pins().find(|pin| !pin.is_ambiguous)?;
         Some(format!(
-            "the server's namespaces have changed, but `ns={index}` still stands for {uri}; write those nodes with `nsu=`"
+            "the server's namespaces have changed, but `ns={index}` still stands for {uri}; use `nsu=` instead"
         ))
     }
 }

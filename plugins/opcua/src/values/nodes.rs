@@ -14,7 +14,7 @@ use crate::wit::DriverMessage;
 /// With the longest names and texts, this many fit the gateway's limit on the output of a step.
 const MAX_READINGS_PER_STEP: usize = 2 * MAX_SERIES;
 const MAX_UNAVAILABLE_PER_STEP: usize = 5000;
-const MAX_TEXT_BYTES: usize = 255;
+const MAX_STORED_TEXT_BYTES: usize = 255;
 /// Of all arrays together.
 const MAX_TOTAL_ELEMENTS: usize = 10_000;
 
@@ -61,7 +61,7 @@ pub(crate) fn check_type(data: &DataValue) -> Result<(), String> {
         return Err(format!("the type {:?} is not supported; browse the node for its fields", data.data_type));
     }
     if matches!(data.value, Value::LongArray) {
-        return Err(format!("arrays of more than {MAX_ELEMENTS} elements are not supported; browse the node for them"));
+        return Err(format!("arrays of more than {MAX_ELEMENTS} elements are not supported; browse for its elements"));
     }
     Ok(())
 }
@@ -115,7 +115,7 @@ impl Nodes {
         if data.status.has_overflowed() {
             self.overflows += 1;
             let text = format!(
-                "the server has dropped changes {} times, last of `{}`; raise `queue`",
+                "the server has dropped changes {} times, most recently for `{}`; raise `queue`",
                 self.overflows, node.name
             );
             self.problems.report_incident(Subject::Overflow, text, arrival.elapsed_ms);
@@ -151,6 +151,16 @@ impl Nodes {
             return Err(format!("the input's arrays have more than {MAX_TOTAL_ELEMENTS} elements; use a second input"));
         }
         Ok(())
+    }
+
+    /// Shows a confirmed write at once. The latest value stays that of the subscription, which may never see this one.
+    pub(crate) fn report_written(&mut self, node: usize, value: &Value, now: i64) {
+        let state = &mut self.states[node];
+        if state.value.as_ref() != Some(value) {
+            let time = state.timeline.next(None, now);
+            state.refresh_at = None;
+            self.waiting.push(WaitingReading { node, element: None, time, value: shortened(value) });
+        }
     }
 
     /// Repeats the values that are due. Call this only when the server has just said that they are unchanged.
@@ -247,7 +257,7 @@ impl Nodes {
 
 fn shortened(value: &Value) -> Value {
     match value {
-        Value::Text(text) => Value::Text(text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()),
+        Value::Text(text) => Value::Text(text[..text.floor_char_boundary(MAX_STORED_TEXT_BYTES)].to_owned()),
         other => other.clone(),
     }
 }

@@ -39,7 +39,7 @@ impl Problems {
         problem.text = text;
     }
 
-    /// Shows something that is already over for a few minutes.
+    /// Shows a past incident for five minutes.
     pub(crate) fn report_incident(&mut self, subject: Subject, text: String, now: u64) {
         self.set(subject, Some(text));
         self.general[subject as usize].expires_at = Some(now + INCIDENT_MS);

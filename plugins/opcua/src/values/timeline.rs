@@ -22,7 +22,7 @@ pub(super) struct Timeline {
 impl Timeline {
     /// Call this on subscribing. The first value can be years old, but is known to hold from now on.
     pub(super) fn restart(&mut self, now: i64) {
-        self.next(None, now);
+        self.latest = self.latest.max(now);
         self.awaits_first_value = true;
     }
 
@@ -34,6 +34,8 @@ impl Timeline {
         let is_first = std::mem::take(&mut self.awaits_first_value);
         let time = match source {
             Some(source) if source > now + MAX_SKEW_MS => now,
+            // An old first value, or a small step back, is moved below to just after `latest`. With `now`, it would
+            // also displace the changes that are queued behind it.
             Some(source) if is_first || source > self.latest || source >= now - 2 * MAX_SKEW_MS => source,
             _ => now,
         };
