@@ -23,7 +23,10 @@ impl<'a> Case<'a> {
         } else {
             let span = Span { count: 1, ..span };
             let block = Block { span, bytes: vec![count % 2; span.byte_count()] };
-            Request::write(unit, &Write { block, use_multiple: kind >= 224, is_write_only: false })
+            Request::write(
+                unit,
+                &Write { block, use_multiple: kind >= 224, is_write_only: false, other_bits: Vec::new() },
+            )
         };
         Some(Self { request, has_echo: echo % 2 == 1, piece_bytes: usize::from(piece) + 1, stream })
     }

@@ -138,6 +138,8 @@ pub struct Write {
     pub use_multiple: bool,
     /// Whether the unit's acknowledgement must suffice, because the address does not show what was written.
     pub is_write_only: bool,
+    /// The bits of `block` that belong to other values, and may have changed when it is read back. Can be empty.
+    pub other_bits: Vec<u8>,
 }
 
 /// Why a request has no result.

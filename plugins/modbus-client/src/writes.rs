@@ -179,7 +179,7 @@ impl ActiveCommand {
                 self.is_unconfirmed = true;
             }
             (Phase::Writing, _) => self.phase = Phase::ReadingBack { attempt: 1 },
-            (Phase::ReadingBack { .. }, Ok(block)) if contents(&block) == contents(&self.writes[0].block) => {
+            (Phase::ReadingBack { .. }, Ok(block)) if confirms(&block, &self.writes[0]) => {
                 self.writes.pop_front();
                 self.phase = Phase::Writing;
             }
@@ -205,6 +205,17 @@ impl ActiveCommand {
         }
         refusal
     }
+}
+
+fn confirms(read_back: &Block, write: &Write) -> bool {
+    let own_contents = |block: &Block| {
+        let mut own = block.clone();
+        for (byte, other_bits) in own.bytes.iter_mut().zip(&write.other_bits) {
+            *byte &= !other_bits;
+        }
+        contents(&own)
+    };
+    own_contents(read_back) == own_contents(&write.block)
 }
 
 /// Returns the registers, or the coil without the bits that pad it.

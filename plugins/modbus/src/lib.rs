@@ -38,6 +38,9 @@ modbus_client::export_driver!(Modbus);
 /// The limit on listed failures of one unit, so that a wrong map does not hide the problems of other units.
 const MAX_PROBLEMS: usize = 5;
 
+/// The size of a poll's context, which is the index of its entry.
+pub const CONTEXT_BYTES: usize = size_of::<u16>();
+
 /// The configured driver.
 #[derive(Debug)]
 pub struct Modbus {
@@ -73,7 +76,7 @@ impl Modbus {
     /// Adds the values of a poll.
     pub fn decode_values(&self, poll: &Poll, output: &mut Output) {
         for (target, unit) in self.units.of(&poll.device).filter(|(_, unit)| unit.id == poll.unit) {
-            // A poll says nothing about what it lacks of the device's other entries.
+            // Only the entry that was polled can have missing values.
             let gaps = (poll.context == self.context(target)).then(|| poll.gaps());
             decode_unit(unit, &poll.blocks, gaps.as_ref(), output);
         }
@@ -153,17 +156,23 @@ impl Profile for Modbus {
         let (target, register) = self.find_writable(command)?;
         let Unit { id, options, .. } = self.units.list[target];
         let bytes = register.encode(command.value.as_ref(), blocks, options.order)?;
-        let block = match register.rewritten_span() {
-            None => Block { span: register.span, bytes },
-            Some(span) => {
-                let current = blocks.iter().find(|block| block.span == span);
-                let mut block = current.ok_or("the rest of the register could not be read")?.clone();
-                self.clear_triggers(id, &mut block)?;
-                register.insert(&bytes, &mut block, options.order);
-                block
-            }
+        let mut write = Write {
+            block: Block { span: register.span, bytes },
+            use_multiple: options.write_multiple,
+            is_write_only: !register.access.is_read_back(),
+            other_bits: Vec::new(),
         };
-        Ok(vec![Write { block, use_multiple: options.write_multiple, is_write_only: !register.access.is_read_back() }])
+        if let Some(span) = register.rewritten_span() {
+            let current = blocks.iter().find(|block| block.span == span);
+            let mut block = current.ok_or("the rest of the register could not be read")?.clone();
+            self.clear_triggers(id, &mut block)?;
+            register.insert(&write.block.bytes, &mut block, options.order);
+            let mut others = Block { span, bytes: vec![u8::MAX; block.bytes.len()] };
+            register.clear(&mut others, options.order);
+            write.block = block;
+            write.other_bits = others.bytes;
+        }
+        Ok(vec![write])
     }
 
     fn query(&self, request: &str, done: &[ReadResult]) -> Result<QueryStep, String> {

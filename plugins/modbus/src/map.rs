@@ -116,7 +116,7 @@ fn collect_fields(registers: &[Rc<Register>]) -> Result<Vec<Field>, String> {
                 last.span.count = last.span.count.max(span.address - last.span.address + span.count);
                 if last.span.count > MAX_REGISTERS {
                     return Err(format!(
-                        "highAddress: the values in {} interlock, but do not fit in one request; remove one",
+                        "highAddress: the values in {} are interleaved, but do not fit in one request; remove one",
                         last.span
                     ));
                 }

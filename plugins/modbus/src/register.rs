@@ -1,4 +1,6 @@
 //! The definition of one value, and the checks that need no other.
+//!
+//! `gateway/src/cli/import/modbus` repeats the limits and checks of maps, to leave out what they would refuse.
 
 use std::ops::RangeInclusive;
 
@@ -154,7 +156,7 @@ impl Register {
             return Err(format!("writeOnly: {reason}; write all of it, with the type u16 or raw"));
         }
         if self.choices.is_some() && self.min.or(self.max).is_some() {
-            return Err("choices: all of them can be written; leave out min and max".to_owned());
+            return Err("choices: cannot be combined with a range; leave out min and max".to_owned());
         }
         self.choices.as_ref().map_or(Ok(()), Choices::check_settable)
     }

@@ -39,7 +39,7 @@ impl Config {
     pub(crate) fn parse(text: &str) -> Result<(Self, Modbus, Setup), String> {
         let mut root = parse_json(text)?;
         let (units, without_registers) = read_units(&mut root)?;
-        let settings = small_fields(&root, &[&FIELDS[..], &Options::FIELDS].concat())?;
+        let settings = parse_scalar_fields(&root, &[&FIELDS[..], &Options::FIELDS].concat())?;
         let max_registers = settings.read("maxRegisters", |count| whole_number(count, MIN_REGISTERS, MAX_REGISTERS))?;
         let config = Self {
             units,
@@ -61,7 +61,7 @@ impl Config {
 }
 
 /// Checks the fields of an object, without copying its lists of registers.
-fn small_fields(object: &Value, known: &[&str]) -> Result<Settings, String> {
+fn parse_scalar_fields(object: &Value, known: &[&str]) -> Result<Settings, String> {
     let Value::Object(fields) = object else { return Settings::parse(&object.to_string(), known) };
     let mut small = Value::Null;
     for (name, value) in fields {
@@ -128,7 +128,7 @@ fn is_power_limit(name: &str) -> bool {
 }
 
 fn parse_unit(entry: &Value, earlier: &[UnitConfig]) -> Result<UnitConfig, String> {
-    let settings = small_fields(entry, &UNIT_FIELDS)?;
+    let settings = parse_scalar_fields(entry, &UNIT_FIELDS)?;
     let id = settings.read("id", |id| whole_number(id, 0, u8::MAX.into()))?;
     let id = id.ok_or("id: the unit id is required; it is often 1")? as u8;
     let device = settings.text("device", check_device)?.ok_or("device: a name is required, such as `inverter`")?;

@@ -22,9 +22,6 @@ use self::model::{Location, Model};
 
 modbus_client::export_driver!(SunSpec);
 
-/// The size of the context of `modbus`. A list of models has six bytes for each.
-const PLAIN_CONTEXT_BYTES: usize = 2;
-
 /// The SunSpec part of the driver.
 #[derive(Debug)]
 pub struct SunSpec {
@@ -123,7 +120,8 @@ impl Profile for SunSpec {
     }
 
     fn decode(&self, poll: &Poll, state: &mut Vec<u8>, output: &mut Output) {
-        if poll.context.len() == PLAIN_CONTEXT_BYTES {
+        // A list of models has six bytes for each, so it never has this size.
+        if poll.context.len() == modbus::CONTEXT_BYTES {
             self.plain.decode_values(poll, output);
             // A declaration replaces the last one, and only the polls of the models know the power limit.
             if self.writable_target(&poll.device).is_err() {

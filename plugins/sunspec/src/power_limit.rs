@@ -99,6 +99,7 @@ pub(crate) fn encode(
     let write = |point: &Point, raw: u16| Write {
         block: Block { span: limit.model.span(point.registers()), bytes: raw.to_be_bytes().to_vec() },
         use_multiple,
+        other_bits: Vec::new(),
         is_write_only: limit.model.read_raw(point, blocks).is_some() && !limit.shows(point, blocks),
     };
     match command.value {

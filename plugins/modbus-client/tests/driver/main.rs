@@ -46,7 +46,12 @@ impl Profile for ThreeRegisters {
             Some(DeviceValue::Number(number)) => Block { span: register(0), bytes: vec![0, number as u8] },
             _ => Block { span: Span { table: Table::Coil, ..register(0) }, bytes: vec![1] },
         };
-        Ok(vec![Write { block, use_multiple: command.name == "multiple", is_write_only: false }])
+        Ok(vec![Write {
+            block,
+            use_multiple: command.name == "multiple",
+            is_write_only: false,
+            other_bits: Vec::new(),
+        }])
     }
 
     fn query(&self, _request: &str, done: &[ReadResult]) -> Result<QueryStep, String> {

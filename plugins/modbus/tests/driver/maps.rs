@@ -165,7 +165,10 @@ fn bad_units_and_exceeded_limits_are_refused() {
 
 #[test]
 fn built_in_maps_read_the_meters_whatever_the_default_order() {
-    for (map, power, count) in [("sdm120", 12, 11), ("SDM230", 12, 11), ("sdm630", 52, 40)] {
+    let single = [(0, 0), (6, 6), (12, 12), (18, 18), (24, 24), (30, 30), (70, 78)];
+    let three =
+        [(0, 34), (42, 42), (48, 48), (52, 52), (56, 56), (60, 62), (70, 78), (200, 206), (224, 224), (346, 356)];
+    for (map, power, runs) in [("sdm120", 12, &single[..]), ("SDM230", 12, &single), ("sdm630", 52, &three)] {
         let settings = json!({"order": "cdab", "units": [{"id": 1, "device": "meter", "map": map}]});
         let mut bench = Bench::new(&settings.to_string());
         for address in (0..400).step_by(2) {
@@ -174,8 +177,10 @@ fn built_in_maps_read_the_meters_whatever_the_default_order() {
         }
         let values = poll(&mut bench);
         assert_eq!([&values["power"], &values["energy_export"]], [power, 74]);
-        assert_eq!(values.as_object().unwrap().len(), count);
         assert_eq!(bench.classes["energy_export"], ValueClass::Counter);
+        let mut addresses: Vec<_> = values.as_object().unwrap().values().filter_map(Value::as_u64).collect();
+        addresses.sort_unstable();
+        assert_eq!(addresses, Vec::from_iter(runs.iter().flat_map(|&(first, last)| (first..=last).step_by(2))));
         // The meters refuse an odd number of registers, and more than 80.
         assert!(bench.requests.iter().all(|(_, _, pdu)| pdu[4] % 2 == 0 && pdu[4] <= 80));
     }

@@ -37,8 +37,8 @@ fn refused_address_between_the_halves_makes_only_that_value_unavailable() {
 }
 
 #[test]
-fn interlocking_values_must_fit_one_request() {
+fn interleaved_values_must_fit_one_request() {
     let configure = |high| Modbus::configure(&settings(format!("{MAP}\nfar,holding,82,u32,{high}"), json!({})));
     assert!(configure(205).is_ok());
-    assert_contains(&configure(206).unwrap_err(), "holding 81 to 206 interlock");
+    assert_contains(&configure(206).unwrap_err(), "holding 81 to 206 are interleaved");
 }

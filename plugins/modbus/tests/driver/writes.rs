@@ -47,6 +47,25 @@ fn values_are_encoded_and_leave_other_bits_alone() {
 }
 
 #[test]
+fn only_the_own_bits_of_a_value_must_read_back() {
+    for (fields, changing_byte, is_confirmed) in [
+        (json!({"type": "u16", "mask": 15}), 0, true),
+        (json!({"type": "u16", "mask": 15}), 1, false),
+        (json!({"type": "u16", "address": 1, "block": "0..1"}), 1, true),
+        (json!({"type": "u16", "block": "0..1"}), 1, false),
+    ] {
+        let mut bench = writable(fields.clone(), json!({}));
+        bench.line = Box::new(move |_, mut answer| {
+            if answer[7] == 3 {
+                answer[9 + changing_byte] ^= 1;
+            }
+            vec![(1, answer)]
+        });
+        assert_eq!(bench.command("meter", "x", Number(5.0)).is_ok(), is_confirmed, "{fields}");
+    }
+}
+
+#[test]
 fn impossible_values_are_never_sent() {
     for (fields, value, reason) in [
         (json!({"type": "u16", "scale": 0.1}), Number(6553.6), "from 0 to 6553.5"),
