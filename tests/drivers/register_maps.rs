@@ -16,7 +16,7 @@ const PROFILE: &str = "parameters:
   - {name: Mode, rule: 1, registers: [79], mask: 0x30, lookup: [{key: 0x20, value: 'Eco, quiet'}]}
   - {name: Clock, rule: 8, registers: [22, 23, 24]}";
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn imported_profile_gives_values() {
     let gateway = Gateway::start().await;
     let mock = ModbusMock::start().await;
@@ -26,15 +26,16 @@ async fn imported_profile_gives_values() {
     assert!(succeeded && report.contains("2 converted, 1 left out") && report.contains("Clock"), "{report}");
 
     let save = || gateway.run(&["import", "modbus", "hybrid.yaml", "--output", "maps"], "");
-    assert!(save().0);
+    let (_, site, _) = save();
     assert_eq!(fs::read_to_string(gateway.path("maps/hybrid.csv")).unwrap(), map);
     assert!(save().2.contains("hybrid.csv exists"));
 
-    let settings = json!({"timeoutMs": 30_000, "units": [{"id": 1, "device": "roof", "registers": map}]});
-    let input = json!({"connect": mock.url(), "driver": {"plugin": "modbus", "settings": settings}});
-    create_input(&gateway, "solar", &input).await;
+    let site = site.replace("tcp://HOST:PORT", &mock.url()).replace(r#""UNIT_ID""#, "1");
+    fs::write(gateway.path("site.toml"), site + "driver.settings.seconds = 0.2").unwrap();
+    let (succeeded, _, error) = gateway.run(&["apply", "site.toml"], "");
+    assert!(succeeded, "{error}");
     let values = json!({"total_import": {"value": 6554.1, "unit": "kWh"}, "mode": {"value": "Eco, quiet"}});
-    wait_for_device(&gateway, "roof", &json!({"values": values})).await;
+    wait_for_device(&gateway, "hybrid", &json!({"values": values})).await;
 }
 
 #[tokio::test]

@@ -52,7 +52,7 @@ enum ImportCommand {
     },
     /// Copy InfluxDB's history; skips values that are already stored
     Influx(InfluxImportOptions),
-    /// Convert another program's Modbus registers into read-only CSV maps; needs no gateway
+    /// Convert another program's Modbus registers into CSV maps; needs no gateway
     Modbus(ModbusImportOptions),
 }
 

@@ -6,6 +6,7 @@ use anyhow::ensure;
 
 use super::map::{Label, UniqueNames, UnitMap};
 use super::register::Register;
+use super::site::Connection;
 
 /// The limits of an input.
 const MAX_ENTRIES: usize = 12_000;
@@ -19,13 +20,14 @@ pub(super) fn check_entry_count(count: usize) -> anyhow::Result<()> {
 /// Identifies a unit within a file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct UnitKey {
-    /// The position of the connection in the file, because connections can have equal names.
+    /// An index into the connections, which can have equal names.
     pub(super) connection: usize,
-    /// The name of the connection and the unit's id, which can be a placeholder.
-    pub(super) title: String,
+    /// A number or a placeholder. Empty if the format has none.
+    pub(super) id: String,
 }
 
 struct UnitResult {
+    title: String,
     map: UnitMap,
     /// The names of the entries, by the reason.
     left_out: BTreeMap<String, Vec<String>>,
@@ -33,6 +35,7 @@ struct UnitResult {
 
 #[derive(Default)]
 pub(super) struct Conversion {
+    pub(super) connections: Vec<Connection>,
     units: BTreeMap<UnitKey, UnitResult>,
     file_names: UniqueNames,
     entries: usize,
@@ -48,8 +51,14 @@ impl Conversion {
         label: Label,
         register: anyhow::Result<Register>,
     ) -> anyhow::Result<()> {
-        let create =
-            || UnitResult { map: UnitMap::new(self.file_names.create(&unit.title)), left_out: BTreeMap::new() };
+        let create = || {
+            let name = &self.connections[unit.connection].name;
+            let title = if unit.id.is_empty() { name.clone() } else { format!("{name}, unit {}", unit.id) };
+            if unit.id.parse::<i64>().is_ok_and(|id| u8::try_from(id).is_err()) {
+                self.notes.push(format!("{title}: a unit id must be from 0 to 255"));
+            }
+            UnitResult { map: UnitMap::new(self.file_names.create(&title)), title, left_out: BTreeMap::new() }
+        };
         let result = self.units.entry(unit.clone()).or_insert_with(create);
         let name = if label.name.is_empty() { "(no name)".to_owned() } else { label.name.clone() };
         if let Err(reason) = register.and_then(|register| result.map.add(label, register)) {
@@ -63,9 +72,9 @@ impl Conversion {
 
     pub(super) fn report(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for (unit, UnitResult { map, left_out }) in &self.units {
+        for UnitResult { title, map, left_out } in self.units.values() {
             let count: usize = left_out.values().map(Vec::len).sum();
-            lines.push(format!("{}: {} converted, {count} left out", unit.title, map.rows.len()));
+            lines.push(format!("{title}: {} converted, {count} left out", map.rows.len()));
             for (reason, names) in left_out {
                 lines.push(format!("  Left out, because {reason}:"));
                 lines.push(format!("    {}", names.join(", ")));
@@ -85,7 +94,11 @@ impl Conversion {
         lines
     }
 
-    pub(super) fn into_maps(self) -> Vec<UnitMap> {
-        self.units.into_values().map(|unit| unit.map).filter(|map| !map.rows.is_empty()).collect()
+    /// Returns the connections, with the maps that are not empty.
+    pub(super) fn finish(mut self) -> Vec<Connection> {
+        for (unit, result) in self.units.into_iter().filter(|(_, result)| !result.map.rows.is_empty()) {
+            self.connections[unit.connection].units.push((unit.id, result.map));
+        }
+        self.connections
     }
 }

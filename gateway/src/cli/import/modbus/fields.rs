@@ -38,7 +38,7 @@ pub(super) fn first_of<'a>(entry: &'a Value, names: &[&str]) -> &'a Value {
 pub(super) fn check_known(entry: &Value, known: &[&str]) -> anyhow::Result<()> {
     for name in entry.as_object().context("the entry has no fields")?.keys() {
         if !known.iter().flat_map(|names| names.split(' ')).any(|known| known == name) {
-            bail!("`{}` is not supported, and may change the value", shorten(name));
+            bail!("`{}` is not supported, and may change the value; remove it to convert the rest", shorten(name));
         }
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 
@@ -44,7 +45,7 @@ pub(super) struct Label {
 
 #[derive(Default)]
 pub(super) struct UnitMap {
-    /// Suits a file.
+    /// Safe as a file name.
     pub(super) name: String,
     pub(super) rows: Vec<(Label, Register)>,
     /// The row that reads each address, or each mask within an address.
@@ -58,9 +59,14 @@ impl UnitMap {
         Self { name, ..Self::default() }
     }
 
-    pub(super) fn add(&mut self, label: Label, register: Register) -> anyhow::Result<()> {
+    pub(super) fn path_in(&self, folder: &Path) -> PathBuf {
+        folder.join(format!("{}.csv", self.name))
+    }
+
+    pub(super) fn add(&mut self, label: Label, mut register: Register) -> anyhow::Result<()> {
         register.check()?;
         ensure!(self.rows.len() < MAX_REGISTERS, "a device has at most {MAX_REGISTERS} registers");
+        register.drop_invalid_unit();
         let table = register.table;
         let span = register.span();
         let is_joined = |address: &u32| self.joined.contains(&(table, *address));

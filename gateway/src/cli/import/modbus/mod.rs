@@ -8,6 +8,7 @@ mod fields;
 mod formats;
 mod map;
 mod register;
+mod site;
 mod yaml;
 
 use std::fs::{self, File};
@@ -18,7 +19,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 
 use self::map::UnitMap;
-use crate::cli::terminal::{eprint, print_text};
+use crate::cli::terminal::{eprint, print, print_text};
 
 #[derive(Args, Debug)]
 pub(super) struct ModbusImportOptions {
@@ -38,17 +39,24 @@ pub(super) fn run(options: &ModbusImportOptions) -> anyhow::Result<()> {
     for line in conversion.report() {
         eprint(&line);
     }
-    match (conversion.into_maps().as_slice(), &options.output) {
+    let connections = conversion.finish();
+    let maps: Vec<_> = connections.iter().flat_map(|connection| &connection.units).map(|(_, map)| map).collect();
+    match (maps.as_slice(), &options.output) {
         ([], _) => bail!("{} has no register that can be converted", options.file.display()),
-        (maps, Some(folder)) => write_files(maps, folder),
+        (maps, Some(folder)) => {
+            write_files(maps, folder)?;
+            eprint("No register is writable until you add a column `writable`.");
+            eprint("Add this to a site file in the current folder, and replace any words in capitals:");
+            print(&site::lines(&connections, folder))
+        }
         ([map], None) => print_text(map.to_csv().trim_end()),
         (maps, None) => bail!("the file describes {} units; add --output FOLDER to get a map for each", maps.len()),
     }
 }
 
 /// Overwrites nothing, because users edit their maps.
-fn write_files(maps: &[UnitMap], folder: &Path) -> anyhow::Result<()> {
-    let paths: Vec<_> = maps.iter().map(|map| folder.join(format!("{}.csv", map.name))).collect();
+fn write_files(maps: &[&UnitMap], folder: &Path) -> anyhow::Result<()> {
+    let paths: Vec<_> = maps.iter().map(|map| map.path_in(folder)).collect();
     for path in &paths {
         ensure!(!path.exists(), "{} exists; remove it, or choose another folder", path.display());
     }

@@ -96,7 +96,8 @@ pub(super) struct Register {
 }
 
 impl Register {
-    pub(super) fn on_off(table: Table, address: u16) -> Self {
+    /// Returns an on/off value at one address.
+    pub(super) fn at(table: Table, address: u16) -> Self {
         Self { table, address, length: 1, ..Self::default() }
     }
 
@@ -134,15 +135,20 @@ impl Register {
         Ok(())
     }
 
+    /// The driver takes digits for a unit id, a spreadsheet would run a formula, and `!` starts a YAML tag.
+    pub(super) fn drop_invalid_unit(&mut self) {
+        let is_digits = !self.unit.is_empty() && self.unit.bytes().all(|byte| byte.is_ascii_digit());
+        if is_digits || self.unit.len() > MAX_UNIT_BYTES || self.unit.starts_with(['=', '+', '-', '@', '!']) {
+            self.unit.clear();
+            self.notes.push("its unit of measurement cannot be used");
+        }
+    }
+
     /// Returns the title and the text of each cell.
     pub(super) fn cells(&self, name: &str) -> Vec<(&'static str, String)> {
         let is_number = self.is_number();
         let mask_for = |encodings: &[Encoding]| self.mask.filter(|_| encodings.contains(&self.encoding));
         let has_length = matches!(self.encoding, Encoding::Text | Encoding::Raw);
-        // The driver takes digits for a unit id, and a spreadsheet would run a formula.
-        let is_unit = self.unit.len() <= MAX_UNIT_BYTES
-            && !self.unit.bytes().all(|byte| byte.is_ascii_digit())
-            && !self.unit.starts_with(['=', '+', '-', '@', '!']);
         let choice = |(code, name): (&u64, &String)| format!("{code}={}", name.replace('|', "/").replace('=', ":"));
         let cells = [
             ("name", Some(name.to_owned())),
@@ -157,7 +163,7 @@ impl Register {
             ("mask", mask_for(&[Encoding::Unsigned, Encoding::Signed]).map(|mask| format!("{mask:#06x}"))),
             ("scale", self.scale.filter(|scale| is_number && *scale != 1.0).map(format_number)),
             ("offset", self.offset.filter(|offset| is_number && *offset != 0.0).map(format_number)),
-            ("unit", (is_number && is_unit).then(|| self.unit.clone())),
+            ("unit", is_number.then(|| self.unit.clone())),
             ("class", is_number.then(|| self.class.to_owned())),
             ("missing", Some(self.missing.join("|"))),
             ("validMin", self.valid_min.map(format_number)),

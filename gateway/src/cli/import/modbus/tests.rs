@@ -1,9 +1,9 @@
 //! Small files in each format, and the limits.
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
 
-use super::formats;
-use super::map::UnitMap;
+use super::{formats, site};
 
 /// Converts the first file, and returns the maps and the report.
 fn convert_files(files: &[(&str, &str)], variant: Option<u8>) -> Result<(Vec<String>, String), String> {
@@ -16,7 +16,8 @@ fn convert_files(files: &[(&str, &str)], variant: Option<u8>) -> Result<(Vec<Str
     let conversion =
         formats::convert(&folder.path().join(files[0].0), variant).map_err(|error| format!("{error:#}"))?;
     let report = conversion.report().join("\n");
-    Ok((conversion.into_maps().iter().map(UnitMap::to_csv).collect(), report))
+    let units = conversion.finish().into_iter().flat_map(|connection| connection.units);
+    Ok((units.map(|(_, map)| map.to_csv()).collect(), report))
 }
 
 fn convert(text: &str) -> Result<(Vec<String>, String), String> {
@@ -47,6 +48,7 @@ fn home_assistant_entities_keep_their_meaning() {
     for (fields, expected) in [
         ("", "x,holding,7,i16,abcd"),
         ("name: Ku\u{308}che", "ku\u{308}che,holding,7,i16,abcd"),
+        ("data_type: float32, nan_value: 0xff", "x,holding,7,f32,abcd,255|-255|0xff"),
         ("name: Time, address: 40001", "device_time,holding,0x9c41,i16,abcd"),
         ("data_type: uint32, swap: word, scale: .1, offset: -4", "x,holding,7,u32,cdab,0.1,-4"),
         ("data_type: custom, structure: <f, swap: word", "x,holding,7,f32,badc"),
@@ -94,6 +96,7 @@ fn solarman_items_keep_their_meaning() {
             "mask: 12, lookup: [{key: [0, 1], value: a|b}, {bit: 3, value: On}]",
             "x,holding,7,u16,abcd,0x000c,0=a/b|2=On",
         ),
+        ("platform: switch, value: {on: 2}", "x,holding,7,u16,abcd,0=off|2=on"),
         ("platform: switch, value: {bit: 4}", "x,holding,7,bool,abcd,4"),
         ("scale: 0.1, range: {min: 3, max: 900}, validation: {max: 50}", "x,holding,7,u16,abcd,0.1,0.3,50"),
     ] {
@@ -144,10 +147,13 @@ fn what_could_give_a_wrong_number_is_left_out_with_its_reason() {
         (entity("sensors", "data_type: custom, structure: '>2h'"), "`structure: >2h`"),
         (entity("sensors", "count: 2"), "does not fit"),
         (entity("sensors", "virtual_count: 2000"), "out of range"),
-        (entity("switches", ""), "only written"),
+        (entity("switches", ""), "no state to read"),
         (entity("climates", ""), "by hand"),
         (item("scale: [1, 10]"), "--variant"),
         (item("sensors: []"), "computed from others"),
+        (item("platform: switch, value: {on: 0}"), "the same code"),
+        (item("mask: 0"), "the mask is 0"),
+        (item("divide: 0"), "divides by 0"),
         (item("mask: 5"), "not adjacent"),
         (item("divide: 10"), "drops the remainder"),
         (item("registers: [1, 2, 3]"), "cannot have 3 registers"),
@@ -159,11 +165,45 @@ fn what_could_give_a_wrong_number_is_left_out_with_its_reason() {
         (listed_field("address = [1], data_type = 'INT32'"), "does not fit"),
     ] {
         let (maps, report) = convert(&text).unwrap();
-        assert!(maps.is_empty() && report.contains(reason) && report.ends_with(" X"), "{text}\n{report}");
+        assert!(
+            maps.is_empty() && report.contains(reason) && report.lines().any(|line| line.trim() == "X"),
+            "{text}\n{report}"
+        );
     }
     for (count, reason) in [(1, "`X 1` already reads"), (1999, "at most 2000 registers")] {
         let text = entity("sensors", &format!("virtual_count: {count}")) + "\n  - {name: Y, address: 8}";
         assert!(convert(&text).unwrap().1.contains(reason), "{reason}");
+    }
+}
+
+#[test]
+fn doubtful_entries_get_notes() {
+    let text = entity("sensors", "address: 8, slave: 300, unit_of_measurement: !secret unit");
+    let (_, report) = convert(&text).unwrap();
+    for note in ["`address` twice", "from 0 to 255", "unit of measurement"] {
+        assert!(report.contains(note), "{report}");
+    }
+    assert!(convert_files(&[("a.yaml", &text)], Some(0)).unwrap_err().contains("only for Solarman"));
+}
+
+#[test]
+fn suggested_site_file_has_the_connection() {
+    let hub = |fields| format!("modbus: {{{fields}, sensors: [address: 1]}}");
+    let serial = "type: serial, port: /dev/a, baudrate: 2400, bytesize: 8, stopbits: 2, parity: E";
+    let telegraf = listed_field("address = [1], data_type = 'INT16'") + "\ncontroller = 'tcp://a:1'";
+    for (text, connect, is_rtu) in [
+        (hub("type: rtuovertcp, host: a, port: 1"), "tcp://a:1", true),
+        (hub("type: tcp, host: !secret a, port: 1"), "tcp://HOST:PORT", false),
+        (hub(serial), "serial:///dev/a?baud=2400&parity=even&dataBits=8&stopBits=2", false),
+        (telegraf, "tcp://a:1", false),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let lines = site::lines(&formats::convert(file.path(), None).unwrap().finish(), "maps".as_ref());
+        let site: serde_json::Value = toml::from_str(&lines.join("\n")).unwrap();
+        let input = &site["inputs"]["modbus"];
+        assert_eq!(input["connect"], connect);
+        assert_eq!(input["driver"]["settings"]["framing"] == "rtu", is_rtu);
     }
 }
 

@@ -12,6 +12,8 @@ use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 use serde_json::{Map, Value, json};
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
+use super::fields::text;
+
 const MAX_DEPTH: usize = 32;
 /// The limit on all files, aliases and values together.
 const MAX_EXPANDED_BYTES: usize = 32 << 20;
@@ -26,6 +28,8 @@ const INCLUDE: &str = "!include";
 pub(super) struct YamlLoader {
     bytes: usize,
     files: usize,
+    /// A note about the first key that a mapping has twice.
+    pub(super) repeated_key: Option<String>,
 }
 
 impl YamlLoader {
@@ -219,7 +223,10 @@ impl Document<'_> {
         while let Some(key) = self.read(depth + 1)? {
             let value = self.read(depth + 1)?.unwrap_or_default();
             if key != "<<" {
-                own.insert(key.as_str().unwrap_or("?").to_owned(), value);
+                if own.insert(key.as_str().unwrap_or("?").to_owned(), value).is_some() {
+                    let note = || format!("an entry has `{}` twice; only the last counts", text(&key));
+                    self.loader.repeated_key.get_or_insert_with(note);
+                }
                 continue;
             }
             let sources = if let Value::Array(sources) = value { sources } else { vec![value] };

@@ -9,6 +9,7 @@ use crate::cli::import::modbus::fields::{
 };
 use crate::cli::import::modbus::map::{Label, MAX_REGISTERS};
 use crate::cli::import::modbus::register::{Encoding, Register, Table, class_of, parse_type};
+use crate::cli::import::modbus::site::{Connection, serial_address};
 use crate::cli::import::modbus::yaml::YamlLoader;
 
 const PLATFORMS: [&str; 7] = ["sensors", "binary_sensors", "switches", "lights", "fans", "climates", "covers"];
@@ -21,12 +22,12 @@ const SWITCH_FIELDS: &str = "write_type command_on command_off verify";
 pub(super) fn convert(root: Value, loader: &mut YamlLoader) -> anyhow::Result<Conversion> {
     let mut conversion = Conversion::default();
     for (connection, hub) in find_sections(root, loader)?.iter().flat_map(list).enumerate() {
-        let hub_name = shorten(hub["name"].as_str().unwrap_or("modbus"));
+        conversion.connections.push(read_connection(hub));
         let sections = hub.as_object().context("`modbus` must be a list of hubs")?;
         let unknown = sections.iter().filter(|(key, value)| value.is_array() && !PLATFORMS.contains(&key.as_str()));
         for platform in PLATFORMS.into_iter().chain(unknown.map(|(key, _)| key.as_str())) {
             for entity in list(&hub[platform]) {
-                let unit = UnitKey { connection, title: format!("{hub_name}, unit {}", unit_id(entity)) };
+                let unit = UnitKey { connection, id: unit_id(entity) };
                 add_entity(&mut conversion, &unit, platform, entity)?;
             }
         }
@@ -72,6 +73,16 @@ fn values_mut(mapping: &mut Value) -> impl Iterator<Item = &mut Value> {
 fn take_sections(package: &mut Value) -> Vec<Value> {
     let fields = package.as_object_mut().into_iter().flatten();
     fields.filter(|(key, _)| key.split(' ').next() == Some("modbus")).map(|(_, section)| section.take()).collect()
+}
+
+fn read_connection(hub: &Value) -> Connection {
+    let address = hub["port"].as_str().and_then(|port| match hub["type"].as_str()? {
+        "tcp" | "rtuovertcp" => Some(format!("tcp://{}:{port}", hub["host"].as_str()?)),
+        "serial" if hub["method"] != "ascii" => serial_address(port, hub, ["baudrate", "bytesize", "stopbits"]),
+        _ => None,
+    });
+    let name = shorten(hub["name"].as_str().unwrap_or("modbus"));
+    Connection { name, address, is_rtu_over_tcp: hub["type"] == "rtuovertcp", units: Vec::new() }
 }
 
 fn unit_id(entity: &Value) -> String {
@@ -145,6 +156,11 @@ fn read_sensor(entity: &Value) -> anyhow::Result<Register> {
     register.check()?;
     if let Some(marker) = integer(entity, "nan_value")? {
         register.missing = markers(marker, &register);
+        // For a float, a hexadecimal marker can also mean a bit pattern.
+        let is_hexadecimal = text(&entity["nan_value"]).contains(['x', 'X']);
+        if encoding == Encoding::Float && is_hexadecimal && !register.missing.is_empty() {
+            register.missing.push(format!("{marker:#x}"));
+        }
     }
     if !entity["zero_suppress"].is_null() {
         register.notes.push("small readings are kept, without `zero_suppress`");
@@ -187,7 +203,7 @@ fn parse_structure(structure: &str) -> Option<(Encoding, u16)> {
     })
 }
 
-/// Home Assistant also takes the negated `nan_value` for a marker. One that the type cannot hold never occurs.
+/// Also matches the negated `nan_value`, as Home Assistant does. Drops values outside the type's range.
 fn markers(marker: i128, register: &Register) -> Vec<String> {
     let size = || 1_i128 << (16 * register.length);
     let possible = match register.encoding {
@@ -204,19 +220,19 @@ fn read_binary_sensor(entity: &Value) -> anyhow::Result<Register> {
     let table = read_table(entity, "input_type", Table::Coil)?;
     // Only the lowest bit of a register counts.
     let mask = (!table.has_bits()).then_some(1);
-    Ok(Register { mask, ..Register::on_off(table, to_integer(&entity["address"], "address")?) })
+    Ok(Register { mask, ..Register::at(table, to_integer(&entity["address"], "address")?) })
 }
 
 /// Returns the register that shows the state.
 fn read_switch(entity: &Value) -> anyhow::Result<Register> {
     check_known(entity, &[ENTITY_FIELDS, SWITCH_FIELDS])?;
-    let Some(verify) = entity.get("verify") else { bail!("a switch without `verify` is only written") };
+    let Some(verify) = entity.get("verify") else { bail!("a switch without `verify` has no state to read") };
     if !verify.is_null() {
         check_known(verify, &["address input_type state_on state_off delay"])?;
     }
     let table = read_table(verify, "input_type", read_table(entity, "write_type", Table::Holding)?)?;
     let address = integer(verify, "address")?.unwrap_or(to_integer(&entity["address"], "address")?);
-    let mut register = Register::on_off(table, address);
+    let mut register = Register::at(table, address);
     if table.has_bits() {
         return Ok(register);
     }

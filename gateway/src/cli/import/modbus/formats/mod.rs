@@ -6,20 +6,28 @@ mod telegraf;
 
 use std::path::Path;
 
+use anyhow::ensure;
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
 use super::conversion::Conversion;
 use super::yaml::YamlLoader;
 
+const NO_VARIANTS: &str = "--variant is only for Solarman profiles";
+
 pub(super) fn convert(path: &Path, variant: Option<u8>) -> anyhow::Result<Conversion> {
     let text = read_text(path, MAX_FILE_BYTES)?;
     if telegraf::is_configuration(&text) {
+        ensure!(variant.is_none(), NO_VARIANTS);
         return telegraf::convert(&text);
     }
     let mut loader = YamlLoader::default();
     let root = loader.parse(&text, path)?;
-    if root["parameters"].is_array() {
-        return solarman::convert(&root, &path.file_stem().unwrap_or_default().to_string_lossy(), variant);
-    }
-    home_assistant::convert(root, &mut loader)
+    let mut conversion = if root["parameters"].is_array() {
+        solarman::convert(&root, &path.file_stem().unwrap_or_default().to_string_lossy(), variant)?
+    } else {
+        ensure!(variant.is_none(), NO_VARIANTS);
+        home_assistant::convert(root, &mut loader)?
+    };
+    conversion.notes.extend(loader.repeated_key);
+    Ok(conversion)
 }

@@ -13,6 +13,7 @@ use crate::cli::import::modbus::fields::{
 };
 use crate::cli::import::modbus::map::Label;
 use crate::cli::import::modbus::register::{Encoding, Register, Table, bit_mask, class_of, is_consecutive};
+use crate::cli::import::modbus::site::Connection;
 
 const CONVERTED_FIELDS: &str = "name rule registers code platform scale offset mask bit divide scale_division lookup \
     value display inverted uint range validation uom unit_of_measurement state_class mod pack name_lookup";
@@ -54,7 +55,8 @@ pub(super) fn convert(profile: &Value, name: &str, variant: Option<u8>) -> anyho
     }
     // Profiles often read fault registers both raw and with names. Of overlapping entries, the first is kept.
     entries.sort_by_key(|(_, register)| register.as_ref().is_ok_and(|register| register.encoding == Encoding::Raw));
-    let unit = UnitKey { connection: 0, title: name.to_owned() };
+    conversion.connections.push(Connection { name: name.to_owned(), ..Connection::default() });
+    let unit = UnitKey { connection: 0, id: String::new() };
     for (label, register) in entries {
         conversion.add(&unit, label, register)?;
     }
@@ -118,7 +120,7 @@ fn read_item(item: &Value, profile: &Value) -> anyhow::Result<Register> {
         ensure!(is_consecutive(&addresses), "the registers are not consecutive");
     }
     if !item["pack"].is_null() {
-        register.notes.push("remove the rows of battery packs that you do not have");
+        register.notes.push("it may belong to a battery pack that you do not have");
     }
     if !item["name_lookup"].is_null() {
         register.notes.push("the right name depends on a setting of the inverter");
@@ -189,12 +191,13 @@ fn read_meaning(register: &mut Register, item: &Value) -> anyhow::Result<()> {
     }
 }
 
-/// Returns by how many bits the profile's number lies to the left of the driver's.
+/// Returns the mask's shift, which the driver applies and Solarman does not.
 fn read_mask(register: &mut Register, item: &Value) -> anyhow::Result<u32> {
     let masks = [integer::<u16>(item, "mask")?, integer(&item["display"], "mask")?];
     let bits = [integer(item, "bit")?, integer(&item["value"], "bit")?];
     let (mask, shift) = match (masks, bits) {
         ([None, None], [None, None]) => return Ok(0),
+        ([Some(0), _] | [_, Some(0)], _) => bail!("the mask is 0"),
         ([Some(mask), None] | [None, Some(mask)], [None, None]) => (mask, mask.trailing_zeros()),
         ([None, None], [Some(bit), None] | [None, Some(bit)]) => (bit_mask(bit)?, 0),
         _ => bail!("it combines several masks or bits"),
@@ -213,7 +216,8 @@ fn read_mask(register: &mut Register, item: &Value) -> anyhow::Result<u32> {
 
 fn read_lookup(register: &mut Register, item: &Value, shift: u32) -> anyhow::Result<()> {
     let width = register.mask.map_or(16 * u32::from(register.length), u16::count_ones);
-    let possible_bits = u64::MAX >> (u64::BITS - width) << shift;
+    let max_code = u64::MAX >> (u64::BITS - width);
+    let possible_bits = max_code << shift;
     for entry in list(&item["lookup"]) {
         check_known(entry, &["key bit value default mode"])?;
         ensure!(entry["mode"] != "|", "its names stand for combinations of bits");
@@ -233,8 +237,11 @@ fn read_codes(entry: &Value) -> anyhow::Result<Vec<u64>> {
     if entry["bit"].is_null() {
         return list(&entry["key"]).iter().filter(|key| *key != "default").map(|key| to_integer(key, "key")).collect();
     }
-    let code = words(entry, "bit")?.into_iter().try_fold(0, |code, bit| Some(code | 1_u64.checked_shl(bit.into())?));
-    Ok(Vec::from_iter(code))
+    let bits = words(entry, "bit")?;
+    if bits.iter().any(|bit| u32::from(*bit) >= u64::BITS) {
+        return Ok(Vec::new());
+    }
+    Ok(vec![bits.iter().fold(0, |code, bit| code | 1 << bit)])
 }
 
 fn read_on_off(register: &mut Register, item: &Value) -> anyhow::Result<()> {
@@ -245,14 +252,17 @@ fn read_on_off(register: &mut Register, item: &Value) -> anyhow::Result<()> {
     let is_plain = first_of(item, &["lookup", "offset", "divide", "range"]).is_null() && !flag(item, "inverted")?;
     let is_one_bit = register.mask.is_none_or(u16::is_power_of_two);
     ensure!(is_plain && is_one_bit, "on and off are computed from the register");
-    match integer::<u16>(states, "off")? {
-        None | Some(0) if register.length > 1 => register.notes.push("it stays a number, with 0 for off"),
-        None | Some(0) => register.encoding = Encoding::Bool,
-        Some(off) => {
-            ensure!(register.mask.is_none(), "on and off are computed from the register");
-            register.choices.insert(integer::<u16>(states, "on")?.unwrap_or(1).into(), "on".to_owned());
-            register.choices.insert(off.into(), "off".to_owned());
-        }
+    let on: u16 = integer(states, "on")?.unwrap_or(1);
+    let off: u16 = integer(states, "off")?.unwrap_or(0);
+    ensure!(on != off, "on and off have the same code");
+    if (on, off) != (1, 0) {
+        ensure!(register.mask.is_none(), "on and off are computed from the register");
+        register.choices.insert(on.into(), "on".to_owned());
+        register.choices.insert(off.into(), "off".to_owned());
+    } else if register.length > 1 {
+        register.notes.push("it stays a number, with 0 for off");
+    } else {
+        register.encoding = Encoding::Bool;
     }
     Ok(())
 }
@@ -264,6 +274,7 @@ fn read_quantity(register: &mut Register, item: &Value, shift: u32) -> anyhow::R
     let step = f64::from(1_u32 << shift);
     let mut scale = number(item, "scale")?.unwrap_or(1.0);
     if let Some(divisor) = number(item, "divide")?.or(number(item, "scale_division")?) {
+        ensure!(divisor != 0.0, "it divides by 0");
         scale /= divisor;
         ensure!((step * scale).fract() == 0.0 && (offset * scale).fract() == 0.0, "its division drops the remainder");
     }

@@ -9,6 +9,7 @@ use crate::cli::import::modbus::fields::{
 };
 use crate::cli::import::modbus::map::Label;
 use crate::cli::import::modbus::register::{Encoding, Register, Table, bit_mask, is_consecutive, parse_type};
+use crate::cli::import::modbus::site::{Connection, serial_address};
 
 /// Each table's list in the style `register`, and its name in the other styles.
 const TABLES: [(&str, &str, Table); 4] = [
@@ -77,15 +78,27 @@ fn quote_variables(source: &str) -> String {
     quoted
 }
 
-fn add_input(conversion: &mut Conversion, connection: usize, input: &Value) -> anyhow::Result<()> {
+fn read_connection(input: &Value) -> Connection {
+    let mode = text(&input["transmission_mode"]);
+    let address = match input["controller"].as_str().and_then(|controller| controller.split_once("://")) {
+        _ if mode.starts_with("ASCII") => None,
+        Some(("tcp", host)) => Some(format!("tcp://{host}")),
+        Some(("file", port)) => serial_address(port, input, ["baud_rate", "data_bits", "stop_bits"]),
+        _ => None,
+    };
     let name = shorten(input["name"].as_str().unwrap_or("modbus"));
+    Connection { name, address, is_rtu_over_tcp: mode == "RTUoverTCP", units: Vec::new() }
+}
+
+fn add_input(conversion: &mut Conversion, connection: usize, input: &Value) -> anyhow::Result<()> {
+    conversion.connections.push(read_connection(input));
     let active_style = input["configuration_type"].as_str().filter(|style| !style.is_empty()).unwrap_or("register");
     let mut add = |style: &str, group: &Value, field: &Value, mut register: anyhow::Result<Register>| {
         if style != active_style {
             register = Err(anyhow!("`configuration_type` is not \"{style}\""));
         }
         let id = group.get("slave_id").map_or("0".to_owned(), text);
-        conversion.add(&UnitKey { connection, title: format!("{name}, unit {id}") }, label(group, field), register)
+        conversion.add(&UnitKey { connection, id }, label(group, field), register)
     };
     for (key, _, table) in TABLES {
         for field in list(&input[key]) {
@@ -115,7 +128,7 @@ fn read_listed_field(input: &Value, table: Table, field: &Value) -> anyhow::Resu
     check_known(field, &[FIELDS, "data_type byte_order"])?;
     let addresses = words(field, "address")?;
     ensure!(is_consecutive(&addresses), "the addresses are not consecutive");
-    let mut register = Register::on_off(table, *addresses.first().context("`address` is missing")?);
+    let mut register = Register::at(table, *addresses.first().context("`address` is missing")?);
     register.length = addresses.len().try_into()?;
     if table.has_bits() {
         return Ok(register);
@@ -139,7 +152,7 @@ fn read_grouped_field(input: &Value, group: &Value, field: &Value) -> anyhow::Re
     let table = field.get("register").or(group.get("register")).map_or("holding".to_owned(), text);
     let known = TABLES.into_iter().find(|(_, name, _)| *name == table);
     let (.., table) = known.ok_or_else(|| unsupported("register", &table))?;
-    let mut register = Register::on_off(table, to_integer(&field["address"], "address")?);
+    let mut register = Register::at(table, to_integer(&field["address"], "address")?);
     if table.has_bits() {
         return Ok(register);
     }
