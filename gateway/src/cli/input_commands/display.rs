@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidegate_admin::api::inputs::discovery::EntityJson;
 use tidegate_admin::api::inputs::input_json::InputResponse;
 use tidegate_admin::api::inputs::raw_json::InputMessage;
-use tidegate_admin::api::inputs::status_json::{CountedNotice, InputStatus};
+use tidegate_admin::api::inputs::status_json::{CountedNotice, InputStatus, OwnCertificate, PeerCertificate};
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_input::{InputSpec, sources};
 
@@ -14,7 +14,7 @@ use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, optional_cell, table};
 
 pub(super) fn input_table(inputs: &[InputResponse]) -> Vec<String> {
-    let headers = ["INPUT", "SOURCE", "TOPIC", "DECODER", "RECEIVED", "DECODED", "WAITING", "HELD", "DROPPED"];
+    let headers = ["INPUT", "SOURCE", "TOPIC", "DECODER", "RECEIVED", "DECODED", "WAITING", "HELD", "DROPPED", "STATE"];
     table(&headers, 4, inputs.iter().map(input_row))
 }
 
@@ -25,6 +25,7 @@ fn input_row(InputResponse { name, decoder, driver, status, definition, .. }: &I
         None => cell(&definition["topic"]),
     };
     let dropped = status.dropped.fault + status.dropped.quota + status.dropped.discarded;
+    let dropped = dropped + status.dropped.disabled.unwrap_or_default();
     let plugin = driver.as_ref().or(decoder.as_ref()).map(|used| name_with_version(&used.plugin, used.version));
     vec![
         name.clone(),
@@ -36,7 +37,20 @@ fn input_row(InputResponse { name, decoder, driver, status, definition, .. }: &I
         status.waiting_messages.to_string(),
         status.held_messages.to_string(),
         dropped.to_string(),
+        state(definition, status).to_owned(),
     ]
+}
+
+/// Whether the input reads its source, in one word.
+fn state(definition: &Value, status: &InputStatus) -> &'static str {
+    match status.driver.as_ref().and_then(|driver| driver.peer.as_ref()) {
+        _ if definition["enabled"] == false => "disabled",
+        Some(PeerCertificate { trusted: false, changed: true, .. }) => "certificate-changed",
+        Some(PeerCertificate { trusted: false, .. }) => "untrusted",
+        _ if status.connection_error.is_some() || status.store_error.is_some() => "failing",
+        _ if !status.problems.is_empty() => "problems",
+        _ => "running",
+    }
 }
 
 fn name_with_version(plugin: &str, version: Option<u32>) -> String {
@@ -101,6 +115,7 @@ fn names_in_order(object: &str) -> anyhow::Result<Vec<String>> {
 pub(super) fn input_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
     let mut lines = definition_lines(input).context("cannot interpret the gateway's response; print it with --json")?;
     let status = input.status()?;
+    lines.push(format!("state: {}", state(&input.fields, &status)));
     lines.extend(counter_lines(&status));
     lines.extend(status.connection_error.iter().map(|error| format!("connectionError: {error}")));
     lines.extend(status.store_error.iter().map(|error| format!("storeError: {error}")));
@@ -123,8 +138,9 @@ fn counter_lines(status: &InputStatus) -> Vec<String> {
         format!("dropped.fault: {}", status.dropped.fault),
         format!("dropped.quota: {}", status.dropped.quota),
         format!("dropped.discarded: {}", status.dropped.discarded),
-        format!("waitingMessages: {}", status.waiting_messages),
     ];
+    lines.extend(status.dropped.disabled.map(|count| format!("dropped.disabled: {count}")));
+    lines.push(format!("waitingMessages: {}", status.waiting_messages));
     lines.extend(status.behind_seconds.map(|seconds| format!("behindSeconds: {seconds}")));
     lines.push(format!("heldMessages: {}", status.held_messages));
     lines.extend(status.set_aside_messages.map(|count| format!("setAsideMessages: {count}")));
@@ -149,8 +165,20 @@ fn counter_lines(status: &InputStatus) -> Vec<String> {
             format!("driver.receivedBytes: {}", driver.received_bytes),
             format!("driver.throttled: {}", driver.throttled),
         ]);
+        let own = driver.certificate.iter().flat_map(certificate_lines);
+        lines.extend(own.map(|line| format!("driver.certificate.{line}")));
+        lines.extend(driver.peer.iter().flat_map(peer_lines).map(|line| format!("driver.peer.{line}")));
     }
     lines
+}
+
+pub(super) fn certificate_lines(certificate: &OwnCertificate) -> Vec<String> {
+    lines_of(&json!(certificate), "", &["fingerprint", "thumbprint", "uri"])
+}
+
+pub(super) fn peer_lines(peer: &PeerCertificate) -> Vec<String> {
+    let names = ["fingerprint", "thumbprint", "subject", "uri", "validFrom", "validUntil", "trusted", "changed"];
+    lines_of(&json!(peer), "", &names)
 }
 
 fn notice_line(CountedNotice { text, count, time, topic, .. }: &CountedNotice) -> String {

@@ -36,6 +36,11 @@ impl InputJson {
         decode(&self.fields["status"])
     }
 
+    /// Removes the status, which can hold a payload that exceeds the size limit of a request.
+    pub(super) fn take_status(&mut self) -> anyhow::Result<InputStatus> {
+        decode(&self.fields["status"].take())
+    }
+
     pub(super) fn to_text(&self) -> String {
         serde_json::to_string(self).expect("invariant: the fields are an object")
     }

@@ -1,16 +1,19 @@
 //! `tidegate input`: manage inputs, and look at their raw messages.
 
+mod browse;
+mod certificates;
 mod display;
 mod equipment;
 mod input_json;
+mod input_name;
 mod options;
 mod plugin_options;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use anyhow::bail;
 use bytes::Bytes;
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -25,11 +28,13 @@ use tidegate_admin::api::inputs::input_json::InputResponse;
 use tidegate_admin::api::inputs::status_json::InputStatus;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_input::sources;
-use tidegate_server::http::request::encode_path_segment;
 
+use self::browse::{BrowseArgs, browse};
+use self::certificates::{TrustArgs, certificate, trust};
 use self::display::{entity_table, input_lines, input_table, message_lines};
 use self::equipment::TestRead;
 use self::input_json::InputJson;
+use self::input_name::InputName;
 use self::options::InputOptions;
 use self::plugin_options::resolve_plugin;
 use super::client::{self, ClientArgs, GatewayClient, decode, decode_all};
@@ -50,7 +55,7 @@ pub(crate) struct InputArgs {
 
 #[derive(Subcommand, Debug)]
 enum InputCommand {
-    /// List the inputs with their message counts
+    /// List the inputs with their message counts and states
     List,
     /// Show an input's fields, counters and errors, and its last fault with the payload
     Show(InputName),
@@ -58,6 +63,10 @@ enum InputCommand {
     Create(Box<DefinitionArgs>),
     /// Change the given options of an input, and decode its held messages again
     Update(Box<DefinitionArgs>),
+    /// Stop an input for maintenance; its equipment stays as it is, and gets no commands or safe actions
+    Disable(InputName),
+    /// Start a disabled input again
+    Enable(InputName),
     /// Delete an input with its waiting and held messages; the devices that it created stay
     Delete(InputName),
     /// Print the last messages that an input received
@@ -97,6 +106,23 @@ enum InputCommand {
         #[command(flatten)]
         request: TestRead,
     },
+    /// List the nodes of an OPC UA server, with their values
+    Browse {
+        #[command(flatten)]
+        input: InputName,
+        #[command(flatten)]
+        request: BrowseArgs,
+    },
+    /// Show or save the certificate that the gateway presents to an input's server
+    Certificate {
+        #[command(flatten)]
+        input: InputName,
+        /// Save the certificate in this file, as DER
+        #[arg(long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Show the certificate of an input's server, or approve it by its fingerprint
+    Trust(TrustArgs),
     /// Send a query to an input's driver, and print its answer
     Query {
         #[command(flatten)]
@@ -109,19 +135,6 @@ enum InputCommand {
     Frames(InputName),
     /// List the serial ports of the gateway's machine, under their stable names
     Ports,
-}
-
-#[derive(Args, Debug)]
-struct InputName {
-    /// Input name
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
-    name: String,
-}
-
-impl InputName {
-    fn path(&self, rest: &str) -> String {
-        format!("{INPUTS_PATH}/{}{rest}", encode_path_segment(&self.name))
-    }
 }
 
 #[derive(Args, Debug)]
@@ -164,10 +177,15 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         }
         InputCommand::Read { input, request } => equipment::read(&client, &input.path("/query"), &request, json).await,
         InputCommand::Query { input, request } => equipment::query(&client, &input.path("/query"), &request).await,
+        InputCommand::Browse { input, request } => browse(&client, &input.path("/query"), &request, json).await,
+        InputCommand::Certificate { input, output } => certificate(&client, &input, output.as_deref(), json).await,
+        InputCommand::Trust(args) => trust(&client, &args, json).await,
         InputCommand::Frames(input) => equipment::print_frames(&client, &input.path("/frames"), json).await,
         InputCommand::Ports => equipment::print_ports(&client, json).await,
         InputCommand::Create(definition) => create(&client, &definition, json).await,
         InputCommand::Update(definition) => update(&client, &definition, json).await,
+        InputCommand::Disable(input) => set_enabled(&client, &input, false, json).await,
+        InputCommand::Enable(input) => set_enabled(&client, &input, true, json).await,
         InputCommand::Delete(input) => {
             client.delete(&input.path("")).await?;
             if json { Ok(()) } else { print(&[format!("deleted the input {}", input.name)]) }
@@ -189,6 +207,21 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         }
         InputCommand::Release(input) => release(&client, &input, json).await,
     }
+}
+
+async fn set_enabled(client: &GatewayClient, input: &InputName, enabled: bool, json: bool) -> anyhow::Result<()> {
+    let mut current: InputJson = request(client, Method::GET, &input.path(""), None).await?;
+    // Saving an unchanged input would still interrupt its connection.
+    if current.fields["enabled"] != enabled {
+        current.fields["enabled"] = enabled.into();
+        current.take_status()?;
+        current = request(client, Method::PUT, &input.path(""), Some(&current)).await?;
+    }
+    if !enabled {
+        eprint("warning: the equipment stays as it is, and rules' safe actions wait until you enable the input");
+    }
+    let state = if enabled { "enabled" } else { "disabled" };
+    print(&[if json { current.to_text() } else { format!("the input {} is {state}", input.name) }])
 }
 
 async fn release(client: &GatewayClient, input: &InputName, json: bool) -> anyhow::Result<()> {
@@ -249,10 +282,9 @@ pub(super) async fn warn_of_shared_filters(client: &GatewayClient) {
 
 async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {
     let DefinitionArgs { input, options } = definition;
-    let InputJson { mut fields, decoder } = request(client, Method::GET, &input.path(""), None).await?;
-    // The status can hold a payload that exceeds the size limit of a request.
-    let before: InputStatus = decode(&fields["status"].take())?;
-    let mut updated = store(client, input, options, fields, Some(decoder)).await?;
+    let mut current: InputJson = request(client, Method::GET, &input.path(""), None).await?;
+    let before = current.take_status()?;
+    let mut updated = store(client, input, options, current.fields, Some(current.decoder)).await?;
     if !json {
         print(&stored_lines("updated", &updated))?;
     }

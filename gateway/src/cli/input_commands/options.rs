@@ -33,12 +33,15 @@ pub(super) struct InputOptions {
     /// Plugin name for its latest version, NAME@VERSION, or a .js or .wasm file to upload first
     #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder)]
     decoder: Option<DecoderChoice>,
-    /// Like --decoder, for an input with --connect: modbus, sunspec, p1 or your own
+    /// Like --decoder, for an input with --connect: modbus, opcua, sunspec, p1 or your own
     #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder, conflicts_with = "decoder")]
     driver: Option<DecoderChoice>,
     /// Read a register map from a CSV file into the driver's setting maps.NAME; can be repeated
     #[arg(long = "map", value_name = "NAME=FILE", value_parser = parse_map)]
     pub(super) maps: Vec<(String, PathBuf)>,
+    /// Read the driver's setting `password` from this file
+    #[arg(long, value_name = "FILE")]
+    pub(super) driver_password_file: Option<PathBuf>,
     /// JSON settings of the decoder or driver; update changes only the given fields, and null removes one
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(super) settings: Option<Box<RawValue>>,
@@ -93,7 +96,8 @@ pub(super) struct InputOptions {
     /// Read a stream
     #[arg(long, help_heading = SOURCE_HEADING, value_name = "NAME")]
     stream: Option<String>,
-    /// Talk to equipment with --driver, at tcp://HOST:PORT or 'serial:///dev/ttyUSB0?baud=9600&parity=even'
+    /// Talk to equipment with --driver, at tcp://HOST:PORT, opc.tcp://HOST:PORT or
+    /// 'serial:///dev/ttyUSB0?baud=9600&parity=even'
     #[arg(long, help_heading = SOURCE_HEADING, value_name = "ADDRESS")]
     connect: Option<String>,
     /// Fetch an HTTP URL regularly; for a login, add --set poll.user=USER --set poll.password=@FILE
@@ -156,6 +160,7 @@ impl InputOptions {
             return Ok(self.driver.as_ref());
         }
         ensure!(self.driver.is_none() && self.maps.is_empty(), "--driver and --map need --connect ADDRESS");
+        ensure!(self.driver_password_file.is_none(), "--driver-password-file needs --connect ADDRESS");
         Ok(self.decoder.as_ref())
     }
 

@@ -17,6 +17,7 @@ use super::options::{DecoderChoice, InputOptions};
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::plugin::arguments::detect_language;
 use crate::cli::plugin::upload;
+use crate::cli::secrets::read_secret_file;
 use crate::cli::terminal::eprint;
 
 /// Applies the options to the `current` plugin of an input, or else to the default for its `fields`.
@@ -40,6 +41,10 @@ pub(super) async fn resolve_plugin(
     };
     if let Some(changes) = &options.settings {
         named.settings = merge_settings(&named.settings, changes.get())?;
+    }
+    if let Some(file) = &options.driver_password_file {
+        let password = json!({"password": read_secret_file(file)?});
+        named.settings = merge_settings(&named.settings, &password.to_string())?;
     }
     for (name, file) in &options.maps {
         named.settings = add_map(&named.settings, name, file)?;

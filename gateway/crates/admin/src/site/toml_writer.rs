@@ -200,8 +200,8 @@ pub fn format_key(key: &str) -> String {
     if is_bare { key.to_owned() } else { format_string(key) }
 }
 
-/// Uses single quotes where they avoid backslashes.
-fn format_string(text: &str) -> String {
+/// Quotes `text`, with single quotes where they avoid backslashes.
+pub fn format_string(text: &str) -> String {
     if text.contains(['"', '\\']) && !text.contains('\'') && escape_controls(text) == text {
         format!("'{text}'")
     } else {
