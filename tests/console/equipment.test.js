@@ -77,7 +77,7 @@ test("equipment", async (t) => {
 
   function valueBecomes(device, name, expected) {
     return eventually(`${device}/${name} is ${expected}`, async () => {
-      const { devices } = await gateway.api("GET", "/tidegate/v1/devices");
+      const { devices } = await gateway.api("GET", "/tidegate/v1/devices?pageSize=100");
       return devices.find(({ id }) => id === device)?.values[name]?.value === expected;
     });
   }
@@ -164,6 +164,22 @@ test("equipment", async (t) => {
     assert.deepEqual(changed.driver.settings, { units: [{ id: 1, device: "inverter", writable: true }] });
   });
 
+  await t.test("a SunSpec input keeps its plain units and registers, and gets a built-in map", async () => {
+    const { connect, driver } = await read("grid");
+    const mode = { name: "mode", table: "holding", address: 5, type: "u16", mask: "0x00f0", choices: { 0: "off" } };
+    const unit = { id: 2, device: "garage", sunspec: false, registers: [mode] };
+    driver.settings.units.push(unit);
+    await gateway.api("PUT", `${INPUTS}/grid`, { connect, driver });
+    await visit(page, "#/inputs/grid/edit");
+    await enter({ "Register map": "Eastron SDM630" });
+    await click("Edit mode");
+    await enter({ Address: "6" }, inDialog);
+    await confirm("Apply");
+    unit.map = "sdm630";
+    mode.address = 6;
+    assert.deepEqual((await save("Save", "grid")).driver, driver);
+  });
+
   await t.test("an uploaded driver gets settings, and the workbench replaces it and rolls back", async () => {
     const port = await listen(t, (socket) => socket.on("data", () => socket.write("13\n")).write("12\n"));
     await gateway.api("POST", "/tidegate/v1/plugins?name=scale", SCRIPT, { "Content-Type": "text/javascript" });
@@ -172,6 +188,7 @@ test("equipment", async (t) => {
       await click("Add a setting");
       await enter({ Setting, Value });
     }
+    assert.doesNotMatch(await page.evaluate(() => JSON.stringify({ ...sessionStorage })), /tare/);
     const driver = { plugin: "scale", version: 1, settings: { device: "scale", tare: 5, pin: "12" } };
     assert.deepEqual((await save("Create input", "dock")).driver, driver);
     await valueBecomes("scale", "weight", 12);

@@ -1,7 +1,7 @@
 // Starts a real gateway, and the MQTT clients and HTTP endpoints around it. All of them stop when the test ends.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
@@ -16,7 +16,7 @@ export const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 60_000);
 /** The configuration that lets outputs and inputs connect to a test's own servers. */
 export const ALLOW_LOOPBACK = '[push]\nallowed_networks = ["127.0.0.1"]';
 
-function requiredVariable(name) {
+export function requiredVariable(name) {
   assert.ok(process.env[name], `${name} is not set; see tests/console/harness.js`);
   return process.env[name];
 }
@@ -95,6 +95,13 @@ class Gateway {
     const text = await response.text();
     assert.ok(response.ok, `${method} ${target}: ${response.status} ${text}`);
     return text === "" ? null : JSON.parse(text);
+  }
+
+  /** Runs a command of `tidegate` as the administrator. Returns its `status`, `stdout` and `stderr`. */
+  run(...args) {
+    const env = { TIDEGATE_URL: this.url, TIDEGATE_USER: "edge/admin", TIDEGATE_PASSWORD: PASSWORD };
+    const options = { cwd: this.directory, env, encoding: "utf8", timeout: TIMEOUT_MS };
+    return spawnSync(path.resolve(requiredVariable("TEST_BINARY")), args, options);
   }
 
   /** `roles` are named without `ROLE_`. */

@@ -4,6 +4,7 @@
 // - `chromium` on the path.
 // - `TEST_BINARY`: the gateway.
 // - `TIDEGATE_NODE_MODULES`: a directory with playwright-core, axe-core and mqtt.
+// - `TIDEGATE_PYTHON`: a Python with asyncua.
 // - `TIDEGATE_COMPILED_PLUGINS` (optional): a plugin cache to start from, such as `target/tmp/compiled-plugins`.
 //
 // For work on the pages:

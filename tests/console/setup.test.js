@@ -164,6 +164,29 @@ test("setting up a site", async (t) => {
     await see("Discovery: Shelly");
   });
 
+  await t.test("Sparkplug gets another broker and a filter, and keeps them while disabled and edited", async () => {
+    await gateway.api("PUT", `/tidegate/v1/allowed-destinations/${gateway.addresses.mqtt}`);
+    const url = `mqtt://${gateway.addresses.mqtt}`;
+    await visit(page, "#/inputs?new=true");
+    await label("Name").fill("plant");
+    await label("Read from").selectOption("discovery");
+    await label("Format").selectOption("Sparkplug B");
+    await label("Read another broker").check();
+    await label("Broker URL").fill(url);
+    await label("Topic filter").fill("spBv1.0/hall/#");
+    await click("Create input");
+    await see(`Discovery: Sparkplug B at ${url}`);
+    await click("Disable");
+    await confirm("Disable");
+    await see(/^Disabled$/);
+    await follow("Edit");
+    await label("Maximum number of devices to create").fill("78");
+    await click("Save");
+    await see("Create up to 78");
+    const { broker, topic, enabled } = await gateway.api("GET", "/tidegate/v1/inputs/plant");
+    assert.deepEqual([broker.url, topic, enabled], [url, "spBv1.0/hall/#", false]);
+  });
+
   await t.test("an edit keeps imported permissions, and a user is deleted", async () => {
     const target = "/tidegate/v1/mqtt/permissions/plug";
     const acl = ["pattern readwrite living room/%u"];

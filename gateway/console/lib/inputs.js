@@ -34,7 +34,9 @@ import { card, code, copyable, muted, notice } from "./ui.js";
 const OWN_BROKER = "mqtt";
 
 /** @type {Record<string, string>} */
-export const DISCOVERY_FORMATS = { homeassistant: "Zigbee2MQTT / ESPHome", tasmota: "Tasmota", shelly: "Shelly" };
+export const DISCOVERY_FORMATS = {
+  homeassistant: "Zigbee2MQTT / ESPHome", tasmota: "Tasmota", shelly: "Shelly", sparkplug: "Sparkplug B",
+};
 
 /** The values of an input's `onFault`, with the default first. @type {Record<string, string>} */
 export const INPUT_ON_FAULT = {
@@ -54,10 +56,17 @@ export const INPUT_KINDS = {
     choice: "Devices that announce themselves",
     isWithoutTopic: true,
     isWithoutDecoder: true,
-    describe: ({ discovery }) => `Discovery: ${DISCOVERY_FORMATS[discovery]}`,
-    controls: ({ discovery }) => field("Format",
-      select("discovery", Object.entries(DISCOVERY_FORMATS), discovery, { disabled: Boolean(discovery) }),
-      "The first reads all devices with Home Assistant's format."),
+    describe: ({ discovery, broker }) =>
+      `Discovery: ${DISCOVERY_FORMATS[discovery]}${broker ? ` at ${broker.url}` : ""}`,
+    controls: ({ discovery, broker }) => [
+      field("Format",
+        select("discovery", Object.entries(DISCOVERY_FORMATS), discovery, { disabled: Boolean(discovery) }),
+        "Choose Zigbee2MQTT / ESPHome for any device with Home Assistant's discovery."),
+      checkbox("isRemote", "Read another broker", Boolean(broker)),
+    ],
+    update(values, _, controls) {
+      controls.querySelector(".checkbox")?.toggleAttribute("hidden", !isSparkplug(values));
+    },
     read: ({ discovery }) => discovery,
   },
   webhook: {
@@ -119,6 +128,23 @@ export function kindOfInput(input) {
 }
 
 /**
+ * Unlike the other formats of discovery, Sparkplug can have a topic filter and another broker.
+ * @param {Values} values
+ */
+export function isSparkplug({ kind, discovery }) {
+  return kind === "discovery" && discovery === "sparkplug";
+}
+
+/**
+ * Whether the form shows and saves the fields of this kind.
+ * @param {Values} values
+ * @param {string} kind
+ */
+export function usesKind(values, kind) {
+  return kind === values.kind || (kind === "broker" && isSparkplug(values) && values.isRemote);
+}
+
+/**
  * Whether a user who may change inputs may also change those of this kind.
  * @param {string} kind
  */
@@ -156,7 +182,8 @@ export function readsOwnBroker(input) {
 export async function loadReaders(inputs, signal) {
   /** @type {string[][]} */
   const filters = await Promise.all(inputs.map(async (input) => {
-    if (readsOwnBroker(input)) return [input.topic];
+    if (input.broker) return [];
+    if (readsOwnBroker(input) || input.discovery === "sparkplug") return [input.topic];
     if (!input.discovery || !canChange(INPUTS)) return [];
     const entities = await getAllPages(path`/tidegate/v1/inputs/${input.name}/entities`, signal, { state: "active" });
     return entities.flatMap(({ stateTopics }) => stateTopics);
@@ -205,9 +232,10 @@ export function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevi
 export function inputSpec(values, current) {
   const { kind, onFault, onFull, createDevices } = values;
   const sources = Object.entries(INPUT_KINDS).map(([name, { read }]) =>
-    [name, name === kind ? read?.(values, current) : undefined]);
+    [name, usesKind(values, name) ? read?.(values, current) : undefined]);
   // A filter that the form hides must not be left over from another kind.
-  const keepsTopic = !INPUT_KINDS[kind].isWithoutTopic || (kind !== "discovery" && current[kind]);
+  const showsTopic = !INPUT_KINDS[kind].isWithoutTopic || isSparkplug(values);
+  const keepsTopic = showsTopic || (kind !== "discovery" && current[kind]);
   return {
     ...current,
     ...Object.fromEntries(sources),
@@ -227,7 +255,7 @@ export function inputFacts(input) {
   const { isWithoutTopic, facts } = INPUT_KINDS[kindOfInput(input)];
   return [
     ["Source", describeSource(input)],
-    ["Topic filter", !isWithoutTopic && code(input.topic)],
+    ["Topic filter", (!isWithoutTopic || input.discovery === "sparkplug") && code(input.topic)],
     ...facts?.(input) ?? [],
     ["Source key", code(input.sourceKey)],
     ["On a fault", INPUT_ON_FAULT[input.onFault]],

@@ -24,8 +24,10 @@ export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
   "type-filter": "Forwards the selected types.",
   json: "Reads the values in a JSON payload.",
   discovery: "Reads the announcements and states of discovered devices.",
+  sparkplug: "Reads the edge nodes and devices of Sparkplug B.",
   senml: "Reads SenML in JSON (RFC 8428).",
   modbus: "Reads and sets the registers of Modbus equipment.",
+  opcua: "Reads and sets the nodes of an OPC UA server.",
   sunspec: "Finds the values of SunSpec inverters, meters and batteries.",
   p1: "Reads the P1 port of a DSMR smart meter.",
   "ngsi-metadata": "Changes the metadata that is sent with NGSI-LD notifications.",
@@ -56,7 +58,7 @@ export function pluginLink(use) {
  * @param {string} [chosen] Is never left out.
  */
 export function choicesOf(plugins, worlds, chosen) {
-  const implied = ["type-filter", "fragments-to-copy", "discovery"];
+  const implied = ["type-filter", "fragments-to-copy", "discovery", "sparkplug"];
   return plugins.filter((plugin) =>
     worlds.includes(worldOf(plugin)) && (plugin.name === chosen || !implied.includes(plugin.name)));
 }

@@ -18,8 +18,8 @@ import { droppedMessages, problemOf, stateBadge } from "./inputs/summary.js";
 /** @import { Page } from "../lib/page.js" */
 
 /** @param {any} input */
-function stateCell({ status }) {
-  return [stateBadge(status), problemText(problemOf(status)?.reason)];
+function stateCell(input) {
+  return [stateBadge(input), problemText(problemOf(input.status)?.reason)];
 }
 
 /** @param {Page} page */
@@ -44,7 +44,7 @@ async function renderList({ root, signal }) {
     ],
     load: async (page) => pageFrom(await get(INPUTS, pageQuery(page), signal), "inputs"),
     empty: () => emptyState("input", "No inputs yet",
-      "An input reads an MQTT topic, Modbus equipment, a webhook or another source, and decodes its messages.",
+      "An input reads an MQTT topic, Modbus, OPC UA, a webhook or another source, and decodes its messages.",
       create()),
   });
   await keepLoaded(list, signal);

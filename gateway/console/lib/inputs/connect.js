@@ -2,11 +2,14 @@
 
 import { get } from "../api.js";
 import { fill, h, uniqueId } from "../dom.js";
-import { checkbox, field, fields, input, select } from "../form.js";
+import { checkbox, field, fields, input, select, urlInput } from "../form.js";
 import { errorText } from "../ui.js";
 
 /** @type {Record<string, string>} The gateway's defaults, which an address leaves out. */
 const SERIAL_DEFAULTS = { parity: "none", dataBits: "8", stopBits: "1", rs485: "false" };
+
+/** @type {[string, string][]} */
+const LINKS = [["tcp", "Network (TCP)"], ["serial", "Serial port"], ["opcua", "OPC UA server"]];
 
 /** @param {string | undefined} current */
 function serialPortField(current) {
@@ -41,10 +44,13 @@ function lineSettings(query = "") {
 function controls({ connect = "" }) {
   const [, host, port = "502"] = /^tcp:\/\/(.*):(\d+)/i.exec(connect.trim()) ?? [];
   const [, path, query] = /^serial:\/\/([^?]*)\??(.*)/i.exec(connect.trim()) ?? [];
+  const [endpoint] = /^opc\.tcp:.*/i.exec(connect.trim()) ?? [];
   const line = lineSettings(query);
   const whole = { type: "number", min: 1, required: true };
   return [
-    field("Connection", select("link", [["tcp", "Network (TCP)"], ["serial", "Serial port"]], path ? "serial" : "tcp")),
+    field("Connection", select("link", LINKS, path ? "serial" : endpoint ? "opcua" : "tcp")),
+    h("fieldset", { name: "opcua" }, field("Server address",
+      urlInput("endpoint", endpoint, { required: true, placeholder: "opc.tcp://192.168.1.40:4840" }))),
     h("fieldset", { name: "tcp" }, fields(
       field("Host", input("tcpHost", host, { required: true, placeholder: "192.168.1.20" })),
       field("Port", input("tcpPort", port, { ...whole, max: 65535 })))),
@@ -61,6 +67,10 @@ function controls({ connect = "" }) {
 
 /** @param {Record<string, any>} values */
 function read(values) {
+  if (values.link === "opcua") {
+    const endpoint = values.endpoint.trim();
+    return endpoint.includes("://") ? endpoint : `opc.tcp://${endpoint}`;
+  }
   if (values.link === "tcp") {
     const host = values.tcpHost.trim();
     const isBareIpv6 = /^[^[]*:.*:/.test(host);
@@ -74,7 +84,7 @@ function read(values) {
 /** @type {import("../inputs.js").InputKind} */
 export const CONNECT = {
   title: "Equipment",
-  choice: "Equipment: Modbus, SunSpec, P1 or your own driver",
+  choice: "Equipment: Modbus, OPC UA, SunSpec, P1 or your own driver",
   needsOperator: true,
   isWithoutTopic: true,
   isWithoutDecoder: true,

@@ -2,6 +2,7 @@
 
 import { h } from "../../lib/dom.js";
 import { icon } from "../../lib/icons.js";
+import { canUseKind } from "../../lib/inputs.js";
 import { publishCommand } from "../../lib/mqtt.js";
 import { patch } from "../../lib/patch.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
@@ -94,7 +95,10 @@ export function createGuide({ topics, devices }) {
     element.closest(".page")?.querySelector("h1")?.focus();
     element.remove();
   };
-  const actions = button("Hide the guide", hide, { kind: "quiet", small: true });
+  const actions = [
+    canUseKind("connect") && linkButton("Start with Modbus or OPC UA", "#/inputs?new=connect", { small: true }),
+    button("Hide the guide", hide, { kind: "quiet", small: true }),
+  ];
   /** @type {HTMLElement} */
   const element = card({ title: "Get started", actions }, body);
   return {

@@ -1,6 +1,6 @@
 // The page of one input: its counters, problems, messages and settings.
 
-import { get, path } from "../../lib/api.js";
+import { get, path, request, requestExactly } from "../../lib/api.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { approvalNotice } from "../../lib/discovery.js";
 import { fill, h, isolate } from "../../lib/dom.js";
@@ -11,12 +11,23 @@ import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { pluginLink } from "../../lib/plugins.js";
 import { INPUTS, canChange } from "../../lib/resources.js";
-import { card, code, codeBlock, emptyState, facts, linkButton, muted, notice, pageHeader, stat } from "../../lib/ui.js";
+import {
+  button, card, code, codeBlock, confirmAction, emptyState, facts, linkButton, muted, notice, pageHeader, row, stat,
+} from "../../lib/ui.js";
+import { certificateCards } from "./certificates.js";
+import { builtInDriver, changeInput } from "./change.js";
 import { commandsCard } from "./commands.js";
 import { entitiesCard } from "./entities.js";
 import { framesCard } from "./frames.js";
-import { droppedMessages, justSaved, stateBadge } from "./summary.js";
+import { browserCard } from "./opcua/browser.js";
+import { nodesCard } from "./opcua/nodes.js";
+import { awaitsTrust, droppedMessages, justSaved, stateBadge } from "./summary.js";
 import { testReadCard } from "./test-read.js";
+
+/** The user of a new OPC UA input waits for each step of its connection. */
+const SETUP_REFRESH_MS = 1000;
+const WHILE_DISABLED = "A disabled input reads no data and sends no commands. Its equipment stays as it is, and " +
+  "rules' safe actions wait until you enable it.";
 
 /** @param {{isConnected: boolean, connections: number, restarts: number}} driver */
 function connectionStat({ isConnected, connections, restarts }) {
@@ -27,8 +38,8 @@ function connectionStat({ isConnected, connections, restarts }) {
 /** @param {any} input */
 function counters({ status, quotaBytes }) {
   const [held, dropped] = [status.heldMessages, droppedMessages(status)];
-  const { fault: failed, quota: evicted, discarded } = status.dropped;
-  const reasons = Object.entries({ failed, evicted, discarded })
+  const { fault: failed, quota: evicted, discarded, disabled } = status.dropped;
+  const reasons = Object.entries({ failed, evicted, discarded, "while disabled": disabled })
     .flatMap(([reason, total]) => (total > 0 ? `${number(total)} ${reason}` : []));
   return [
     status.driver && connectionStat(status.driver),
@@ -48,11 +59,23 @@ function decoderNotice({ text, topic }) {
   return notice("info", "Notice: ", isolate(plain), topic && [" (topic ", code(topic), ")"]);
 }
 
+/**
+ * The gateway's errors about certificates name commands, for which this page has buttons.
+ * @param {any} status
+ * @param {(() => unknown) | false} retry
+ */
+function connectionNotice(status, retry) {
+  const error = status.connectionError?.replace("`tidegate input certificate`", "the button below");
+  if (!error || (awaitsTrust(status) && error.includes("tidegate input trust"))) return null;
+  return notice("bad",
+    h("p", null, "Cannot read the source, and keeps trying: ", isolate(error)),
+    retry && row(button("Try now", retry)));
+}
+
 /** @param {any} status */
 function problems(status) {
-  const { connectionError, storeError, lastFault, heldMessages, dropped, refused, notices, largestSender } = status;
+  const { storeError, lastFault, heldMessages, dropped, refused, notices, largestSender } = status;
   return [
-    connectionError && notice("bad", "Cannot read the source, and keeps trying: ", isolate(connectionError)),
     ...(status.problems ?? []).map((/** @type {string} */ text) => notice("warning", isolate(text))),
     storeError && notice("bad", "Cannot store decoded objects, and keeps trying: ", isolate(storeError)),
     dropped.quota + refused > 0 && notice("warning",
@@ -75,12 +98,14 @@ function canEdit(input) {
 /** @param {any} input */
 function settingsCards(input) {
   const use = pluginOfInput(input);
+  // There can be thousands of nodes, and they have their own card.
+  const settings = builtInDriver(input) === "opcua" ? { ...use.settings, nodes: undefined } : use.settings;
   const edit = canEdit(input) && linkButton("Edit", path`#/inputs/${input.name}/edit`, { small: true });
   return [
     card({ title: "Source and limits", actions: edit }, facts(inputFacts(input))),
     hasChosenPlugin(input) && card({ title: input.driver ? "Driver" : "Decoder" },
       facts([["Plugin", pluginLink(use)]]),
-      Object.keys(use.settings ?? {}).length > 0 ? codeBlock(use.settings) : muted("No settings.")),
+      Object.keys(use.settings ?? {}).length > 0 ? codeBlock(settings) : muted("No settings.")),
   ];
 }
 
@@ -92,6 +117,49 @@ function editPluginLink({ name, driver }) {
 }
 
 /**
+ * @param {string} target
+ * @param {any} input
+ * @param {() => unknown} onChange
+ */
+function enableButton(target, { name, enabled }, onChange) {
+  return button(enabled ? "Disable" : "Enable", async () => {
+    if (enabled && !await confirmAction(`Disable ${name}?`, WHILE_DISABLED, "Disable")) return;
+    await changeInput(target, (input) => (input.enabled = !enabled));
+    await onChange();
+  });
+}
+
+/** @param {any} input */
+function hasCertificates(input) {
+  const { certificate, peer } = input.status.driver ?? {};
+  // Even without security, a password is encrypted for the server's certificate.
+  if (peer) return true;
+  return builtInDriver(input) === "opcua" ? input.driver.settings?.security !== "none" : Boolean(certificate);
+}
+
+/**
+ * An element that is rebuilt only when what it shows has changed, so that the user can select its text.
+ * @param {string} className
+ */
+function stablePart(className) {
+  const element = h("div", { class: className });
+  let shown = "";
+  return {
+    element,
+    /**
+     * @param {unknown} state
+     * @param {() => import("../../lib/dom.js").Child} content
+     */
+    update(state, content) {
+      const current = JSON.stringify(state);
+      if (current !== shown) fill(element, content());
+      shown = current;
+      element.hidden = !element.hasChildNodes();
+    },
+  };
+}
+
+/**
  * @param {import("../../lib/page.js").Page} page
  * @param {string} name
  */
@@ -99,39 +167,61 @@ export async function renderInput(page, name) {
   const { root, signal } = page;
   const isAdmin = canChange(INPUTS);
   const target = INPUTS + path`/${name}`;
+  const load = () => requestExactly("GET", target, { signal });
+  const input = await load();
   const samples = messageTable(false, async () => (await get(`${target}/samples`, {}, signal)).messages.reverse(),
     () => emptyState("input", "No messages yet", "The input starts with the next message from its source."));
   const held = heldCard(target, signal, refresh);
   const entities = entitiesCard(target, page);
+  const isOpcua = builtInDriver(input) === "opcua";
+  // That driver's messages have an internal binary format.
+  const hasSamples = isAdmin && !isOpcua;
+  const browser = isOpcua && canEdit(input) && browserCard(target, signal, refresh);
+  const nodes = isOpcua && isAdmin && nodesCard(target, canEdit(input), refresh);
   const state = h("span");
-  const [stats, notices] = [h("div", { class: "stats" }), h("div", { class: "stack" })];
-  const settings = h("div", { class: "columns" });
-  let shownProblems = "";
-  let shownSettings = "";
+  const stats = h("div", { class: "stats" });
+  const toggle = stablePart("row");
+  const notices = stablePart("stack");
+  const certificates = stablePart("columns");
+  const settings = stablePart("columns");
+
+  // During an outage, a query prompts an attempt to connect.
+  const retry = () => request("POST", `${target}/query`, { json: { browse: null }, signal }).finally(refresh);
 
   async function refresh() {
-    const input = await get(target, {}, signal);
+    await show(await load());
+  }
+
+  /** @param {any} input */
+  async function show(input) {
     const { status } = input;
     const version = [status.faults, droppedMessages(status)].join();
     const isSetAside = status.setAsideMessages === status.heldMessages;
     await Promise.all([
-      isAdmin && samples.update(`${status.received}`),
+      hasSamples && samples.update(`${status.received}`),
       isAdmin && held.update(status.heldMessages, version, isSetAside),
       input.discovery && entities.update(status.discovery),
+      browser && browser.update(input),
+      nodes && nodes.update(input),
     ]);
-    fill(state, stateBadge(status));
+    fill(state, stateBadge(input));
     fill(stats, counters(input));
-    // Unchanged errors stay in place, so that the user can select them.
+    toggle.update(input.enabled, () => enableButton(target, input, refresh));
     const approval = input.discovery && approvalNotice([{ name, ...status.discovery }], refresh);
-    const current = [approval, ...problems(status)].filter(Boolean);
-    const text = current.map((element) => element.textContent).join();
-    if (text !== shownProblems) fill(notices, current);
-    shownProblems = text;
-    notices.hidden = current.length === 0;
-    const currentSettings = JSON.stringify({ ...input, status: undefined });
-    if (currentSettings !== shownSettings) fill(settings, settingsCards(input));
-    shownSettings = currentSettings;
-    return input;
+    const current = [
+      !input.enabled && notice("info", WHILE_DISABLED),
+      approval,
+      connectionNotice(status, browser && retry),
+      ...problems(status),
+    ].filter(Boolean);
+    notices.update(current.map((element) => element.textContent), () => current);
+    certificates.update([status.driver?.certificate, status.driver?.peer], () =>
+      isAdmin && hasCertificates(input) && certificateCards(target, input, canEdit(input), refresh));
+    // Without these parts, the certificate is at the top of the page.
+    const needsApproval = isAdmin && awaitsTrust(status);
+    stats.hidden = needsApproval;
+    if (nodes && needsApproval) nodes.element.hidden = true;
+    settings.update({ ...input, status: undefined }, () => settingsCards(input));
   }
 
   const remove = deleteButton({
@@ -140,24 +230,29 @@ export async function renderInput(page, name) {
     target,
     onDeleted: () => navigate("#/inputs"),
   });
-  const input = await refresh();
-  const frames = isAdmin && input.driver ? await framesCard(target, input, signal) : null;
+  await show(input);
+  // Encrypted frames say nothing to a reader, and cannot be replayed.
+  const frames = isAdmin && input.driver && !hasCertificates(input) ? await framesCard(target, input, signal) : null;
   fill(root,
     pageHeader(name, { parent: ["Inputs", "#/inputs"], status: state, actions: isAdmin && [
       linkButton("Trace a message", path`#/trace?input=${name}`, { icon: "trace" }),
       canEdit(input) && hasChosenPlugin(input) && editPluginLink(input),
+      canEdit(input) && toggle.element,
       remove,
     ] }),
-    notices,
+    notices.element,
     INPUT_KINDS[kindOfInput(input)].card?.(justSaved.get(name) ?? input),
     stats,
+    browser && browser.element,
+    nodes && nodes.element,
+    certificates.element,
     isAdmin && held.element,
     input.discovery && entities.element,
     frames && canEdit(input) && testReadCard(target, input, frames.refresh),
-    settings,
+    settings.element,
     frames?.element,
     commandsCard(input),
-    isAdmin && card({ title: "Last messages", class: "inputs-messages" }, samples.element));
+    hasSamples && card({ title: "Last messages", class: "inputs-messages" }, samples.element));
   justSaved.delete(name);
-  every(REFRESH_MS, signal, refresh);
+  every(browser && !input.driver.settings?.nodes?.length ? SETUP_REFRESH_MS : REFRESH_MS, signal, refresh);
 }

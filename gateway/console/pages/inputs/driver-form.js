@@ -2,7 +2,7 @@
 
 import { fill, h } from "../../lib/dom.js";
 import { boundFields, focusLast, formModel, onEdit } from "../../lib/form-model.js";
-import { field, fields, folded, select } from "../../lib/form.js";
+import { field, fields, folded, passwordInput, select } from "../../lib/form.js";
 import { BUILT_IN_DESCRIPTIONS, choicesOf, describeUse } from "../../lib/plugins.js";
 import { button, card, muted, row } from "../../lib/ui.js";
 import { ORDER, mapList, registerList } from "./registers.js";
@@ -24,7 +24,12 @@ const UNIT = {
 };
 
 /** @type {FieldSpecs} */
-const SUNSPEC_UNIT = { ...UNIT, writable: { label: "Allow control", type: "boolean", example: "Default: no" } };
+const SUNSPEC_UNIT = {
+  sunspec: { label: "Has SunSpec", type: "boolean", example: "Default: yes", hint: "No, for a plain Modbus unit." },
+  writable: { label: "Allow control", type: "boolean", example: "Default: no" },
+};
+
+const BUILT_IN_MAPS = { sdm120: "Eastron SDM120", sdm230: "Eastron SDM230", sdm630: "Eastron SDM630" };
 
 /** @type {FieldSpecs} */
 const CONNECTION = {
@@ -55,6 +60,16 @@ const P1 = {
   seconds: { label: "Seconds between stored telegrams", type: "number", example: "0" },
   checksum: { label: "Require a checksum", type: "boolean", example: "Default: yes", hint: "DSMR 2 and 3 have none." },
   timeoutSeconds: { label: "Offline after seconds", type: "number", example: "30" },
+};
+
+/** @type {FieldSpecs} */
+const OPCUA = {
+  device: { label: "Device name", required: true, example: "press", hint: "Give each server its own." },
+  seconds: { label: "Seconds between samples", type: "number", example: "1" },
+  security: { label: "Security", type: [
+    ["", "Best available"], "Aes256_Sha256_RsaPss", "Aes128_Sha256_RsaOaep", "Basic256Sha256",
+    ["none", "None: not encrypted"],
+  ] },
 };
 
 /** @type {FieldSpecs} */
@@ -102,14 +117,39 @@ function busFields(model, settings, more) {
  * @param {any} settings
  * @param {any} unit
  */
-function modbusUnit(model, settings, unit) {
+function unitFields(model, settings, unit) {
+  const ownMaps = Object.fromEntries(Object.keys(settings.maps ?? {}).map((name) => [name, name]));
   /** @type {FieldSpec} */
-  const map = { label: "Register map", type: [["", "None"], ...Object.keys(settings.maps ?? {})] };
+  const map = { label: "Register map", type: [["", "None"], ...Object.entries({ ...BUILT_IN_MAPS, ...ownMaps })] };
+  return fields(boundFields(model, unit, { ...UNIT, map }));
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} settings
+ * @param {any} unit
+ */
+function modbusUnit(model, settings, unit) {
   return [
-    fields(boundFields(model, unit, { ...UNIT, map })),
+    unitFields(model, settings, unit),
     !unit.map && !unit.registers?.length && muted("You can also save now, and find the registers with a test read."),
     registerList(model, unit),
     folded("Settings for this unit", fields(boundFields(model, unit, { seconds: SECONDS, ...MODBUS_REQUESTS }))),
+  ];
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} settings
+ */
+function opcuaFields(model, settings) {
+  // The password is not bound to the model, which is part of the draft.
+  const password = field("Password", passwordInput("driverPassword"),
+    settings.password && "Leave it blank to keep the current one, unless you change the address.");
+  return [
+    fields(boundFields(model, settings, OPCUA)),
+    fields(boundFields(model, settings, { user: { label: "User", example: "Anonymous" } }), password),
+    muted("After saving, approve the server's certificate and choose its nodes on the input's page."),
   ];
 }
 
@@ -129,9 +169,15 @@ const BUILT_IN = {
   },
   sunspec: {
     initial: { units: [{ id: 1, device: "inverter" }] },
-    controls: (model, settings) => busFields(model, settings, REQUESTS),
-    unit: (model, _, unit) => fields(boundFields(model, unit, SUNSPEC_UNIT)),
+    controls: (model, settings) =>
+      [busFields(model, settings, REQUESTS), mapList(model, settings, (unit) => unit.sunspec === false)],
+    unit: (model, settings, unit) => [
+      unitFields(model, settings, unit),
+      fields(boundFields(model, unit, SUNSPEC_UNIT)),
+      ...registerList(model, unit),
+    ],
   },
+  opcua: { initial: {}, controls: opcuaFields },
   p1: { initial: {}, controls: (model, settings) => fields(boundFields(model, settings, P1)) },
 };
 
@@ -195,7 +241,18 @@ export function driverEditor(plugins, current = { plugin: "modbus", settings: BU
     model.value.settings[settingsKey(use)] ??= structuredClone(formOf(use).initial);
   }
 
+  /** @param {string} link The kind of connection that the user has just chosen. */
+  function chooseForConnection(link) {
+    const isOpcua = link === "opcua";
+    const { plugin, version } = model.value.use;
+    const suitsConnection = isOpcua === (plugin === "opcua");
+    if (!version && !suitsConnection) model.change(() => choose(isOpcua ? "opcua" : "modbus"));
+  }
+
   function show() {
+    // Any setting in the generic form's list may be a secret, so it stays out of the draft.
+    const hasGenericSettings = Object.values(model.value.settings).some(Array.isArray);
+    model.control.toggleAttribute("data-secret", hasGenericSettings);
     const use = chosen();
     const { controls, unit } = formOf(use);
     const onChoice = onEdit((text) => model.change(() => choose(text)));
@@ -207,9 +264,17 @@ export function driverEditor(plugins, current = { plugin: "modbus", settings: BU
       unit && unitCards(model, use.settings, (item) => unit(model, use.settings, item)));
   }
 
-  /** @returns {PluginUse} */
-  function read() {
+  /**
+   * @param {string} [password] If the driver's form has that field.
+   * @returns {PluginUse}
+   */
+  function read(password) {
     const use = chosen();
+    if (password !== undefined) {
+      // The gateway shows a placeholder for a stored password, and keeps the password when it gets that back.
+      const stored = use.settings.user && use.settings.password;
+      use.settings = { ...use.settings, password: password || stored };
+    }
     if (formOf(use) !== GENERIC) return use;
     const settings = Object.fromEntries(use.settings.map((/** @type {any} */ { name, value }) => [name, value]));
     if (Object.keys(settings).length < use.settings.length) throw new Error("Two settings have the same name.");
@@ -217,5 +282,5 @@ export function driverEditor(plugins, current = { plugin: "modbus", settings: BU
   }
 
   show();
-  return { element: h("fieldset", null, model.control, body), sync: model.sync, read };
+  return { element: h("fieldset", null, model.control, body), sync: model.sync, chooseForConnection, read };
 }

@@ -4,7 +4,7 @@ import { getIfExists, path, request, requestExactly } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, form, input, nameField, select, textArea } from "../../lib/form.js";
 import {
-  INPUT_KINDS, canUseKind, inputSpec, kindOfInput, limitFields, prefilledInput, readsOwnBroker,
+  INPUT_KINDS, canUseKind, inputSpec, isSparkplug, kindOfInput, limitFields, prefilledInput, readsOwnBroker, usesKind,
 } from "../../lib/inputs.js";
 import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
@@ -58,7 +58,13 @@ export async function renderInputForm({ root, query, signal }, name) {
   const { kind, kinds } = kindsFor(current, query);
   const plugins = await getAll(PLUGINS, signal);
   const driver = driverEditor(plugins, current.driver);
-  const groups = kinds.map(([, { controls }]) => h("fieldset", { class: "stack" }, controls?.(current)));
+  const parts = Object.entries(INPUT_KINDS).filter(([key]) =>
+    kinds.some(([offered]) => offered === key) || (key === "broker" && current.discovery));
+  const groups = parts.map(([, { controls }]) => h("fieldset", { class: "stack" }, controls?.(current)));
+  for (const group of groups) {
+    const link = /** @type {HTMLSelectElement | null} */ (group.elements.namedItem("link"));
+    link?.addEventListener("input", () => driver.chooseForConnection(link.value));
+  }
   const topic = input("topic", current.topic);
   const topicField = field("Topic filter", topic, "+ matches one level, and # matches all remaining levels.");
   const newDecoder = !name && decoderCard(plugins);
@@ -66,23 +72,23 @@ export async function renderInputForm({ root, query, signal }, name) {
 
   /** @param {Values} values */
   function update(values) {
-    kinds.forEach(([key, { controls, update }], index) => {
+    parts.forEach(([key, { controls, update }], index) => {
       const group = groups[index];
-      group.hidden = group.disabled = key !== values.kind || !controls;
+      group.hidden = group.disabled = !usesKind(values, key) || !controls;
       update?.(values, current, group);
     });
     const { needsTopic = false, isWithoutTopic = false, isWithoutDecoder = false } = INPUT_KINDS[values.kind];
     if (newDecoder) newDecoder.hidden = isWithoutDecoder;
     driver.element.hidden = driver.element.disabled = values.kind !== "connect";
     driver.sync();
-    topicField.hidden = isWithoutTopic;
+    topicField.hidden = isWithoutTopic && !isSparkplug(values);
     topic.required = needsTopic;
-    topic.placeholder = topic.required ? "tele/+/SENSOR" : "#";
+    topic.placeholder = topic.required ? "tele/+/SENSOR" : isSparkplug(values) ? "spBv1.0/#" : "#";
   }
 
   /** @param {Values} values */
   async function readPlugin(values) {
-    if (values.kind === "connect") return { driver: driver.read() };
+    if (values.kind === "connect") return { driver: driver.read(values.driverPassword) };
     // A PUT replaces all fields, and the decoder may have changed in the workbench since this page was opened.
     if (name) return { decoder: (await load()).decoder };
     if (INPUT_KINDS[values.kind].isWithoutDecoder) return {};

@@ -1,4 +1,4 @@
-// Edits the registers of the driver `modbus`, one by one or as CSV maps.
+// Edits the registers of the drivers `modbus` and `sunspec`, one by one or as CSV maps.
 
 import { h } from "../../lib/dom.js";
 import { boundFields } from "../../lib/form-model.js";
@@ -12,7 +12,7 @@ import { button, download, row, showError } from "../../lib/ui.js";
 
 /** A larger file cannot fit into a driver's settings, even if it is UTF-16. */
 const MAX_MAP_BYTES = MIB;
-const TYPES = ["u16", "i16", "u32", "i32", "f32", "u64", "i64", "f64", "u8", "i8", "bool", "string"];
+const TYPES = ["u16", "i16", "u32", "i32", "f32", "u64", "i64", "f64", "u8", "i8", "bool", "string", "raw"];
 
 /** @type {[string, string][]} */
 export const ORDERS = [
@@ -37,6 +37,15 @@ export const LOCATION = {
 };
 
 /** @type {Record<string, FieldSpec>} */
+export const WRITE_FIELDS = {
+  writable: { label: "Can be set", type: "boolean", example: "Default: no" },
+  min: { label: "Lowest value to set", type: "number" },
+  max: { label: "Highest value to set", type: "number" },
+  absolute: { label: "Safe to write again", type: "boolean", example: "Default: no" },
+};
+const { writable, ...WRITE_LIMITS } = WRITE_FIELDS;
+
+/** @type {Record<string, FieldSpec>} */
 const MAIN_FIELDS = {
   name: { label: "Name", required: true, example: "power" },
   unit: { label: "Unit of measure", example: "W" },
@@ -44,21 +53,27 @@ const MAIN_FIELDS = {
   type: { label: "Type", type: [["", "None: a coil or discrete input"], ...TYPES] },
   order: ORDER,
   scale: { label: "Multiply by", type: "number", example: "1" },
-  writable: { label: "Can be set", type: "boolean", example: "Default: no" },
+  writable,
 };
 
 /** @type {Record<string, FieldSpec>} */
 const MORE_FIELDS = {
   class: { label: "Kind of value", type: [["", "Default"], "gauge", "counter", "state"] },
-  min: { label: "Lowest value to set", type: "number" },
-  max: { label: "Highest value to set", type: "number" },
-  absolute: { label: "Safe to write again", type: "boolean", example: "Default: no" },
+  ...WRITE_LIMITS,
+  writeOnly: { label: "Cannot be read", type: "boolean", example: "Default: no" },
+  selfClearing: { label: "Resets itself", type: "boolean", example: "Default: no" },
+  block: { label: "Registers to write together", example: "4487..4492" },
+  choices: { label: "Names for codes", type: "literal", example: "0=off|1=eco" },
+  mask: { label: "Bit mask", type: "literal", example: "0x00f0" },
+  highAddress: { label: "Address of the high word", type: "literal" },
+  validMin: { label: "Lowest valid reading", type: "number" },
+  validMax: { label: "Highest valid reading", type: "number" },
   offset: { label: "Add after multiplying", type: "number", example: "0" },
   scaleRegister: { label: "Scale factor register", type: "literal" },
   missing: { label: "Raw value for no reading", type: "literal", example: "0xffff" },
   bit: { label: "Bit of a bool", type: "number", example: "0 to 15" },
   byte: { label: "Byte of a u8 or i8", type: [["", "Default"], "high", "low"] },
-  length: { label: "Registers of a string", type: "number" },
+  length: { label: "Length in registers (string or raw)", type: "number" },
 };
 
 /**
@@ -124,8 +139,9 @@ async function readCsv(file) {
 /**
  * @param {FormModel} model
  * @param {any} settings
+ * @param {(unit: any) => boolean} [needsRegisters] Such a unit gets a new map, if it has no registers yet.
  */
-export function mapList(model, settings) {
+export function mapList(model, settings, needsRegisters = () => true) {
   /** @param {File} file */
   async function add(file) {
     const name = file.name.replace(/\.\w+$/, "");
@@ -133,7 +149,7 @@ export function mapList(model, settings) {
     model.change(() => {
       settings.maps = { ...settings.maps, [name]: text };
       for (const unit of settings.units ?? []) {
-        if (!unit.registers?.length) unit.map ??= name;
+        if (needsRegisters(unit) && !unit.registers?.length) unit.map ??= name;
       }
     });
   }

@@ -10,7 +10,12 @@ export const justSaved = /** @type {Map<string, any>} */ (new Map());
 
 /** @param {any} status */
 export function droppedMessages({ dropped }) {
-  return dropped.fault + dropped.quota + dropped.discarded;
+  return dropped.fault + dropped.quota + dropped.discarded + (dropped.disabled ?? 0);
+}
+
+/** @param {any} status */
+export function awaitsTrust({ driver }) {
+  return driver?.peer?.trusted === false;
 }
 
 /**
@@ -22,6 +27,10 @@ export function problemOf(status) {
   const { storeError, connectionError, heldMessages, setAsideMessages = 0, lastFault, dropped, refused } = status;
   const hasRecentFault = Date.now() - Date.parse(lastFault?.time) < RECENT_MS;
   if (storeError) return { state: "Cannot store", tone: "bad", reason: storeError };
+  if (awaitsTrust(status)) {
+    if (status.driver.peer.changed) return { state: "Certificate changed", tone: "bad" };
+    return { state: "Untrusted", tone: "warning" };
+  }
   if (connectionError) return { state: "Not connected", tone: "bad", reason: connectionError };
   if (status.problems?.length) return { state: "Has problems", tone: "warning", reason: status.problems[0] };
   if (status.discovery?.waiting) return { state: "Needs approval", tone: "warning" };
@@ -36,8 +45,9 @@ export function problemOf(status) {
   return dropped.quota + refused > 0 ? { state: "Has been full", tone: "warning" } : undefined;
 }
 
-/** @param {any} status */
-export function stateBadge(status) {
+/** @param {any} input */
+export function stateBadge({ enabled, status }) {
+  if (!enabled) return badge("Disabled");
   const problem = problemOf(status);
   if (problem) return badge(problem.state, problem.tone);
   return status.received + status.decoded > 0 ? badge("Active", "good") : badge("No messages yet");

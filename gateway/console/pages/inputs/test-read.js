@@ -1,12 +1,13 @@
 // Reads a Modbus register in every type and byte order, and adds the reading that the user picks to the input.
 
-import { request, requestExactly } from "../../lib/api.js";
+import { request } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { boundFields } from "../../lib/form-model.js";
 import { field, fields, form, input } from "../../lib/form.js";
 import { withExponent } from "../../lib/format.js";
 import { table } from "../../lib/table.js";
 import { button, card, code, muted, toast } from "../../lib/ui.js";
+import { builtInDriver, changeDriverSettings } from "./change.js";
 import { LOCATION, ORDERS, openRegister } from "./registers.js";
 
 /**
@@ -15,11 +16,7 @@ import { LOCATION, ORDERS, openRegister } from "./registers.js";
  */
 
 const FLOAT_DIGITS = 7;
-
-/** @param {any} input */
-function usesModbus({ driver }) {
-  return driver?.plugin === "modbus" && !driver.version;
-}
+const DRIVERS = ["modbus", "sunspec"];
 
 /**
  * @param {string} target The input's path.
@@ -27,17 +24,15 @@ function usesModbus({ driver }) {
  * @param {string} device
  * @param {object} register
  */
-async function addRegister(target, id, device, register) {
-  // A PUT replaces all fields, and they may have changed since the page was opened.
-  const json = await requestExactly("GET", target);
-  if (!usesModbus(json)) throw new Error("This input no longer has the driver modbus.");
-  /** @type {any[]} */
-  const units = json.driver.settings?.units ?? [];
-  const unit = units.find((unit) => Number(unit.id) === id && unit.device === device);
-  if (unit) unit.registers = [...unit.registers ?? [], register];
-  else units.push({ id, device, registers: [register] });
-  json.driver.settings = { ...json.driver.settings, units };
-  await request("PUT", target, { json });
+function addRegister(target, id, device, register) {
+  return changeDriverSettings(target, DRIVERS, (settings, driver) => {
+    /** @type {any[]} */
+    const units = settings.units ?? [];
+    const unit = units.find((unit) => Number(unit.id) === id && unit.device === device);
+    if (unit) unit.registers = [...unit.registers ?? [], register];
+    else units.push({ id, device, registers: [register], ...(driver === "sunspec" && { sunspec: false }) });
+    settings.units = units;
+  });
 }
 
 /**
@@ -83,13 +78,13 @@ function readingTable(target, answer) {
 }
 
 /**
- * Returns nothing for an input without the driver `modbus`.
+ * Returns nothing for an input without a built-in Modbus driver.
  * @param {string} target
  * @param {any} current The input.
  * @param {() => Promise<void>} onRead Also called if the read fails.
  */
 export function testReadCard(target, current, onRead) {
-  if (!usesModbus(current)) return null;
+  if (!DRIVERS.includes(builtInDriver(current))) return null;
   const json = { unit: current.driver.settings?.units?.[0]?.id ?? 1, table: "holding" };
   const result = h("div", { class: "stack inputs-readings" });
 

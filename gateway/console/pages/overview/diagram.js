@@ -56,7 +56,8 @@ const more = (key, hidden, noun, address) =>
 /** @type {(input: Input) => DiagramNode} */
 const inputNode = ({ name, source, topic, decoder, state, rate, waitingMessages, heldMessages }) => ({
   key: `input ${name}`, icon: "input", kind: "Input", title: name, address: path`#/inputs/${name}`,
-  detail: decoder === "discovery" ? "Discovery" : source === "mqtt" ? topic : INPUT_KINDS[source]?.title,
+  detail: ["discovery", "sparkplug"].includes(decoder) ? "Discovery"
+    : source === "mqtt" ? topic : INPUT_KINDS[source]?.title,
   state, rate, waiting: waitingMessages + heldMessages,
 });
 

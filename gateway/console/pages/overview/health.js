@@ -70,6 +70,7 @@ const SEVERE_STATES = ["unready", "lost", "failing", "dropped", "refused", "expi
 /** @param {string} state */
 export function toneOf(state) {
   if (state === "ok") return "good";
+  if (state === "disabled") return "neutral";
   return SEVERE_STATES.includes(state) ? "bad" : "warning";
 }
 
