@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+use jiff::{SignedDuration, Timestamp};
 use prost::Message as _;
 
 use super::*;
 use crate::harness::publication;
-use crate::inputs::{measurements_of, with_fields};
+use crate::inputs::{measurements_of, register_device, with_fields};
 use crate::rules::put_rule;
 
 const NODE: &str = "plant%2Fline";
@@ -118,7 +119,7 @@ async fn failed_birth_or_a_disabled_input_ends_the_session() {
         wait_for_level(&gateway, NODE, 1).await;
         if disables {
             put_input(&gateway, "home", &input(&json!({"enabled": false}))).await.expect(200);
-            put_input(&gateway, "home", &input(&json!({}))).await.expect(200);
+            put_input(&gateway, "home", &input(&json!({"enabled": true}))).await.expect(200);
         } else {
             let historical = Metric { is_historical: true, ..named("level", 1, 2) };
             send(&mut node, "NBIRTH", 0, &[named("level", 1, 2), historical]).await;
@@ -149,32 +150,55 @@ async fn unknown_nodes_are_asked_one_after_another() {
 
 #[tokio::test]
 async fn historical_values_only_enter_the_history() {
-    let (mut gateway, mut node) = start("").await;
-    let start_ms = jiff::Timestamp::now().as_millisecond() - 3 * 86_400_000;
-    let birth = Payload { timestamp: Some(start_ms.cast_unsigned()), metrics: vec![named("level", 1, 1)], seq: None };
-    node.publish("spBv1.0/plant/NBIRTH/line", 1, birth.encode_to_vec()).await;
+    let (gateway, mut node) = start("").await;
+    send(&mut node, "NBIRTH", 0, &[named("level", 1, 1)]).await;
     wait_for_level(&gateway, NODE, 1).await;
-
-    // They are newer than the live reading, as rows and in a chunk.
-    let historical = |offset| Metric { timestamp: start_ms + offset, is_historical: true, ..aliased(1, 90) };
-    let mut metrics: Vec<_> = (2..50).map(historical).collect();
-    metrics.push(Metric { timestamp: start_ms + 1, ..aliased(1, 2) });
-    send(&mut node, "NDATA", 1, &metrics).await;
-    wait_for_level(&gateway, NODE, 2).await;
-    assert_prints(&gateway, "compact", "sealed 50 measurements");
-    gateway.restart().await;
+    let newer =
+        Metric { timestamp: Timestamp::now().as_millisecond() + 600_000, is_historical: true, ..aliased(1, 90) };
+    send(&mut node, "NDATA", 1, &[newer, aliased(1, 2)]).await;
     wait_for_level(&gateway, NODE, 2).await;
 
     let then = json!([{"publish": "alerts", "payload": "{level}"}]);
     let rule = json!({"values": {"level": "plant/line/level"}, "on": "level", "when": "level > 50", "then": then});
     put_rule(&gateway, "high", &rule).await.expect(201);
-    let mut node = connect(&gateway, USER).await;
     node.subscribe("alerts", 0).await;
     send(&mut node, "NBIRTH", 0, &[named("level", 1, 3)]).await;
     send(&mut node, "NDATA", 1, &[Metric { is_historical: true, ..aliased(1, 91) }]).await;
     send(&mut node, "NDATA", 2, &[aliased(1, 60)]).await;
     assert_eq!(node.receive().await.payload, b"60");
-    assert_eq!(history(&gateway, "level").await[49..], [90, 3, 91, 60]);
+    assert_eq!(history(&gateway, "level").await, [1, 2, 90, 3, 91, 60]);
+}
+
+#[tokio::test]
+async fn rule_that_reads_online_follows_a_death() {
+    let (gateway, mut node) = start("").await;
+    node.subscribe("pump", 0).await;
+    send(&mut node, "NBIRTH", 0, &[named("level", 1, 1)]).await;
+    wait_for_level(&gateway, NODE, 1).await;
+    let rule = json!({
+        "values": {"level": "plant/line/level", "up": "plant/line/online"}, "when": "up && level > 50",
+        "then": [{"publish": "pump", "payload": "ON"}], "else": [{"publish": "pump", "payload": "OFF"}],
+    });
+    put_rule(&gateway, "pump", &rule).await.expect(201);
+    send(&mut node, "NDATA", 1, &[aliased(1, 60)]).await;
+    while node.receive().await.payload != b"ON" {}
+    send(&mut node, "NDEATH", 0, &[]).await;
+    assert_eq!(node.receive().await.payload, b"OFF");
+}
+
+#[tokio::test]
+async fn sealed_historical_measurements_give_no_current_value() {
+    let gateway = Gateway::start().await;
+    let source = json!({"id": register_device(&gateway, "tank", "tank").await});
+    let start = Timestamp::now() - SignedDuration::from_hours(72);
+    for level in 0..50 {
+        let kind = if level <= 2 { "telemetry" } else { "tidegate_Historical" };
+        let time = format!("{:.3}", start + SignedDuration::from_millis(level));
+        let body = json!({"source": source, "type": kind, "time": time, "level": {"level": {"value": level}}});
+        gateway.post("/measurement/measurements", &body).await.expect(201);
+    }
+    assert_prints(&gateway, "compact", "sealed 50 measurements");
+    wait_for_level(&gateway, "tank", 2).await;
 }
 
 #[tokio::test]
@@ -237,4 +261,9 @@ async fn device_moves_between_brokers_only_with_an_approval() {
     send(&mut remote, "NBIRTH", 0, &[named("level", 1, 3)]).await;
     wait_for_level(&gateway, NODE, 3).await;
     assert_eq!(history(&gateway, "level").await, [2, 3]);
+
+    // Without the broker, the node cannot answer a request.
+    drop(broker);
+    wait_for_device(&gateway, "plant%2Ffar", json!({"online": false, "values": {"level": {"quality": "stale"}}})).await;
+    assert_notice(&gateway, "remote", "timeout:plant/far", "has not answered").await;
 }

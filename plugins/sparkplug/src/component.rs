@@ -11,6 +11,7 @@ struct Component;
 
 impl decoding::Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
+        // `readings::settings` would add a JSON parser to the component.
         let settings: String = settings.split_ascii_whitespace().collect();
         if !["", "{}", "null"].contains(&&*settings) {
             return Err("the decoder has no settings; omit them".to_owned());
@@ -26,14 +27,15 @@ impl decoding::Guest for Component {
             payload: &raw.payload,
             arrival: raw.time,
             connection_id: connection.and_then(|property| property.value.parse().ok()).unwrap_or_default(),
+            is_timeout: raw.transport == "timeout",
             bindings: &discovery::bindings(),
         };
         let outcome = decode(&message, &mut state);
         if let Some(announcement) = &outcome.announcement {
             discovery::announce(announcement);
         }
-        if let Some((topic, is_needed)) = &outcome.rebirth {
-            discovery::set_announcement_needed(topic, *is_needed);
+        if let Some(request) = &outcome.rebirth {
+            discovery::set_announcement_needed(&request.topic, request.is_needed);
         }
         if let Some((device, values)) = &outcome.descriptions {
             discovery::describe(device, values);

@@ -4,7 +4,7 @@
 //! publisher's rights, stores the table once, and passes it back with each message. The decoder's state is written with
 //! every commit, so it has only each node's sequence number and the fingerprints of its births (`session.rs`).
 //!
-//! No message is a fault, because a held message could block the birth that explains it.
+//! Decoding never fails, because a held message could block the birth that explains it.
 
 #[cfg(target_family = "wasm")]
 mod component;
@@ -19,4 +19,4 @@ mod values;
 pub mod wit;
 
 pub use self::node::{Message, decode};
-pub use self::outcome::Outcome;
+pub use self::outcome::{Outcome, RebirthRequest};

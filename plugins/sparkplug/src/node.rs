@@ -5,11 +5,11 @@
 
 use readings::text::excerpt;
 
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, RebirthRequest};
 use crate::protocol::payload::{MAX_METRICS, Metric, Payload};
 use crate::protocol::topic::{Address, MessageKind};
 use crate::session::{MAX_DEVICES, Session};
-use crate::table::{Definition, Lookup, NewTable, hash, look_up};
+use crate::table::{Definition, Lookup, MetricTable, hash, look_up};
 use crate::values::MessageValues;
 use crate::wit::{AnnouncedDevice, AnnouncedValue, Announcement, Binding, StateRequest, TopicBinding};
 
@@ -28,6 +28,8 @@ pub struct Message<'a> {
     pub arrival: i64,
     /// Changes whenever the gateway may have missed messages.
     pub connection_id: u64,
+    /// Whether it is the gateway's report of an unanswered rebirth request.
+    pub is_timeout: bool,
     /// What accepted births have announced for the topic.
     pub bindings: &'a [Binding],
 }
@@ -46,8 +48,11 @@ fn binding_data(fingerprint: u64, table: &str) -> String {
 
 /// Decodes a message, and updates the state of its node.
 pub fn decode(message: &Message<'_>, state: &mut Vec<u8>) -> Outcome {
-    let Some((address, kind)) = Address::parse(message.topic) else { return Outcome::default() };
     let session = Session::parse(state).unwrap_or_default();
+    if message.is_timeout {
+        return read_timeout(message, &session);
+    }
+    let Some((address, kind)) = Address::parse(message.topic) else { return Outcome::default() };
     let mut node = NodeDecoder { message, address, id: address.id(), session, outcome: Outcome::default() };
     match Payload::parse(message.payload) {
         payload if kind == MessageKind::Death && address.device.is_none() => {
@@ -61,6 +66,18 @@ pub fn decode(message: &Message<'_>, state: &mut Vec<u8>) -> Outcome {
     node.outcome
 }
 
+/// Nodes report only changes, so without the missed ones, their last values cannot be trusted.
+fn read_timeout(message: &Message<'_>, session: &Session) -> Outcome {
+    let mut outcome = Outcome::default();
+    if !session.is_current(message.connection_id) {
+        for binding in message.bindings {
+            outcome.set_online(&binding.device, false);
+            outcome.notice("timeout", &binding.device, "it is offline, because it has not answered a rebirth request");
+        }
+    }
+    outcome
+}
+
 struct NodeDecoder<'a> {
     message: &'a Message<'a>,
     address: Address<'a>,
@@ -70,14 +87,17 @@ struct NodeDecoder<'a> {
 }
 
 impl NodeDecoder<'_> {
-    /// A rebirth would be just as unreadable, so only the next readable message asks for one.
+    /// A rebirth may be just as unreadable, so only the first such message asks for one.
     fn skip(&mut self, reason: &str) {
+        if self.session.is_complete {
+            self.request_rebirth("a message was unreadable");
+        }
         self.session.invalidate();
         self.outcome.notice("payload", &self.id, &format!("a message is left out, because {reason}"));
     }
 
     fn request_rebirth(&mut self, reason: &str) {
-        self.outcome.rebirth = Some((self.address.command_topic(), true));
+        self.outcome.rebirth = Some(RebirthRequest { topic: self.address.command_topic(), is_needed: true });
         let text = format!("values are left out until the node repeats its birth, because {reason}");
         self.outcome.notice("rebirth", &self.address.node().id(), &text);
     }
@@ -117,7 +137,7 @@ impl NodeDecoder<'_> {
 
     /// A broker can publish the last will of a connection after the birth of the next one.
     fn read_node_death(&mut self, bd_seq: Option<u64>) {
-        if let Some((of_death, of_birth)) = bd_seq.zip(self.session.current_bd_seq(self.message.connection_id))
+        if let Some((of_death, of_birth)) = bd_seq.zip(self.session.bd_seq)
             && of_death != of_birth
         {
             let text = format!("a death with bdSeq {of_death} is ignored, because the last birth had {of_birth}");
@@ -128,15 +148,16 @@ impl NodeDecoder<'_> {
     }
 
     fn restart_session(&mut self, birth: &Payload<'_>) {
+        // Only devices bind NBIRTH with empty data.
         let of_devices = self.message.bindings.iter().filter(|binding| binding.data.is_empty());
         for device in self.session.restart(birth.bd_seq(), of_devices.map(|binding| binding.device.clone()).collect()) {
             self.outcome.set_online(&device, false);
         }
-        self.outcome.rebirth = Some((self.address.command_topic(), false));
+        self.outcome.rebirth = Some(RebirthRequest { topic: self.address.command_topic(), is_needed: false });
     }
 
     fn read_birth(&mut self, birth: &Payload<'_>) {
-        let table = NewTable::of(birth);
+        let table = MetricTable::from_birth(birth);
         let fingerprint = hash(&table.text);
         self.session.add_birth(hash(&self.id), fingerprint, self.message.arrival);
         // The gateway decodes a new birth again once it has accepted it.
@@ -144,7 +165,7 @@ impl NodeDecoder<'_> {
             self.session.awaited.retain(|awaited| awaited != device);
             self.outcome.set_online(device, true);
             let mut descriptions = Vec::new();
-            let mut values = MessageValues::new(&mut self.outcome, device, birth.timestamp, self.message.arrival, true);
+            let mut values = MessageValues::new(&mut self.outcome, device, birth.timestamp, self.message.arrival);
             for metric in &birth.metrics {
                 let Lookup::Known(definition) = look_up(&table.text, metric) else { continue };
                 values.add(metric, &definition);
@@ -152,7 +173,9 @@ impl NodeDecoder<'_> {
                     descriptions.push(describe(&definition));
                 }
             }
-            values.finish();
+            // A metric may have the time of its last change, but a birth says what holds now.
+            let min_time = values.finish(self.message.arrival);
+            self.session.set_min_time(hash(&self.id), min_time);
             self.outcome.descriptions = Some((device.to_owned(), descriptions));
         }
         self.outcome.announcement = Some(announce(self.address, table, fingerprint));
@@ -166,17 +189,17 @@ impl NodeDecoder<'_> {
             }
         }
         let Some(birth) = self.session.birth(hash(&self.id)) else {
-            return self.request_rebirth(&format!("`{}` has had none", self.id));
+            return self.request_rebirth(&format!("no birth of `{}` was received", self.id));
         };
         let Some((device, table)) = self.message.accepted(birth.fingerprint) else {
-            return self
-                .request_rebirth(&format!("that of `{}` is not active; see `tidegate input entities`", self.id));
+            self.set_bound_devices_offline();
+            return self.request_rebirth(&format!("the birth of `{}` was refused or awaits approval", self.id));
         };
         let metrics: Vec<_> = data.metrics.iter().map(|metric| (metric, look_up(table, metric))).collect();
         let mut has_valid_aliases = birth.has_valid_aliases;
         for (unknown, _) in metrics.iter().filter(|(_, lookup)| matches!(lookup, Lookup::Unknown)) {
             if self.outcome.rebirth.is_none() {
-                self.request_rebirth(&format!("that of `{}` does not match {}", self.id, identify(unknown)));
+                self.request_rebirth(&format!("the last birth of `{}` does not match {}", self.id, identify(unknown)));
             }
             // The node uses other aliases than the table, so the known ones may be wrong too.
             if unknown.name.is_empty() && has_valid_aliases {
@@ -184,7 +207,7 @@ impl NodeDecoder<'_> {
                 self.session.invalidate();
             }
         }
-        let mut values = MessageValues::new(&mut self.outcome, device, data.timestamp, self.message.arrival, false);
+        let mut values = MessageValues::new(&mut self.outcome, device, data.timestamp, self.message.arrival);
         for (metric, lookup) in &metrics {
             let describes_itself = !metric.name.is_empty() && metric.datatype.is_some();
             if let Lookup::Known(definition) = lookup
@@ -193,7 +216,8 @@ impl NodeDecoder<'_> {
                 values.add(metric, definition);
             }
         }
-        values.finish();
+        let min_time = values.finish(birth.min_time);
+        self.session.set_min_time(birth.id_hash, min_time);
         if data.is_truncated {
             let text = format!("only the first {MAX_METRICS} metrics of a message are read; send smaller messages");
             self.outcome.notice("limit", &self.id, &text);
@@ -219,7 +243,7 @@ fn describe(definition: &Definition<'_>) -> AnnouncedValue {
 }
 
 /// A device also reads the birth and the death of its node, so its publisher needs the rights for those too.
-fn announce(address: Address<'_>, table: NewTable, fingerprint: u64) -> Announcement {
+fn announce(address: Address<'_>, table: MetricTable, fingerprint: u64) -> Announcement {
     let read = |address: Address<'_>, kind, data| TopicBinding { topic: address.topic(kind), data };
     let mut reads = vec![
         read(address, MessageKind::Data, binding_data(fingerprint, &table.text)),

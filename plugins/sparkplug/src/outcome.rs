@@ -14,14 +14,23 @@ pub struct Outcome {
     pub announcement: Option<Announcement>,
     /// The external id of an accepted birth's device, and how to show its values.
     pub descriptions: Option<(String, Vec<AnnouncedValue>)>,
-    /// The node's command topic, and whether a rebirth is needed.
-    pub rebirth: Option<(String, bool)>,
+    /// Asks for a rebirth, or withdraws the request.
+    pub rebirth: Option<RebirthRequest>,
     /// Measurements and events.
     pub objects: Vec<Object>,
     /// On/off, text and unavailable values.
     pub reports: Vec<Report>,
     /// The subject and the text of each notice.
     pub notices: Vec<(String, String)>,
+}
+
+/// Whether a node must repeat its births.
+#[derive(Debug)]
+pub struct RebirthRequest {
+    /// The node's command topic.
+    pub topic: String,
+    /// False once the node has answered.
+    pub is_needed: bool,
 }
 
 /// The values of one device and time that are not numbers.

@@ -15,8 +15,8 @@ const LAST_BIRTH_ARRIVAL: u64 = 4;
 const IS_COMPLETE: u64 = 5;
 const BIRTHS: u64 = 6;
 const AWAITED: u64 = 7;
-/// See [`Birth`]: two numbers and a flag.
-const BIRTH_BYTES: usize = 17;
+/// See [`Birth`]: three numbers and a flag.
+const BIRTH_BYTES: usize = 25;
 
 /// The last birth of the node, or of one of its devices.
 #[derive(Clone, Copy)]
@@ -24,6 +24,8 @@ pub(crate) struct Birth {
     pub(crate) id_hash: u64,
     /// The hash of its table.
     pub(crate) fingerprint: u64,
+    /// The earliest time at which a new reading becomes current.
+    pub(crate) min_time: i64,
     /// False once a newer birth may have been missed.
     pub(crate) has_valid_aliases: bool,
 }
@@ -33,7 +35,7 @@ pub(crate) struct Birth {
 pub(crate) struct Session {
     connection_id: u64,
     next_seq: u8,
-    bd_seq: Option<u64>,
+    pub(crate) bd_seq: Option<u64>,
     last_birth_arrival: i64,
     /// Whether every message since the node's birth has been read.
     pub(crate) is_complete: bool,
@@ -45,16 +47,16 @@ pub(crate) struct Session {
 impl Session {
     /// Takes the next message. Returns whether it directly follows the previous one.
     pub(crate) fn advance(&mut self, connection_id: u64, seq: u8, arrival: i64) -> bool {
-        // A message that was set aside is older than the birth, whatever its number.
+        // A message that was held and retried is older than the birth, whatever its number.
         let follows = connection_id == self.connection_id && seq == self.next_seq && arrival >= self.last_birth_arrival;
         self.connection_id = connection_id;
         self.next_seq = seq.wrapping_add(1);
         follows
     }
 
-    /// The `bdSeq` of the node's connection, unless a newer birth may have been missed.
-    pub(crate) fn current_bd_seq(&self, connection_id: u64) -> Option<u64> {
-        self.bd_seq.filter(|_| self.is_complete && connection_id == self.connection_id)
+    /// Whether nothing can have been missed since the node's birth.
+    pub(crate) fn is_current(&self, connection_id: u64) -> bool {
+        self.is_complete && connection_id == self.connection_id
     }
 
     /// Any missed message may have been a birth that has changed the aliases.
@@ -98,8 +100,14 @@ impl Session {
 
     pub(crate) fn add_birth(&mut self, id_hash: u64, fingerprint: u64, arrival: i64) {
         self.remove_birth(id_hash);
-        self.births.push(Birth { id_hash, fingerprint, has_valid_aliases: true });
+        self.births.push(Birth { id_hash, fingerprint, min_time: arrival, has_valid_aliases: true });
         self.last_birth_arrival = arrival;
+    }
+
+    pub(crate) fn set_min_time(&mut self, id_hash: u64, min_time: i64) {
+        if let Some(birth) = self.births.iter_mut().find(|birth| birth.id_hash == id_hash) {
+            birth.min_time = min_time;
+        }
     }
 
     pub(crate) fn remove_birth(&mut self, id_hash: u64) {
@@ -135,6 +143,7 @@ impl Session {
         for birth in &self.births {
             births.extend(birth.id_hash.to_le_bytes());
             births.extend(birth.fingerprint.to_le_bytes());
+            births.extend(birth.min_time.to_le_bytes());
             births.push(birth.has_valid_aliases.into());
         }
         let mut fields = vec![
@@ -152,10 +161,12 @@ impl Session {
 
 fn parse_birth(bytes: &[u8]) -> Option<Birth> {
     let (id_hash, rest) = bytes.split_first_chunk()?;
-    let (fingerprint, flag) = rest.split_first_chunk()?;
+    let (fingerprint, rest) = rest.split_first_chunk()?;
+    let (min_time, flag) = rest.split_first_chunk()?;
     Some(Birth {
         id_hash: u64::from_le_bytes(*id_hash),
         fingerprint: u64::from_le_bytes(*fingerprint),
+        min_time: i64::from_le_bytes(*min_time),
         has_valid_aliases: flag == [1],
     })
 }

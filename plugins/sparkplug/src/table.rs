@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! nNAME   DATATYPE  SUFFIX  UNIT    a metric; an ignored one has only empty fields
-//! xALIAS  OFFSET                    the line of its metric; empty if that is ignored
+//! xALIAS  OFFSET                    where its metric's line starts; empty if that is ignored
 //! z                                 the birth has further metrics
 //! ```
 
@@ -91,7 +91,7 @@ pub(crate) fn look_up<'a>(table: &'a str, metric: &Metric<'_>) -> Lookup<'a> {
     }
 }
 
-/// Returns the rest of the table, from the line with this prefix.
+/// Returns the rest of the table, from a line with this prefix.
 fn find_line<'a>(table: &'a str, prefix: &str) -> Option<&'a str> {
     let bytes = table.as_bytes();
     let mut range = 0..bytes.len();
@@ -124,14 +124,14 @@ fn parse_definition(line: &str) -> Option<Definition<'_>> {
 
 /// The table of a birth, and what it leaves out.
 #[derive(Default)]
-pub(crate) struct NewTable {
+pub(crate) struct MetricTable {
     pub(crate) text: String,
     pub(crate) unusable: Vec<UnusableEntity>,
 }
 
-impl NewTable {
+impl MetricTable {
     /// The order of the metrics does not matter, so a rebirth gives the same table.
-    pub(crate) fn of(birth: &Payload<'_>) -> Self {
+    pub(crate) fn from_birth(birth: &Payload<'_>) -> Self {
         let mut table = Self::default();
         let mut metrics = within_limit(&birth.metrics);
         let is_partial = birth.is_truncated || metrics.len() < birth.metrics.len();
@@ -157,7 +157,7 @@ impl NewTable {
         table
     }
 
-    /// Returns the offset of the line, unless the metric is ignored. `same` has all metrics of one name.
+    /// Returns the offset of the metric's line, unless it is ignored. `same` has all metrics of one name.
     fn add_metric(&mut self, same: &[&Metric<'_>], needs_suffix: bool) -> Option<usize> {
         let Metric { name, unit, datatype, .. } = same[0];
         if !is_storable(name, MAX_NAME_BYTES) {

@@ -54,7 +54,14 @@ impl ModelInput {
             }
         }
         let arrival = NOW + self.elapsed_ms;
-        let message = Message { topic, payload, arrival, connection_id: self.connection_id, bindings: &bindings };
+        let message = Message {
+            topic,
+            payload,
+            arrival,
+            connection_id: self.connection_id,
+            is_timeout: false,
+            bindings: &bindings,
+        };
         let mut state = self.state.clone();
         (decode(&message, &mut state), state)
     }

@@ -17,6 +17,8 @@ const HISTORICAL_TYPE: &str = "tidegate_Historical";
 const MAX_LIVE_TIMES: usize = MAX_OBJECTS - MAX_METRICS.div_ceil(MAX_SERIES);
 /// 2001-02-01 to 2200. Other times come from a clock that is not set, or are not in milliseconds.
 const PLAUSIBLE_TIMES: std::ops::Range<i64> = 980_985_600_000..7_258_118_400_000;
+/// A reading that is further ahead was dated before the gateway's clock was set back.
+const MAX_LEAD_MS: i64 = 1_000;
 
 struct Sample<'a> {
     time: i64,
@@ -31,7 +33,7 @@ pub(crate) struct MessageValues<'a> {
     device: &'a str,
     /// For metrics without a time of their own.
     time: i64,
-    is_birth: bool,
+    arrival: i64,
     live: Vec<Sample<'a>>,
     historical: Vec<Sample<'a>>,
     budget: Budget,
@@ -42,36 +44,20 @@ fn plausible(timestamp: Option<u64>) -> Option<i64> {
 }
 
 impl<'a> MessageValues<'a> {
-    pub(crate) fn new(
-        outcome: &'a mut Outcome,
-        device: &'a str,
-        sent: Option<u64>,
-        arrival: i64,
-        is_birth: bool,
-    ) -> Self {
+    pub(crate) fn new(outcome: &'a mut Outcome, device: &'a str, sent: Option<u64>, arrival: i64) -> Self {
         if sent.is_some_and(|sent| sent.cast_signed().abs_diff(arrival) > MAX_SKEW_MS.cast_unsigned()) {
             outcome.notice("time", device, "its time is over ten minutes from the gateway's; check both clocks");
         }
         let time = plausible(sent).unwrap_or(arrival);
-        Self { outcome, device, time, is_birth, live: Vec::new(), historical: Vec::new(), budget: Budget::default() }
+        Self { outcome, device, time, arrival, live: Vec::new(), historical: Vec::new(), budget: Budget::default() }
     }
 
     pub(crate) fn add(&mut self, metric: &Metric<'_>, definition: &Definition<'a>) {
-        let time = match plausible(metric.timestamp) {
-            Some(time) if metric.is_historical => time,
-            None if metric.is_historical && metric.timestamp.is_some() => {
-                return self.outcome.notice(
-                    "history",
-                    self.device,
-                    "historical values with an invalid time are left out",
-                );
-            }
-            // A birth can have the time of the last change, which may be beyond the retention.
-            Some(time) if self.is_birth && time < self.time - MAX_SKEW_MS => self.time,
-            // A time in the future would freeze the value.
-            Some(time) if time <= self.time + MAX_SKEW_MS => time,
-            _ => self.time,
-        };
+        let own_time = plausible(metric.timestamp);
+        if metric.is_historical && metric.timestamp.is_some() && own_time.is_none() {
+            return self.outcome.notice("history", self.device, "historical values with an invalid time are left out");
+        }
+        let time = own_time.unwrap_or(self.time);
         let value = metric.value.filter(|_| !metric.is_unavailable);
         let reading = value.and_then(|value| datatype::read(definition.datatype, value));
         if value.is_some() && reading.is_none() {
@@ -83,27 +69,35 @@ impl<'a> MessageValues<'a> {
         samples.push(Sample { time, name: definition.value_name(), reading, unit: definition.unit });
     }
 
-    /// Live values come first, so that a limit costs only history.
-    pub(crate) fn finish(mut self) {
+    /// Live values come first, so that a limit costs only history. They get at least `min_time`, and the result is the
+    /// `min_time` for the device's next message.
+    pub(crate) fn finish(mut self, min_time: i64) -> i64 {
         let mut live = std::mem::take(&mut self.live);
         let mut historical = std::mem::take(&mut self.historical);
-        sort(&mut live);
-        sort(&mut historical);
+        fit_times(&mut live, min_time, self.arrival);
+        sort_and_dedup(&mut live);
+        sort_and_dedup(&mut historical);
         self.merge_oldest_times(&mut live);
         if let Err(reason) = self.write(&live, LIVE_TYPE).and_then(|()| self.write(&historical, HISTORICAL_TYPE)) {
             let text = format!("values are left out, because {reason}; have the node send smaller messages");
             self.outcome.notice("size", self.device, &text);
         }
+        // Only a newer number ends an outage.
+        let next_time = |sample: &Sample<'_>| sample.time + i64::from(matches!(sample.reading, Reading::Unavailable));
+        live.iter().map(next_time).max().unwrap_or(min_time)
     }
 
     /// Each time takes a measurement. Leaving out a live value instead would keep an outdated one current.
     fn merge_oldest_times(&mut self, samples: &mut Vec<Sample<'_>>) {
         let mut times = samples.chunk_by(|left, right| left.time == right.time).map(|same| same[0].time).rev();
-        let (Some(oldest), Some(_)) = (times.nth(MAX_LIVE_TIMES - 1), times.next()) else { return };
+        let Some(oldest) = times.nth(MAX_LIVE_TIMES - 1) else { return };
+        if oldest == samples[0].time {
+            return;
+        }
         for sample in samples.iter_mut() {
             sample.time = sample.time.max(oldest);
         }
-        sort(samples);
+        sort_and_dedup(samples);
         let text = format!("a message has more than {MAX_LIVE_TIMES} different times, so the oldest are merged");
         self.outcome.notice("merged", self.device, &text);
     }
@@ -172,8 +166,21 @@ impl<'a> MessageValues<'a> {
     }
 }
 
+/// The reading with the latest time is current, so a node's wrong clock would keep an outdated value. If a time is
+/// before `min_time` or after the arrival, all are shifted so that the latest is the arrival.
+fn fit_times(samples: &mut [Sample<'_>], min_time: i64, arrival: i64) {
+    let min_time = if min_time > arrival + MAX_LEAD_MS { arrival } else { min_time };
+    if samples.iter().all(|sample| (min_time..=arrival).contains(&sample.time)) {
+        return;
+    }
+    let latest = samples.iter().map(|sample| sample.time).max().unwrap_or(arrival);
+    for sample in samples {
+        sample.time = min_time.max(sample.time - latest + arrival);
+    }
+}
+
 /// Sorts by time and name. Of several samples with both equal, the last one stays.
-fn sort(samples: &mut Vec<Sample<'_>>) {
+fn sort_and_dedup(samples: &mut Vec<Sample<'_>>) {
     samples.reverse();
     samples.sort_by(|left, right| (left.time, &left.name).cmp(&(right.time, &right.name)));
     samples.dedup_by(|left, right| left.time == right.time && left.name == right.name);

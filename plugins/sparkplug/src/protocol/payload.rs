@@ -126,9 +126,9 @@ impl<'a> Metric<'a> {
 }
 
 /// The entries of a repeated field.
-fn repeated(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
+fn repeated(mut bytes: &[u8], field_number: u64) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || take_field(&mut bytes)).filter_map(move |field| match field {
-        (number, Bytes(entry)) if number == wanted => Some(entry),
+        (number, Bytes(entry)) if number == field_number => Some(entry),
         _ => None,
     })
 }

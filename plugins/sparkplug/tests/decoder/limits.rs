@@ -35,9 +35,13 @@ fn list_of_unusable_metrics_is_limited() {
 fn too_many_times_cost_history_but_no_current_value() {
     let mut input = ModelInput::default();
     let metric = |alias: u64| named(&alias.to_string(), alias, INT32, &[int(1), ago(alias.cast_signed())]);
-    let birth = input.receive("NBIRTH/n", &payload(0, &Vec::from_iter((0..3000).map(metric))));
-    assert_eq!(count(&values(&birth)), 3000);
-    assert_notice(&birth, "oldest are merged");
+    let metrics: Vec<_> = (0..3000).map(metric).collect();
+    input.elapsed_ms = -5000;
+    input.receive("NBIRTH/n", &payload(255, &metrics));
+    input.elapsed_ms = 0;
+    let live = input.receive("NDATA/n", &payload(0, &metrics));
+    assert_eq!(count(&values(&live)), 3000);
+    assert_notice(&live, "oldest are merged");
     let mut metrics: Vec<_> = (0..1000).map(|age| aliased(0, &[HISTORICAL, ago(age), int(2)])).collect();
     metrics.push(aliased(0, &[int(3)]));
     let data = input.receive("NDATA/n", &payload(1, &metrics));

@@ -76,7 +76,7 @@ fn unusable(outcome: &Outcome) -> Vec<&str> {
 }
 
 fn asks_for_rebirth(outcome: &Outcome) -> bool {
-    outcome.rebirth == Some(("spBv1.0/g/NCMD/n".to_owned(), true))
+    outcome.rebirth.as_ref().is_some_and(|request| request.is_needed && request.topic == "spBv1.0/g/NCMD/n")
 }
 
 #[track_caller]

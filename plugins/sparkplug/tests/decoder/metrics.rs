@@ -115,15 +115,31 @@ fn historical_values_are_kept_apart() {
 }
 
 #[test]
-fn only_plausible_times_are_kept() {
+fn live_times_rise_and_do_not_pass_the_arrival() {
     const HOUR: i64 = 3_600_000;
+    // The arrival, the metric's times and the stored ones, all from `NOW`.
+    let cases: [(&str, i64, &[i64], &[i64]); 7] = [
+        ("NBIRTH/n", 0, &[-30_000], &[0]),
+        ("NDATA/n", 1000, &[400, 900], &[400, 900]),
+        ("NDATA/n", 2000, &[-HOUR, 100 - HOUR], &[1900, 2000]),
+        ("NDATA/n", 3000, &[HOUR], &[3000]),
+        ("NDATA/n", 9000, &[-NOW], &[9000]),
+        ("NDATA/n", 4000, &[9500], &[4000]),
+        ("NBIRTH/n", 5000, &[HOUR], &[5000]),
+    ];
+    let stored_times = |outcome: &Outcome| -> Vec<_> {
+        let time_of = |body: &Value| readings::time::parse(body["time"].as_str().unwrap()).unwrap() - NOW;
+        bodies(outcome).iter().map(time_of).collect()
+    };
     let mut input = ModelInput::default();
-    let cases = [("NBIRTH/n", HOUR, "08"), ("NDATA/n", HOUR, "07"), ("NDATA/n", NOW, "08"), ("NDATA/n", -HOUR, "08")];
-    for (seq, (topic, age, hour)) in (0..).zip(cases) {
+    for (seq, (topic, arrival, times, expected)) in (0..).zip(cases) {
+        input.elapsed_ms = arrival;
+        let metrics: Vec<_> = times.iter().map(|time| named("a", 1, INT32, &[int(1), ago(-time)])).collect();
         let unset_clock = encode(&[(1, Varint(5000))]);
-        let message = [unset_clock, payload(seq, &[named("a", 1, INT32, &[int(1), ago(age)])])].concat();
-        let outcome = input.receive(topic, &message);
-        assert_eq!(bodies(&outcome)[0]["time"], format!("2027-01-15T{hour}:00:00.000Z"), "{seq}");
+        let outcome = input.receive(topic, &[unset_clock, payload(seq, &metrics)].concat());
+        assert_eq!(stored_times(&outcome), expected, "{seq}");
         assert_notice(&outcome, "check both clocks");
     }
+    input.receive("NDATA/n", &payload(7, &[aliased(1, &[(7, Varint(1))])]));
+    assert_eq!(stored_times(&input.receive("NDATA/n", &payload(8, &[aliased(1, &[int(1)])]))), [5001]);
 }

@@ -1,5 +1,8 @@
 //! Births, deaths and rebirths.
 
+use sparkplug::wit::Binding;
+use sparkplug::{Message, decode};
+
 use super::*;
 
 fn bd_seq(number: u64) -> Vec<u8> {
@@ -71,11 +74,26 @@ fn death_must_match_the_birth() {
     assert!(asks_for_rebirth(&input.receive("NDATA/n", &payload(1, &[]))));
     assert!(input.state.is_empty());
     assert_eq!(online(&born().receive("NDEATH/n", b"")), offline);
+}
 
-    // The birth of this connection was missed.
+#[test]
+fn timeout_counts_only_while_a_birth_is_missing() {
+    let bindings = &[Binding { device: "g/n".to_owned(), name: String::new(), data: String::new() }];
+    for (seq, connection_id, is_offline) in [(0, 0, false), (0, 1, true), (9, 0, true)] {
+        let mut input = born();
+        input.receive("NDATA/n", &payload(seq, &[]));
+        let topic = "spBv1.0/g/NCMD/n";
+        let timeout = Message { topic, payload: &[], arrival: NOW, connection_id, is_timeout: true, bindings };
+        assert_eq!(online(&decode(&timeout, &mut input.state))["g/n"] == false, is_offline);
+    }
+}
+
+#[test]
+fn device_whose_new_birth_is_refused_goes_offline() {
     let mut input = born();
-    input.connection_id += 1;
-    assert_eq!(online(&input.receive("NDEATH/n", &payload(0, &[bd_seq(8)]))), offline);
+    input.refuses = true;
+    input.receive("DBIRTH/n/d", &payload(0, &[]));
+    assert_eq!(online(&input.receive("DDATA/n/d", &payload(1, &[]))), json!({"g/n/d": false}));
 }
 
 #[test]

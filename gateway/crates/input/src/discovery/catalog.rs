@@ -313,6 +313,13 @@ impl Catalog {
         bindings
     }
 
+    /// A binding without data for each device that is asked for its announcement on this topic.
+    pub(super) fn request_bindings(&self, topic: &str) -> BTreeSet<Binding> {
+        let entries = self.entries(EntryState::Active).filter(|entry| entry.request_topics().any(|own| own == topic));
+        let devices = entries.filter_map(|entry| entry.external_id.clone());
+        devices.map(|device| Binding { device, name: String::new(), data: Arc::default() }).collect()
+    }
+
     /// Returns the entry that it replaces.
     pub(super) fn insert(&mut self, state: EntryState, entry: Arc<CatalogEntry>) -> Option<Arc<CatalogEntry>> {
         let replaced = self.remove(state, entry.key());

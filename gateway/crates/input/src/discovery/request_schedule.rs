@@ -16,6 +16,8 @@ pub(super) const SPACING: Duration = Duration::from_millis(100);
 /// Between two requests on one topic. It doubles if the next request is needed before it has passed.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// Long enough for a second request, because a device ignores one that directly follows another.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A further request is dropped. The device's next message repeats it.
 const MAX_TOPICS: usize = 4_096;
 
@@ -24,6 +26,7 @@ struct TopicState {
     is_needed: bool,
     not_before: Instant,
     next_interval: Duration,
+    answer_due: Option<Instant>,
 }
 
 impl TopicState {
@@ -51,7 +54,8 @@ impl RequestSchedule {
             known.publisher = publisher;
             return;
         }
-        let new = TopicState { publisher, is_needed: true, not_before: now, next_interval: MIN_INTERVAL };
+        let new =
+            TopicState { publisher, is_needed: true, not_before: now, next_interval: MIN_INTERVAL, answer_due: None };
         let of_user = self.topics.values().filter(|other| other.user() == new.user()).count();
         if is_within_share(of_user, self.topics.len(), MAX_TOPICS) {
             self.topics.insert(topic.to_owned(), new);
@@ -61,7 +65,16 @@ impl RequestSchedule {
     pub(super) fn withdraw(&mut self, topic: &str) {
         if let Some(known) = self.topics.get_mut(topic) {
             known.is_needed = false;
+            known.answer_due = None;
         }
+    }
+
+    /// Returns a topic whose request has not been withdrawn in time.
+    pub(super) fn take_unanswered(&mut self, now: Instant) -> Option<String> {
+        let (topic, state) =
+            self.topics.iter_mut().find(|(_, state)| state.answer_due.is_some_and(|due| due <= now))?;
+        state.answer_due = None;
+        Some(topic.clone())
     }
 
     /// Returns the topic to ask now, with the publisher that has caused the request.
@@ -69,13 +82,14 @@ impl RequestSchedule {
         if self.last_request.is_some_and(|last| now < last + SPACING) {
             return None;
         }
-        self.topics.retain(|_, state| state.is_needed || now < state.not_before);
-        let due = self.topics.iter().filter(|(_, state)| state.not_before <= now);
+        self.topics.retain(|_, state| state.is_needed || state.answer_due.is_some() || now < state.not_before);
+        let due = self.topics.iter().filter(|(_, state)| state.is_needed && state.not_before <= now);
         let last_user = self.last_user.as_str();
         let (topic, _) = due.min_by_key(|&(_, state)| (state.user() <= last_user, state.user(), state.not_before))?;
         let topic = topic.clone();
         let state = self.topics.get_mut(&topic)?;
         state.is_needed = false;
+        state.answer_due.get_or_insert(now + ANSWER_TIMEOUT);
         state.not_before = now + state.next_interval;
         state.next_interval = MAX_INTERVAL.min(2 * state.next_interval);
         state.user().clone_into(&mut self.last_user);
@@ -104,6 +118,25 @@ mod tests {
             }
         }
         assert_eq!(sent, [0, 5, 15, 35, 75, 135, 195, 300, 305]);
+    }
+
+    #[test]
+    fn only_an_unanswered_request_times_out_and_only_once() {
+        let mut schedule = RequestSchedule::default();
+        let start = Instant::now();
+        schedule.add("silent", None, start);
+        let mut unanswered = Vec::new();
+        for second in 0..30 {
+            let now = start + Duration::from_secs(second);
+            match second {
+                1 => schedule.add("prompt", None, now),
+                _ => schedule.withdraw("prompt"),
+            }
+            assert_eq!(schedule.take_due(now).is_some(), second < 2);
+            unanswered.extend(schedule.take_unanswered(now).map(|topic| (second, topic)));
+        }
+        assert_eq!(unanswered, [(10, "silent".to_owned())]);
+        assert!(schedule.is_empty());
     }
 
     #[test]

@@ -8,12 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidegate_base::message::Tenant;
+use tidegate_base::raw_message::RawMessage;
 use tidegate_broker::{Outbound, SessionId, Transmission, check_ordinary_topic};
 use tidegate_core::App;
 use tidegate_plugin::EncodeRequest;
 use tokio::time::{Instant, timeout_at};
 
 use super::entry::Announcer;
+use super::sessions::{Sessions, TIMEOUT_TRANSPORT};
 use crate::command::remote_outbox::RemoteOutbox;
 use crate::queue::InputQueue;
 use crate::spec::{ActiveInput, InputSpec};
@@ -44,7 +46,8 @@ pub(crate) async fn request_announcement(
     tenant: &Tenant,
     active: &ActiveInput,
     outbox: &Arc<RemoteOutbox>,
-    (topic, publisher): (String, Option<Announcer>),
+    topic: String,
+    publisher: Option<Announcer>,
 ) -> Result<(), String> {
     check_ordinary_topic(&topic)?;
     active.spec.check_announced_topic(app, tenant, &topic)?;
@@ -73,6 +76,23 @@ pub(crate) async fn request_announcement(
     };
     keep_until_settled(Vec::from_iter(transmission));
     Ok(())
+}
+
+/// Notifies the decoder of an unanswered request. That goes through the queue, where the answer may still be waiting.
+pub(crate) async fn report_timeout(queue: &InputQueue, topic: String) {
+    if queue.discovery.as_ref().is_none_or(|discovery| discovery.catalog.read().request_bindings(&topic).is_empty()) {
+        return;
+    }
+    let message = RawMessage {
+        topic,
+        client_id: queue.name.to_string(),
+        time_ms: queue.clock.now_ms(),
+        properties: Vec::from_iter(queue.sessions().map(Sessions::connection_property)),
+        transport: TIMEOUT_TRANSPORT.to_owned(),
+        ..RawMessage::default()
+    };
+    // A full input and a failing store have their own reports.
+    let _ = queue.append(vec![message], Vec::new()).await;
 }
 
 /// The clients that have had an input's birth message. Each gets it once, because a hub answers with all that it has.

@@ -19,6 +19,16 @@ use super::request_schedule::{RequestSchedule, SPACING};
 
 pub(crate) type DecodedMessage = (Arc<RawMessage>, Arc<StatefulOutcome>);
 
+/// The transport of the message that notifies the decoder of an unanswered request.
+pub(super) const TIMEOUT_TRANSPORT: &str = "timeout";
+
+/// What is due on the topic of a request.
+pub(crate) enum SessionEvent {
+    /// With the publisher that has caused it.
+    Request(String, Option<Announcer>),
+    Timeout(String),
+}
+
 /// What an input knows about its devices' sessions, apart from the decoder's state.
 #[derive(Default)]
 pub(crate) struct Sessions {
@@ -62,11 +72,14 @@ impl Sessions {
         }
     }
 
-    /// Waits until a request is due. Cancel safe.
-    pub(crate) async fn next_request(&self) -> (String, Option<Announcer>) {
+    /// Cancel safe.
+    pub(crate) async fn next_event(&self) -> SessionEvent {
         loop {
-            if let Some(request) = self.schedule.lock().take_due(Instant::now()) {
-                return request;
+            if let Some(topic) = self.schedule.lock().take_unanswered(Instant::now()) {
+                return SessionEvent::Timeout(topic);
+            }
+            if let Some((topic, publisher)) = self.schedule.lock().take_due(Instant::now()) {
+                return SessionEvent::Request(topic, publisher);
             }
             if self.schedule.lock().is_empty() {
                 self.wakeup.notified().await;

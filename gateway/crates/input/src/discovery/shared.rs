@@ -23,7 +23,7 @@ use super::catalog::{Catalog, DiscoveryCounts};
 use super::declared_topics::TopicDeclarers;
 use super::entry::{CatalogEntry, CommandGrant, EntryState};
 use super::format::DiscoveryFormat;
-use super::sessions::Sessions;
+use super::sessions::{Sessions, TIMEOUT_TRANSPORT};
 
 /// Ends the wait for an announcement that never reaches the decoder, because it was refused or evicted.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -93,7 +93,7 @@ impl Discovery {
         }
     }
 
-    /// Call this before the input receives messages after a time in which it may have missed some.
+    /// Call this when the input loses its broker, and before it receives messages again.
     pub(crate) fn mark_interruption(&self) {
         if let Some(sessions) = &self.sessions {
             sessions.change_connection_id();
@@ -171,7 +171,11 @@ impl Discovery {
 
     /// The message with the bindings of its topic.
     pub(crate) fn bind(&self, message: Arc<RawMessage>) -> StatefulEvent {
-        let bindings = self.catalog.read().bindings(&message.topic);
+        let catalog = self.catalog.read();
+        let bindings = match &*message.transport {
+            TIMEOUT_TRANSPORT => catalog.request_bindings(&message.topic),
+            _ => catalog.bindings(&message.topic),
+        };
         StatefulEvent::Bound(message, bindings.into_iter().collect())
     }
 

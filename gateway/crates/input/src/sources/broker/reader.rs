@@ -88,6 +88,7 @@ impl BrokerReader {
         let app = &self.context.app;
         let mut reconnection = Reconnection::new(&app.config.push);
         let mut session = RemoteSession::load(&self.context, &self.queue, &self.filter).await;
+        let mut is_in_outage = false;
         while let Some(opened) = self
             .stop
             .run_until_cancelled(RemoteConnection::open(app, &self.spec, &self.filter, &self.outbox, &mut session))
@@ -98,9 +99,8 @@ impl BrokerReader {
                     let opened_at = Instant::now();
                     self.set_error(None);
                     self.outbox.set_connected(true);
-                    if let Some(discovery) = &self.queue.discovery {
-                        discovery.mark_interruption();
-                    }
+                    self.mark_interruption();
+                    is_in_outage = false;
                     let failure = self.serve(&mut connection, &mut session).await.err();
                     self.outbox.set_connected(false);
                     reconnection.record_connection(opened_at);
@@ -110,6 +110,10 @@ impl BrokerReader {
                 }
                 Err(failure) => failure,
             };
+            if !is_in_outage {
+                self.mark_interruption();
+                is_in_outage = true;
+            }
             if reconnection.is_new(&failure) {
                 let (tenant, input, reason) = (&self.queue.tenant, &self.queue.name, &failure.reason);
                 tracing::warn!(%tenant, %input, reason, "an input cannot read from its broker, and keeps trying");
@@ -300,6 +304,12 @@ impl BrokerReader {
             }
         }
         connection.keep_alive().await
+    }
+
+    fn mark_interruption(&self) {
+        if let Some(discovery) = &self.queue.discovery {
+            discovery.mark_interruption();
+        }
     }
 
     fn set_error(&self, error: Option<String>) {
