@@ -15,6 +15,8 @@ mod measurements;
 mod modbus;
 mod mqtt_brokers;
 mod mqtt_clients;
+mod observed_rounds;
+mod opcua;
 mod outputs;
 mod page;
 mod parts;

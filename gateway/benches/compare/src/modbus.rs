@@ -1,14 +1,11 @@
 //! Polling Modbus registers from libmodbus, beside Telegraf.
 //!
-//! A poller sets its own pace, so each round starts a new process and observes it for a fixed time. Only the values
-//! that it has stored count. `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
+//! `docs/benchmarks.md` and `gateway/benches/README.md` state the numbers in this file.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::ops::Range;
 use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
@@ -17,26 +14,15 @@ use serde_json::{Map, Value, json};
 use crate::admin_requests::{exchange, put};
 use crate::gateway::USER;
 use crate::http_client::{self, HttpClient};
+use crate::observed_rounds::{ObservedRound, ROUNDS, STOP_TIMEOUT, comparison_row, observe, observe_gateway};
 use crate::peer::TELEGRAF;
 use crate::process::ChildGuard;
-use crate::report::{Target, log_progress};
-use crate::slow_disk::Disk;
-use crate::stats::median;
+use crate::report::log_progress;
 use crate::table::TableRow;
 use crate::testbed::{BenchmarkRun, Testbed};
 
 const MAX_CPU_RATIO: f64 = 1.0;
 const MAX_SCALING_RATIO: f64 = 12.0;
-
-const ROUNDS: usize = 3;
-const WARM_UP: Duration = Duration::from_secs(3);
-/// Telegraf writes its file once in this time.
-const ROUND_DURATION: Duration = Duration::from_secs(10);
-/// Longer than the gateway defers a commit.
-const COMMIT_WAIT: Duration = Duration::from_millis(1_500);
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// A system that stores less than this share of the requested values fails the run.
-const MIN_STORED_SHARE: f64 = 0.9;
 
 #[derive(Clone, Copy)]
 struct PollLoad {
@@ -45,37 +31,15 @@ struct PollLoad {
     polls_per_second: u32,
 }
 
+impl PollLoad {
+    fn rate(self) -> u32 {
+        self.connections * self.registers * self.polls_per_second
+    }
+}
+
 const ONE_CONNECTION: PollLoad = PollLoad { connections: 1, registers: 1_000, polls_per_second: 10 };
 const MANY_CONNECTIONS: PollLoad = PollLoad { connections: 100, registers: 100, polls_per_second: 1 };
 const FEW_CONNECTIONS: PollLoad = PollLoad { connections: 10, ..MANY_CONNECTIONS };
-
-struct Observation {
-    period: Range<Timestamp>,
-    cpu: Duration,
-    resident_megabytes: f64,
-}
-
-struct PollRound {
-    observation: Observation,
-    stored_values: usize,
-}
-
-impl PollRound {
-    fn new(observation: Observation, stored_values: usize, load: PollLoad) -> Result<Self> {
-        let rate = load.connections * load.registers * load.polls_per_second;
-        let requested = f64::from(rate) * ROUND_DURATION.as_secs_f64();
-        ensure!(stored_values as f64 >= MIN_STORED_SHARE * requested, "stored {stored_values} of {requested} values");
-        Ok(Self { observation, stored_values })
-    }
-
-    fn cpu_micros(&self) -> f64 {
-        self.observation.cpu.as_secs_f64() * 1e6
-    }
-
-    fn cpu_per_value(&self) -> f64 {
-        self.cpu_micros() / self.stored_values as f64
-    }
-}
 
 pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
     let testbed = Testbed::new(run)?;
@@ -91,37 +55,20 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
         few.push(poll_with_gateway(&testbed, &url, FEW_CONNECTIONS)?);
     }
     Ok(vec![
-        comparison_row("1 connection, beside Telegraf", [&one, &one_telegraf], PollRound::cpu_per_value, MAX_CPU_RATIO),
+        comparison_row(
+            "1 connection, beside Telegraf",
+            [&one, &one_telegraf],
+            ObservedRound::cpu_per_value,
+            MAX_CPU_RATIO,
+        ),
         comparison_row(
             "100 connections, beside Telegraf",
             [&many, &many_telegraf],
-            PollRound::cpu_per_value,
+            ObservedRound::cpu_per_value,
             MAX_CPU_RATIO,
         ),
-        comparison_row("100 connections, beside 10", [&many, &few], PollRound::cpu_micros, MAX_SCALING_RATIO),
+        comparison_row("100 connections, beside 10", [&many, &few], ObservedRound::cpu_micros, MAX_SCALING_RATIO),
     ])
-}
-
-fn comparison_row(
-    load: &str,
-    [ours, baseline]: [&[PollRound]; 2],
-    cost: fn(&PollRound) -> f64,
-    max_ratio: f64,
-) -> TableRow {
-    let mut row = TableRow::default();
-    row.add("load", load);
-    row.add("Tidegate", describe(ours));
-    row.add("baseline", describe(baseline));
-    let ratio = row.add_ratios(ours.iter().zip(baseline).map(|(ours, baseline)| cost(ours) / cost(baseline)).collect());
-    row.add_target(Target::at_most(ratio, max_ratio, ""));
-    row
-}
-
-fn describe(rounds: &[PollRound]) -> String {
-    let rate = median(rounds.iter().map(|round| round.stored_values as f64)) / ROUND_DURATION.as_secs_f64();
-    let cpu = median(rounds.iter().map(PollRound::cpu_per_value));
-    let memory = median(rounds.iter().map(|round| round.observation.resident_megabytes));
-    format!("{rate:.0}/s, {cpu:.1} µs CPU, {memory:.0} MB")
 }
 
 /// Compiles and starts the server of the tests. Also returns its URL.
@@ -139,27 +86,12 @@ fn start_server(testbed: &Testbed<'_>) -> Result<(ChildGuard, String)> {
     Ok((server, format!("tcp://127.0.0.1:{port}")))
 }
 
-fn observe(process: &ChildGuard) -> Result<Observation> {
-    sleep(WARM_UP);
-    let start = Timestamp::now();
-    let cpu_before = process.total_cpu()?;
-    sleep(ROUND_DURATION);
-    Ok(Observation {
-        period: start..Timestamp::now(),
-        cpu: process.total_cpu()? - cpu_before,
-        resident_megabytes: process.memory()?.resident,
-    })
-}
-
-fn poll_with_gateway(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<PollRound> {
+fn poll_with_gateway(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<ObservedRound> {
     let gateway = testbed.start_gateway(&testbed.run.current, &[])?;
     put(&mut HttpClient::connect(gateway.http)?, "/tidegate/v1/site", &site(url, load))?;
-    let (observation, flushes) =
-        testbed.run.slow_disk.run(Disk::Slow, &[gateway.process.id()], || observe(&gateway.process))?;
-    ensure!(flushes.len() as u64 >= ROUND_DURATION.as_secs(), "the gateway flushed only {} times", flushes.len());
-    sleep(COMMIT_WAIT);
+    let observation = observe_gateway(testbed, &gateway.process)?;
     let stored_values = count_values(&mut HttpClient::connect(gateway.http)?, &observation.period)?;
-    PollRound::new(observation, stored_values, load).context("Tidegate")
+    ObservedRound::new(observation, stored_values, load.rate()).context("Tidegate")
 }
 
 fn count_values(client: &mut HttpClient, Range { start, end }: &Range<Timestamp>) -> Result<usize> {
@@ -190,7 +122,7 @@ fn site(url: &str, load: PollLoad) -> Value {
     json!({"inputs": inputs})
 }
 
-fn poll_with_telegraf(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<PollRound> {
+fn poll_with_telegraf(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Result<ObservedRound> {
     let dir = testbed.new_path();
     let output = dir.join("values");
     let config = format!("{}[[outputs.file]]\nfiles = ['{}']\n", telegraf_inputs(url, load), output.display());
@@ -205,7 +137,7 @@ fn poll_with_telegraf(testbed: &Testbed<'_>, url: &str, load: PollLoad) -> Resul
             stored_values += fields.split(',').count();
         }
     }
-    PollRound::new(observation, stored_values, load).context("Telegraf")
+    ObservedRound::new(observation, stored_values, load.rate()).context("Telegraf")
 }
 
 fn telegraf_inputs(url: &str, load: PollLoad) -> String {

@@ -11,7 +11,7 @@ use crate::report::log_progress;
 use crate::table::{TableRow, format_table};
 use crate::testbed::BenchmarkRun;
 use crate::{
-    executables, flash_wear, history, influx, inputs, latency, measurements, modbus, outputs, page, rules,
+    executables, flash_wear, history, influx, inputs, latency, measurements, modbus, opcua, outputs, page, rules,
     suite_sections, topics,
 };
 
@@ -29,13 +29,14 @@ const INFLUX: &str = "influx";
 const DELIVERY: &str = "delivery";
 const SUITE: &str = "suite";
 
-static PARTS: [Part; 18] = [
+static PARTS: [Part; 19] = [
     Part { name: "latency", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: latency::measure },
     Part { name: "topics", group: TARGETS, peers: &[&MOSQUITTO, &RUMQTTD], measure: topics::measure_connected },
     Part { name: "offline", group: TARGETS, peers: &[], measure: topics::measure_offline },
     Part { name: "inputs", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: inputs::measure },
     Part { name: "rules", group: TARGETS, peers: &[&MOSQUITTO, &NODE_RED], measure: rules::measure },
     Part { name: "modbus", group: TARGETS, peers: &[&TELEGRAF], measure: modbus::measure },
+    Part { name: "opcua", group: TARGETS, peers: &[&TELEGRAF], measure: opcua::measure },
     Part { name: "wear", group: TARGETS, peers: &[], measure: flash_wear::measure },
     Part { name: "sizes", group: HISTORY, peers: &[&INFLUXDB], measure: history::sizes::measure },
     Part { name: "year", group: HISTORY, peers: &[&INFLUXDB], measure: history::year::measure },

@@ -88,7 +88,8 @@ pub(crate) const TELEGRAF: Peer = Peer {
     flush_delay: FlushDelay::None,
     config_option: Some("--config"),
     version: VersionSource::Option("--version"),
-    install_command: "GOBIN=~/.local/bin go install -tags custom,inputs.modbus,outputs.file,serializers.influx \
+    install_command: "GOBIN=~/.local/bin go install \
+                      -tags custom,inputs.modbus,inputs.opcua_listener,outputs.file,serializers.influx \
                       github.com/influxdata/telegraf/cmd/telegraf@v1.37.2",
 };
 
